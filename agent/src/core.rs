@@ -4,6 +4,7 @@
 //! In reading order:
 //! - [`desired`]: what this node is asked to be.
 //! - [`plan`]: what to do next about it.
+//! - [`listing`]: what the Engine's list of containers adds to what the node knows.
 //! - [`finding`]: what is wrong with this node.
 //! - [`faults`]: what is wrong in the swarm.
 //! - [`leftover`]: what was made for tasks and is no longer needed.
@@ -28,6 +29,7 @@ pub mod desired;
 pub mod faults;
 pub mod finding;
 pub mod leftover;
+pub mod listing;
 pub mod local_networks;
 pub mod names;
 pub mod overview;

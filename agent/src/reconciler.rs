@@ -3,8 +3,11 @@
 //! `session.rs`.
 //!
 //! Reads `watch<Desired>`, the network and Docker's events; writes `watch<Statuses>`. The loop owns what is observed. Slow
-//! Engine calls run beside it, at most one per task, and send back a result. Events and results only name a container to look
-//! at again; only the end of a container is taken from the event itself.
+//! Engine calls run beside it, at most one action per task, and send back a result. Events and results only name a container to
+//! inspect again; only the end of a container is taken from the event itself.
+//!
+//! A call about one container that fails or hangs concerns only that container's task. The Engine counts as lost only when its list
+//! of containers or its stream of events fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +16,7 @@ use std::time::Duration;
 use skep_control::core::sockets::Sockets;
 use skep_control::model::{NodeDescription, TaskState, TaskStatus};
 use tokio::sync::{Mutex, mpsc, watch};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -21,18 +25,23 @@ use crate::core::backoff::Backoff;
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::core::leftover::leftover;
-use crate::core::plan::{Action, Millis, Observed, Plan, plan, status};
+use crate::core::listing::{is_news, without_inspection};
+use crate::core::plan::{Action, Millis, Observed, Phase, Plan, plan, status};
 use crate::gateway::GatewayFiles;
 use crate::io::docker::pulls::Pulls;
-use crate::io::docker::{Engine, EngineError};
-use crate::io::task_files::TaskFiles;
+use crate::io::docker::{ContainerEvent, Engine, EngineError};
+use crate::io::task_files::{TaskFiles, TaskFilesError};
 use crate::network::Network;
 
 mod events;
+mod inspections;
+#[cfg(test)]
+mod tests;
 mod turns;
 mod work;
 
 use events::Event;
+use inspections::{Inspected, Inspections};
 use turns::Turns;
 use work::{Outcome, Worker};
 
@@ -44,6 +53,9 @@ const RELIST: Duration = Duration::from_secs(10);
 
 /// An Engine that is away for longer does not just restart: the node gets no new tasks then.
 const RESTART: Duration = Duration::from_secs(15);
+
+/// A create or start that takes longer no longer counts towards [`parallel_starts`]: its volume's server may be down.
+const LONGEST_TURN: Duration = Duration::from_secs(10);
 
 /// How long the Engine may take for what it began before the shutdown.
 const LAST_CALLS: Duration = Duration::from_secs(5);
@@ -74,12 +86,15 @@ struct Finished {
 struct Reconciler {
     setup: Setup,
     worker: Arc<Worker>,
+    inspections: Inspections,
     observed: Observed,
     backoffs: BTreeMap<String, Backoff>,
     started: Instant,
     results: (mpsc::Sender<Finished>, mpsc::Receiver<Finished>),
     /// Tasks that something was made for on this host.
     made: BTreeSet<String>,
+    /// Looks for such tasks on the disk, which may be slow. At most one search is under way.
+    search: JoinSet<Result<BTreeSet<String>, TaskFilesError>>,
     /// Twin networks may have become unused.
     tidy: bool,
 }
@@ -100,7 +115,7 @@ pub async fn run(setup: Setup) {
         desired: setup.desired.clone(),
         network: setup.network.clone(),
         network_error: setup.network_error.clone(),
-        turns: Turns::new(parallel_starts()),
+        turns: Turns::new(parallel_starts(), LONGEST_TURN),
         pulls: Pulls::default(),
         own_images: Mutex::new(true),
         gateway: setup.gateway.clone(),
@@ -109,6 +124,7 @@ pub async fn run(setup: Setup) {
     };
     let (shutdown, calls) = (setup.shutdown.clone(), worker.calls.clone());
     let reconciler = Reconciler {
+        inspections: Inspections::new(setup.engine.clone()),
         setup,
         worker: Arc::new(worker),
         observed: Observed::default(),
@@ -117,6 +133,7 @@ pub async fn run(setup: Setup) {
         // As many results as there can be tasks under way; a full queue only delays a worker.
         results: mpsc::channel(1024),
         made: BTreeSet::new(),
+        search: JoinSet::new(),
         tidy: true,
     };
     tokio::select! {
@@ -162,14 +179,28 @@ impl Reconciler {
         self.setup.description.send_replace(Some(info.description));
         let events = events::follow(&self.setup.engine)?;
         self.list().await?;
+        // A container that was restarted while no events came has the same row, but another process.
+        for container in self.observed.containers.values() {
+            if matches!(container.phase, Phase::Running { .. }) {
+                self.inspections
+                    .changed(container.id.clone(), container.task_id.clone());
+            }
+        }
         Ok(events)
     }
 
     async fn list(&mut self) -> Result<(), EngineError> {
-        self.observed.containers = self.setup.engine.containers(&self.observed.containers).await?;
-        match self.setup.files.task_ids() {
-            Ok(ids) => self.made = ids,
-            Err(error) => tracing::warn!(error = %chain(&error), "look for files of tasks"),
+        let rows = self.setup.engine.task_rows().await?;
+        let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
+        self.observed.containers.retain(|id, _| listed.contains(id));
+        for row in rows {
+            if is_news(self.observed.containers.get(&row.id), &row) {
+                self.inspections.listed(row);
+            }
+        }
+        if self.search.is_empty() {
+            let files = self.setup.files.clone();
+            self.search.spawn_blocking(move || files.task_ids());
         }
         Ok(())
     }
@@ -189,8 +220,22 @@ impl Reconciler {
                     self.tidy = true;
                     Ok(())
                 }
-                Some(finished) = self.results.1.recv() => self.finish(finished).await,
-                event = events.recv() => self.see(event, &mut events).await,
+                Some(finished) = self.results.1.recv() => {
+                    self.finish(finished);
+                    Ok(())
+                }
+                Some(results) = self.inspections.next() => {
+                    results.into_iter().for_each(|inspected| self.learn(inspected));
+                    Ok(())
+                }
+                Some(Ok(found)) = self.search.join_next() => {
+                    match found {
+                        Ok(task_ids) => self.made.extend(task_ids),
+                        Err(error) => tracing::warn!(error = %chain(&error), "look for files of tasks"),
+                    }
+                    Ok(())
+                }
+                event = events.recv() => self.see_all(event, &mut events),
                 () = sleep_until(wake) => Ok(()),
                 _ = relist.tick() => {
                     self.tidy = true;
@@ -207,7 +252,10 @@ impl Reconciler {
     fn step(&mut self) -> Plan {
         let desired = self.setup.desired.borrow_and_update().clone();
         let now = self.now();
+        self.observed.inspected = self.inspections.task_ids();
         self.observed.note(&desired, now);
+        self.backoffs
+            .retain(|id, _| self.observed.retry_at.contains_key(id));
         let before = self.observed.statuses.clone();
         let plan = plan(&desired, &self.observed, now, wall());
         for action in &plan.actions {
@@ -220,7 +268,7 @@ impl Reconciler {
             self.made.remove(&task_id);
             self.remove_files(task_id);
         }
-        if self.tidy && self.observed.busy.is_empty() {
+        if self.tidy && self.observed.busy.is_empty() && self.observed.inspected.is_empty() {
             self.tidy = false;
             self.tidy_networks();
         }
@@ -247,26 +295,23 @@ impl Reconciler {
         });
     }
 
-    async fn finish(&mut self, finished: Finished) -> Result<(), EngineError> {
+    fn finish(&mut self, finished: Finished) {
         let Finished { task_id, outcome } = finished;
         self.observed.busy.remove(&task_id);
         match outcome {
             Outcome::Look(container_id) => {
                 self.backoffs.remove(&task_id);
                 self.observed.retry_at.remove(&task_id);
-                self.look_at(BTreeSet::from([container_id])).await
+                self.inspections.changed(container_id, task_id);
             }
             Outcome::Listens => {
                 self.observed.listening.insert(task_id);
-                Ok(())
             }
             Outcome::Connected(networks) => {
                 self.observed.connected.insert(task_id, networks);
-                Ok(())
             }
             Outcome::Drained => {
                 self.observed.drained.insert(task_id);
-                Ok(())
             }
             Outcome::Ended { state, message, err } => {
                 let known = self.observed.statuses.get(&task_id).map_or(0, |s| s.state);
@@ -277,24 +322,22 @@ impl Reconciler {
                     self.observed.statuses.insert(task_id, status);
                     self.publish();
                 }
-                Ok(())
             }
-            Outcome::Again { reason } => {
-                // The first time it may be over in a moment.
-                if self.backoffs.contains_key(&task_id) {
-                    self.say_obstacle(&task_id, &reason);
-                }
-                let backoff = self.backoffs.entry(task_id.clone());
-                let backoff =
-                    backoff.or_insert(Backoff::new(Duration::from_millis(200), Duration::from_secs(10)));
-                let delay = backoff.next(rand::random());
-                tracing::warn!(task = %task_id, %reason, ?delay, "will try again");
-                self.observed
-                    .retry_at
-                    .insert(task_id, self.now() + delay.as_millis() as Millis);
-                Ok(())
-            }
+            Outcome::Again { reason } => self.try_later(task_id, &reason),
         }
+    }
+
+    fn try_later(&mut self, task_id: String, reason: &str) {
+        // A first failure may be over in a moment.
+        if self.backoffs.contains_key(&task_id) {
+            self.say_obstacle(&task_id, reason);
+        }
+        let backoff = self.backoffs.entry(task_id.clone());
+        let backoff = backoff.or_insert(Backoff::new(Duration::from_millis(200), Duration::from_secs(10)));
+        let delay = backoff.next(rand::random());
+        tracing::warn!(task = %task_id, %reason, ?delay, "will try again");
+        let at = self.now() + delay.as_millis() as Millis;
+        self.observed.retry_at.insert(task_id, at);
     }
 
     /// A task that cannot start shows why, though its node goes on trying.
@@ -312,47 +355,50 @@ impl Reconciler {
         self.setup.statuses.send_replace(statuses);
     }
 
-    /// One event and all that wait behind it: each container is looked at once.
-    async fn see(
+    /// Takes one event and all that wait behind it.
+    fn see_all(
         &mut self,
         first: Option<Event>,
         events: &mut mpsc::Receiver<Event>,
     ) -> Result<(), EngineError> {
-        let mut ids = BTreeSet::new();
-        let mut next = first;
-        loop {
-            match next {
-                Some(Event::Container(id)) => {
-                    ids.insert(id);
-                }
-                Some(Event::Died { id, code }) => {
-                    if !self.observed.end(&id, code, &self.setup.desired.borrow()) {
-                        ids.insert(id);
-                    }
-                }
-                Some(Event::Lost(error)) => return Err(error),
-                None => return Err(events::ended()),
-            }
-            match events.try_recv() {
-                Ok(event) => next = Some(event),
-                Err(_) => break,
-            }
-        }
-        self.look_at(ids).await
-    }
-
-    async fn look_at(&mut self, ids: BTreeSet<String>) -> Result<(), EngineError> {
-        for id in ids {
-            match self.setup.engine.container(&id).await? {
-                Some(container) => {
-                    self.observed.containers.insert(id, container);
-                }
-                None => {
-                    self.tidy |= self.observed.containers.remove(&id).is_some();
-                }
-            }
+        self.see(first.ok_or_else(events::ended)??);
+        while let Ok(event) = events.try_recv() {
+            self.see(event?);
         }
         Ok(())
+    }
+
+    /// The Engine tells of a container's end before it takes the container's network down, and answers no inspection meanwhile.
+    /// The event itself counts then, unless the answer of an earlier inspection could still overwrite it.
+    fn see(&mut self, event: ContainerEvent) {
+        let id = event.container_id;
+        let exit_code = event.exit_code.filter(|_| event.action == "die");
+        if let Some(code) = exit_code
+            && !self.inspections.is_under_way(&id)
+            && self.observed.end(&id, code, &self.setup.desired.borrow())
+        {
+            return;
+        }
+        self.inspections.changed(id, event.task_id);
+    }
+
+    /// A container that cannot be inspected never counts as gone: a second one would start on its volumes.
+    fn learn(&mut self, inspected: Inspected) {
+        let containers = &mut self.observed.containers;
+        match inspected.answer {
+            Ok(Some(container)) => {
+                containers.insert(container.id.clone(), container);
+            }
+            Ok(None) => self.tidy |= containers.remove(&inspected.container_id).is_some(),
+            Err(error) => match inspected.row {
+                Some(row) => {
+                    tracing::warn!(task = %inspected.task_id, error = %chain(&error), "only the list tells of this container");
+                    let container = without_inspection(containers.get(&row.id), row);
+                    containers.insert(inspected.container_id, container);
+                }
+                None => self.try_later(inspected.task_id, &chain(&error)),
+            },
+        }
     }
 
     /// While an ended container is kept, what it mounts from disk stays with it. What cannot be removed now is found again

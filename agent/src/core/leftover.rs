@@ -17,7 +17,7 @@ pub fn leftover(made: &BTreeSet<String>, desired: &Desired, observed: &Observed)
             let containers = observed.containers.values().filter(|c| c.task_id == *id);
             containers.map(|c| &c.phase)
         };
-        if observed.busy.contains(id) || phases().any(|p| matches!(p, Phase::Running { .. })) {
+        if observed.awaits_engine(id) || phases().any(|p| matches!(p, Phase::Running { .. })) {
             return true;
         }
         match tasks.get(id) {

@@ -67,6 +67,8 @@ pub struct Observed {
     pub connected: BTreeMap<String, BTreeSet<String>>,
     /// Tasks with an action in flight.
     pub busy: BTreeSet<String>,
+    /// Tasks whose container is being inspected: `containers` may be out of date for them.
+    pub inspected: BTreeSet<String>,
     /// Not before: tasks whose last action got no answer from the Engine.
     pub retry_at: BTreeMap<String, Millis>,
 }
@@ -176,6 +178,11 @@ impl Observed {
         true
     }
 
+    /// Whether a call to the Engine about this task is under way.
+    pub fn awaits_engine(&self, task_id: &str) -> bool {
+        self.busy.contains(task_id) || self.inspected.contains(task_id)
+    }
+
     /// The greater of what this node said and what the managers know.
     pub fn state_of(&self, task: &TaskItem) -> i32 {
         let said = self.statuses.get(&task.id).map_or(0, |s| s.state);
@@ -216,7 +223,7 @@ pub fn plan(desired: &Desired, observed: &Observed, now: Millis, wall: Timestamp
 }
 
 fn free(observed: &Observed, id: &str, now: Millis, plan: &mut Plan) -> bool {
-    if observed.busy.contains(id) {
+    if observed.awaits_engine(id) {
         return false;
     }
     match observed.retry_at.get(id) {

@@ -1,7 +1,7 @@
 //! Calls to the node's Docker Engine: how long each may take, which API versions are used, and the errors when the Engine does
 //! not answer. Also what the node reports of its Engine: platform, CPUs, memory, labels, plugins, generic resources.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use bollard::errors::Error as BollardError;
 use bollard::models::{
-    ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum,
-    GenericResourcesInner, HealthStatusEnum, LocalNodeState, NetworkConnectRequest, NetworkDisconnectRequest,
+    ContainerSummary, GenericResourcesInner, LocalNodeState, NetworkConnectRequest, NetworkDisconnectRequest,
     PluginsInfo,
 };
 use bollard::query_parameters::*;
@@ -18,13 +17,14 @@ use bollard::{ClientVersion, Docker};
 use futures_util::{Stream, StreamExt};
 use skep_control::model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
 
-use crate::core::plan::{Container, Health, Phase};
+use crate::core::plan::Container;
 
 pub mod create;
 pub mod image;
 pub mod networks;
 pub mod own_image;
 pub mod pulls;
+mod state;
 
 use create::{Creation, label};
 
@@ -246,33 +246,17 @@ impl Engine {
         within("list", "containers", READ, call).await
     }
 
-    /// All containers of tasks, also of a swarm that this node has forgotten. Of `known` ones that had exited and still
-    /// have, nothing new is asked: most are the history of tasks.
-    pub async fn containers(
-        &self,
-        known: &BTreeMap<String, Container>,
-    ) -> Result<BTreeMap<String, Container>, EngineError> {
-        let mut found = BTreeMap::new();
-        for summary in self.list(Some(label::TASK_ID)).await? {
-            let Some(id) = summary.id else { continue };
-            let exited = summary.state == Some(ContainerSummaryStateEnum::EXITED);
-            let before = known
-                .get(&id)
-                .filter(|c| exited && matches!(c.phase, Phase::Exited { .. }));
-            if let Some(container) = before {
-                found.insert(id, container.clone());
-            } else if let Some(container) = self.container(&id).await? {
-                found.insert(id, container);
-            }
-        }
-        Ok(found)
+    /// The rows of all containers of tasks, also of a swarm that this node has forgotten. Rows have no process id.
+    pub async fn task_rows(&self) -> Result<Vec<Container>, EngineError> {
+        let rows = self.list(Some(label::TASK_ID)).await?;
+        Ok(rows.into_iter().filter_map(state::listed).collect())
     }
 
     /// One container, if it is there and belongs to a task.
     pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
         let docker = self.client("inspect", id)?;
         match within("inspect", id, READ, docker.inspect_container(id, None)).await {
-            Ok(answer) => Ok(read(answer)),
+            Ok(answer) => Ok(state::inspected(answer)),
             Err(error) if error.status() == Some(404) => Ok(None),
             Err(error) => Err(error),
         }
@@ -474,33 +458,6 @@ fn failed(operation: &'static str, object: &str, source: BollardError) -> Engine
             source: Box::new(source),
         },
     }
-}
-
-fn read(answer: ContainerInspectResponse) -> Option<Container> {
-    let task_id = answer.config?.labels?.remove(label::TASK_ID)?;
-    let state = answer.state.unwrap_or_default();
-    use ContainerStateStatusEnum as Status;
-    let phase = match state.status {
-        Some(Status::CREATED) => Phase::Created,
-        Some(Status::RUNNING | Status::PAUSED | Status::RESTARTING | Status::STOPPING) => Phase::Running {
-            pid: state.pid.unwrap_or(0),
-        },
-        _ => Phase::Exited {
-            code: state.exit_code.unwrap_or(0),
-        },
-    };
-    let health = match state.health.and_then(|h| h.status) {
-        None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => Health::Unchecked,
-        Some(HealthStatusEnum::STARTING) => Health::Starting,
-        Some(HealthStatusEnum::HEALTHY) => Health::Healthy,
-        Some(HealthStatusEnum::UNHEALTHY) => Health::Unhealthy,
-    };
-    Some(Container {
-        id: answer.id?,
-        task_id,
-        phase,
-        health,
-    })
 }
 
 /// `Type/Name` pairs in Swarm's order, the driver of overlay networks among them (moby

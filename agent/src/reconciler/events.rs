@@ -4,20 +4,10 @@ use bollard::errors::Error as BollardError;
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
 
-use crate::io::docker::{Engine, EngineError};
+use crate::io::docker::{ContainerEvent, Engine, EngineError};
 
-#[derive(Debug)]
-pub enum Event {
-    /// Something happened to this container of a task.
-    Container(String),
-    /// Its process ended so. The Engine tells this before it takes the container's network down, and answers no question
-    /// about the container meanwhile.
-    Died {
-        id: String,
-        code: i64,
-    },
-    Lost(EngineError),
-}
+/// An event of a task's container, or why the stream of events broke.
+pub type Event = Result<ContainerEvent, EngineError>;
 
 /// Starts to follow. The queue holds 256 events; when it is full the Engine's stream waits.
 pub fn follow(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> {
@@ -30,18 +20,10 @@ pub fn follow(engine: &Engine) -> Result<mpsc::Receiver<Event>, EngineError> {
                 event = stream.next() => event,
                 () = sender.closed() => return,
             };
-            let event = match event {
-                Some(Ok(event)) if event.task_id.is_empty() => continue,
-                Some(Ok(event)) => match event.exit_code.filter(|_| event.action == "die") {
-                    Some(code) => Event::Died {
-                        id: event.container_id,
-                        code,
-                    },
-                    None => Event::Container(event.container_id),
-                },
-                Some(Err(error)) => Event::Lost(error),
-                None => return,
-            };
+            let Some(event) = event else { return };
+            if event.as_ref().is_ok_and(|event| event.task_id.is_empty()) {
+                continue;
+            }
             if sender.send(event).await.is_err() {
                 return;
             }

@@ -1,39 +1,56 @@
-//! Which container is next when many are to be created and started at once: starting goes before creating. How many at a time:
-//! `reconciler.rs`.
+//! Which call to the Docker Engine is next when many are due at once: starting a container goes before creating one. How many at a
+//! time: `reconciler.rs`, `inspections.rs`.
 //!
 //! The first of a thousand new tasks should serve before the last one exists. Too many calls at a time would stall the machine.
 
-use tokio::sync::{Mutex, Semaphore, SemaphorePermit, watch};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 pub struct Turns {
-    permits: Semaphore,
-    /// How many wait to start a container.
+    permits: Arc<Semaphore>,
+    /// A call that takes longer goes on without its turn: calls that hang must not stop all others.
+    longest: Duration,
+    /// How many calls wait to start a container.
     starting: watch::Sender<usize>,
-    /// The one among those who make containers that may ask for a permit: all others wait behind it.
+    /// Held by the only creating call that may ask for a permit. The other creating calls wait behind it.
     front: Mutex<()>,
 }
 
+/// Ends when it is dropped, or when its time is over.
+pub struct Turn {
+    _holder: AbortOnDropHandle<()>,
+}
+
 impl Turns {
-    pub fn new(permits: usize) -> Self {
+    pub fn new(permits: usize, longest: Duration) -> Self {
         Self {
-            permits: Semaphore::new(permits),
+            permits: Arc::new(Semaphore::new(permits)),
+            longest,
             starting: watch::Sender::new(0),
             front: Mutex::new(()),
         }
     }
 
-    pub async fn to_start(&self) -> SemaphorePermit<'_> {
-        let _waiting = Waiting::new(&self.starting);
-        self.permit().await
+    /// A turn in the order of arrival.
+    pub async fn next(&self) -> Turn {
+        self.turn(self.permit().await)
     }
 
-    pub async fn to_create(&self) -> SemaphorePermit<'_> {
+    pub async fn to_start(&self) -> Turn {
+        let _waiting = Waiting::new(&self.starting);
+        self.next().await
+    }
+
+    pub async fn to_create(&self) -> Turn {
         let _front = self.front.lock().await;
         let mut starting = self.starting.subscribe();
         loop {
             let permit = self.permit().await;
             if *starting.borrow_and_update() == 0 {
-                return permit;
+                return self.turn(permit);
             }
             drop(permit);
             // The sender lives as long as `self`.
@@ -41,10 +58,21 @@ impl Turns {
         }
     }
 
-    async fn permit(&self) -> SemaphorePermit<'_> {
-        match self.permits.acquire().await {
+    async fn permit(&self) -> OwnedSemaphorePermit {
+        match self.permits.clone().acquire_owned().await {
             Ok(permit) => permit,
             Err(_) => unreachable!("nobody closes the semaphore"),
+        }
+    }
+
+    fn turn(&self, permit: OwnedSemaphorePermit) -> Turn {
+        let over = tokio::time::sleep(self.longest);
+        let holder = tokio::spawn(async move {
+            over.await;
+            drop(permit);
+        });
+        Turn {
+            _holder: AbortOnDropHandle::new(holder),
         }
     }
 }
@@ -67,8 +95,6 @@ impl Drop for Waiting<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tokio::sync::mpsc;
     use tokio::task::yield_now;
 
@@ -76,7 +102,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_start_goes_before_all_that_are_made() {
-        let turns = Arc::new(Turns::new(1));
+        let turns = Arc::new(Turns::new(1, Duration::from_secs(3600)));
         let held = turns.to_create().await;
         let (sender, mut order) = mpsc::unbounded_channel();
         for number in 0..3 {

@@ -1,0 +1,79 @@
+//! What the Docker Engine's list of containers adds to what the node knows: which containers need an inspection, and what counts
+//! if the inspection fails.
+//!
+//! The Engine answers the list from a copy in memory. An inspection waits for the container's lock, which a start holds for as long
+//! as a volume's server does not answer.
+
+use super::plan::{Container, Phase};
+
+/// Whether the row of the list tells something new about the container.
+pub fn is_news(known: Option<&Container>, row: &Container) -> bool {
+    match (known.map(|known| (&known.phase, known.health)), &row.phase) {
+        (Some((Phase::Created, _)), Phase::Created) => false,
+        // The row of an exited container has no health.
+        (Some((Phase::Exited { .. }, _)), Phase::Exited { .. }) => false,
+        // Without a process id, the known state is itself only a row.
+        (Some((Phase::Running { pid }, health)), Phase::Running { .. }) => *pid == 0 || health != row.health,
+        _ => true,
+    }
+}
+
+/// The state of a container that is listed but cannot be inspected.
+pub fn without_inspection(known: Option<&Container>, row: Container) -> Container {
+    let Some(known) = known else { return row };
+    match (&known.phase, &row.phase) {
+        // The event of a container's end comes before the list shows the end.
+        (Phase::Exited { .. }, _) => known.clone(),
+        (Phase::Running { .. }, Phase::Running { .. }) => Container {
+            phase: known.phase.clone(),
+            ..row
+        },
+        (Phase::Running { .. }, Phase::Exited { .. }) => Container {
+            health: known.health,
+            ..row
+        },
+        (Phase::Running { .. }, Phase::Created) => known.clone(),
+        (Phase::Created, _) => row,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::plan::Health::{self, Healthy, Unchecked, Unhealthy};
+    use crate::core::plan::Phase::{Created, Exited, Running};
+
+    fn container(phase: Phase, health: Health) -> Container {
+        Container {
+            id: "c1".into(),
+            task_id: "t1".into(),
+            phase,
+            health,
+        }
+    }
+
+    #[test]
+    fn only_a_row_that_differs_needs_an_inspection() {
+        let known = container(Running { pid: 7 }, Healthy);
+        let row = container(Running { pid: 0 }, Healthy);
+        assert!(!is_news(Some(&known), &row));
+        assert!(is_news(None, &row));
+        assert!(is_news(Some(&row), &row));
+        assert!(is_news(Some(&known), &container(Running { pid: 0 }, Unhealthy)));
+        let ended = container(Exited { code: 1 }, Unchecked);
+        assert!(is_news(Some(&known), &ended));
+        assert!(!is_news(Some(&container(Exited { code: 1 }, Unhealthy)), &ended));
+    }
+
+    #[test]
+    fn a_row_moves_a_container_only_forward_and_keeps_what_rows_lack() {
+        let sick = container(Running { pid: 7 }, Unhealthy);
+        let after =
+            |known: &Container, phase, health| without_inspection(Some(known), container(phase, health));
+        assert_eq!(after(&sick, Running { pid: 0 }, Unhealthy), sick);
+        assert_eq!(after(&sick, Created, Unchecked), sick);
+        let ended = after(&sick, Exited { code: 1 }, Unchecked);
+        assert_eq!(ended, container(Exited { code: 1 }, Unhealthy));
+        assert_eq!(after(&ended, Running { pid: 0 }, Healthy), ended);
+    }
+}

@@ -1,0 +1,100 @@
+//! Reads the state of a task's container from the Docker Engine's answers: from an inspection, or from a row of the list.
+
+use bollard::models::{
+    ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum,
+    HealthStatusEnum,
+};
+
+use super::create::label;
+use crate::core::plan::{Container, Health, Phase};
+
+/// `None` for a container that belongs to no task.
+pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
+    let task_id = answer.config?.labels?.remove(label::TASK_ID)?;
+    let state = answer.state.unwrap_or_default();
+    use ContainerStateStatusEnum as Status;
+    let phase = match state.status {
+        Some(Status::CREATED) => Phase::Created,
+        Some(Status::RUNNING | Status::PAUSED | Status::RESTARTING | Status::STOPPING) => Phase::Running {
+            pid: state.pid.unwrap_or(0),
+        },
+        _ => Phase::Exited {
+            code: state.exit_code.unwrap_or(0),
+        },
+    };
+    let health = match state.health.and_then(|h| h.status) {
+        None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => Health::Unchecked,
+        Some(HealthStatusEnum::STARTING) => Health::Starting,
+        Some(HealthStatusEnum::HEALTHY) => Health::Healthy,
+        Some(HealthStatusEnum::UNHEALTHY) => Health::Unhealthy,
+    };
+    Some(Container {
+        id: answer.id?,
+        task_id,
+        phase,
+        health,
+    })
+}
+
+/// `None` for a container that belongs to no task. A row has no process id (0 stands for it). Health and exit code are in the
+/// row's text, such as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
+pub fn listed(row: ContainerSummary) -> Option<Container> {
+    let task_id = row.labels?.remove(label::TASK_ID)?;
+    let text = row.status.unwrap_or_default();
+    let remark = text.split(['(', ')']).nth(1).unwrap_or_default();
+    use ContainerSummaryStateEnum as State;
+    let phase = match row.state {
+        Some(State::CREATED) => Phase::Created,
+        Some(State::EXITED | State::DEAD | State::REMOVING) => Phase::Exited {
+            code: remark.parse().unwrap_or(UNKNOWN_EXIT),
+        },
+        _ => Phase::Running { pid: 0 },
+    };
+    let health = match remark {
+        "health: starting" => Health::Starting,
+        "healthy" => Health::Healthy,
+        "unhealthy" => Health::Unhealthy,
+        _ => Health::Unchecked,
+    };
+    Some(Container {
+        id: row.id?,
+        task_id,
+        phase,
+        health,
+    })
+}
+
+/// Docker's exit code for a container whose real exit code is lost (moby daemon/daemon.go `restore`).
+const UNKNOWN_EXIT: i64 = 255;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_row_of_the_list_tells_health_and_exit_code() {
+        let read = |state: &str, status: &str| {
+            let row = json!({"Id": "c1", "Labels": {label::TASK_ID: "t1"}, "State": state, "Status": status});
+            let container = listed(serde_json::from_value(row).unwrap()).unwrap();
+            (container.phase, container.health)
+        };
+        let running = |health| (Phase::Running { pid: 0 }, health);
+        let exited = |code| (Phase::Exited { code }, Health::Unchecked);
+        assert_eq!(read("created", "Created"), (Phase::Created, Health::Unchecked));
+        assert_eq!(read("running", "Up 2 minutes"), running(Health::Unchecked));
+        assert_eq!(
+            read("running", "Up 1 second (health: starting)"),
+            running(Health::Starting)
+        );
+        assert_eq!(
+            read("running", "Up 2 hours (unhealthy)"),
+            running(Health::Unhealthy)
+        );
+        assert_eq!(read("paused", "Up 2 hours (Paused)"), running(Health::Unchecked));
+        assert_eq!(read("exited", "Exited (0) 5 seconds ago"), exited(0));
+        assert_eq!(read("exited", "Exited (137) 5 seconds ago"), exited(137));
+        assert_eq!(read("dead", "Dead"), exited(UNKNOWN_EXIT));
+    }
+}

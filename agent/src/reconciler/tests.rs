@@ -1,0 +1,174 @@
+//! The reconciler's loop against a scripted Docker Engine, on a paused clock.
+
+mod engine;
+
+use skep_control::model::TaskState::{Assigned, Failed, Running, Starting};
+use skep_control::model::{Items, TaskItem};
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use engine::{Fault, ScriptedEngine};
+
+/// Of the paused clock. Shorter than one call that hangs, where a test says "at once".
+const AT_ONCE: Duration = Duration::from_secs(5);
+const SOME_LISTS: Duration = Duration::from_secs(45);
+
+struct Node {
+    engine: ScriptedEngine,
+    desired: watch::Sender<Desired>,
+    statuses: watch::Receiver<Statuses>,
+    engine_problem: watch::Receiver<String>,
+    _directory: TempDir,
+}
+
+impl Node {
+    /// `running`: tasks whose containers ran before the agent started, with their faults.
+    fn start(running: &[(&str, Option<Fault>)]) -> Node {
+        // The paused clock jumps to the next timer even while bytes wait in a socket. This timer keeps the jumps short.
+        tokio::spawn(async {
+            loop {
+                sleep(Duration::from_millis(10)).await;
+            }
+        });
+        let (directory, engine) = (tempfile::tempdir().unwrap(), ScriptedEngine::default());
+        let path = directory.path();
+        engine.serve(&path.join("engine.sock"));
+        let desired = watch::Sender::new(Desired {
+            node_id: "n1".into(),
+            complete: true,
+            ..Desired::default()
+        });
+        let (statuses, engine_problem) = (watch::Sender::default(), watch::Sender::default());
+        let setup = Setup {
+            engine: Engine::new(path.join("engine.sock")),
+            files: TaskFiles::new(&path.join("state"), &path.join("run")),
+            sockets: Sockets::default(),
+            gateway: GatewayFiles::new(&path.join("state"), &path.join("run")),
+            desired: desired.subscribe(),
+            network: watch::Sender::default().subscribe(),
+            network_error: watch::Sender::default().subscribe(),
+            statuses: statuses.clone(),
+            engine_problem: engine_problem.clone(),
+            description: watch::Sender::default(),
+            shutdown: CancellationToken::new(),
+        };
+        let node = Node {
+            engine,
+            desired,
+            statuses: statuses.subscribe(),
+            engine_problem: engine_problem.subscribe(),
+            _directory: directory,
+        };
+        for (id, fault) in running {
+            node.engine.script().set(id, "running", "start");
+            node.assign(id, Running, *fault);
+        }
+        tokio::spawn(run(setup));
+        node
+    }
+
+    fn assign(&self, id: &str, observed: TaskState, fault: Option<Fault>) {
+        let fault = fault.map(|fault| (id.to_string(), fault));
+        self.engine.script().faults.extend(fault);
+        let mut task = TaskItem {
+            id: id.to_string(),
+            desired_state: Running as i32,
+            observed_state: observed as i32,
+            ..TaskItem::default()
+        };
+        task.spec.container.image = format!("image@sha256:{}", "0".repeat(64));
+        self.change(|items| items.put(task));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Items)) {
+        self.desired
+            .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
+    }
+
+    async fn reaches(&self, id: &str, state: TaskState, within: Duration) -> TaskStatus {
+        let mut statuses = self.statuses.clone();
+        let reached = statuses.wait_for(|statuses| statuses.get(id).is_some_and(|s| s.state() == state));
+        let status = timeout(within, reached)
+            .await
+            .map(|statuses| statuses.unwrap()[id].clone());
+        status.unwrap_or_else(|_| panic!("{id} is not {state:?}: {:?}", *self.statuses.borrow()))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn containers_whose_inspection_hangs_delay_no_other_task() {
+    let stuck: Vec<String> = (0..10).map(|n| format!("stuck{n}")).collect();
+    let mut running: Vec<_> = stuck.iter().map(|id| (id.as_str(), Some(Fault::Hangs))).collect();
+    running.push(("victim", None));
+    let node = Node::start(&running);
+    node.assign("new", Assigned, None);
+    node.reaches("new", Running, AT_ONCE).await;
+    sleep(SOME_LISTS).await;
+    node.engine.script().set("victim", "exited", "die");
+    node.reaches("victim", Failed, AT_ONCE).await;
+    assert_eq!(*node.engine_problem.borrow(), "");
+    assert_eq!(
+        node.engine.count("GET /events"),
+        1,
+        "the Engine never counted as lost"
+    );
+    assert_eq!(node.engine.count("POST /containers/create"), 1);
+    assert!(stuck.iter().all(|id| !node.statuses.borrow().contains_key(id)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn starts_that_hang_make_room_for_others_and_say_why_they_wait() {
+    let node = Node::start(&[]);
+    for n in 0..parallel_starts() {
+        node.assign(&format!("stuck{n}"), Assigned, Some(Fault::StartHangs));
+    }
+    node.reaches("stuck0", Starting, AT_ONCE).await;
+    sleep(AT_ONCE).await;
+    node.assign("new", Assigned, None);
+    node.reaches("new", Running, LONGEST_TURN + AT_ONCE).await;
+    sleep(Duration::from_secs(150)).await;
+    let status = node.reaches("stuck0", Starting, AT_ONCE).await;
+    assert!(
+        status.err.contains("no answer from the Docker Engine"),
+        "{status:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_cannot_be_inspected_still_ends_and_is_removed() {
+    let node = Node::start(&[("damaged", Some(Fault::InspectFails))]);
+    sleep(AT_ONCE).await;
+    assert!(node.statuses.borrow().is_empty());
+    // No event tells of this end.
+    node.engine.script().states.insert("damaged".into(), "exited");
+    let status = node.reaches("damaged", Failed, SOME_LISTS).await;
+    assert_eq!(status.err, "task: non-zero exit (137)");
+    node.change(|items| items.tasks.clear());
+    sleep(AT_ONCE).await;
+    assert!(node.engine.script().states.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_list_inspects_no_container_that_has_not_changed() {
+    let node = Node::start(&[("calm", None)]);
+    sleep(SOME_LISTS).await;
+    assert!(node.engine.count("GET /containers/json") > 2);
+    assert_eq!(node.engine.count("GET /containers/calm/json"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_happened_while_no_events_came_is_found() {
+    let node = Node::start(&[("ends", None), ("vanishes", None), ("stays", None)]);
+    sleep(Duration::from_secs(1)).await;
+    {
+        let mut script = node.engine.script();
+        script.followers.clear();
+        script.set("ends", "exited", "die");
+        script.states.remove("vanishes");
+    }
+    node.reaches("ends", Failed, AT_ONCE).await;
+    let status = node.reaches("vanishes", Failed, AT_ONCE).await;
+    assert!(status.err.starts_with("No such container"), "{status:?}");
+    assert!(!node.statuses.borrow().contains_key("stays"));
+}
