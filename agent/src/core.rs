@@ -5,6 +5,7 @@
 //! - [`desired`]: what this node is asked to be.
 //! - [`plan`]: what to do next about it.
 //! - [`listing`]: what the Engine's list of containers adds to what the node knows.
+//! - [`reports`]: which states of tasks the managers are told.
 //! - [`finding`]: what is wrong with this node.
 //! - [`faults`]: what is wrong in the swarm.
 //! - [`leftover`]: what was made for tasks and is no longer needed.
@@ -35,6 +36,7 @@ pub mod names;
 pub mod overview;
 pub mod payloads;
 pub mod plan;
+pub mod reports;
 pub mod resolv;
 pub mod role;
 pub mod room;

@@ -1,16 +1,16 @@
 //! The node's connection to a manager: receives assignments, and sends the states of tasks and the problems of this node
 //! (`Status.Message` in `docker node inspect`). How soon a report is sent again, and which problems keep new tasks away. How the
-//! state of a task is determined: `core/plan.rs`.
+//! state of a task is determined: `core/plan.rs`; which states are reported: `core/reports.rs`.
 //!
 //! Reads the session's events, `watch<Statuses>`, the network's applied index, the node's description and what keeps it from
 //! working; writes the ledger, `watch<Desired>` and the list of managers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_control::manager::{ControlError, Manager};
-use skep_control::model::{Managers, NodeDescription, TaskReport, TaskState, TaskStatus};
+use skep_control::model::{Managers, NodeDescription};
 use skep_control::rpc::client::{NodeMessage, Reach, SessionConfig, SessionEvent, SessionHandle, session};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::common::{Duty, Link};
 use crate::core::desired::Desired;
 use crate::core::finding::Finding;
+use crate::core::reports::Reported;
 use crate::io::seen::SeenFile;
 use crate::logs::Logs;
 use crate::network::Network;
@@ -61,10 +62,7 @@ pub struct Setup {
 struct Session {
     setup: Setup,
     connected: bool,
-    /// State last reported of each task in this session.
-    sent: BTreeMap<String, i32>,
-    /// What the managers were told in this session that keeps a task from starting.
-    obstacles: BTreeMap<String, String>,
+    reported: Reported,
     acknowledged: u64,
     /// The node has something new to say of itself, and nobody listened.
     is_greeting_due: bool,
@@ -78,8 +76,7 @@ pub async fn run(mut setup: Setup) {
     let mut session = Session {
         setup,
         connected: false,
-        sent: BTreeMap::new(),
-        obstacles: BTreeMap::new(),
+        reported: Reported::default(),
         acknowledged: 0,
         is_greeting_due: false,
     };
@@ -146,7 +143,7 @@ impl Session {
                 Ok(()) = changed(&mut reach) => self.greet(&handle).await,
                 _ = resend.tick() => {
                     self.setup.storage.look().await;
-                    self.sent.clear();
+                    self.reported.forget_unconfirmed(&self.setup.desired.borrow().items);
                     self.report(&handle).await
                 }
             };
@@ -161,8 +158,7 @@ impl Session {
             SessionEvent::Connected { manager } => {
                 tracing::info!(%manager, "in session");
                 self.connected = true;
-                self.sent.clear();
-                self.obstacles.clear();
+                self.reported = Reported::default();
                 self.acknowledged = 0;
                 self.setup.link.send_replace(Link {
                     manager: Some(manager),
@@ -237,37 +233,13 @@ impl Session {
             return Ok(());
         }
         let statuses = self.setup.statuses.borrow_and_update().clone();
-        let desired = self.setup.desired.borrow().clone();
-        let mut reports = Vec::new();
-        for task in desired.items.tasks.values() {
-            let Some(status) = statuses.get(&task.id) else {
-                continue;
-            };
-            let known = self
-                .sent
-                .get(&task.id)
-                .copied()
-                .unwrap_or(0)
-                .max(task.observed_state);
-            if status.state > known || self.is_new_obstacle(&task.id, status, known) {
-                self.sent.insert(task.id.clone(), status.state);
-                self.obstacles.insert(task.id.clone(), status.err.clone());
-                reports.push(TaskReport {
-                    task_id: task.id.clone(),
-                    status: status.clone(),
-                });
-            }
-        }
+        let reports = self
+            .reported
+            .take_due(&self.setup.desired.borrow().items, &statuses);
         if reports.is_empty() {
             return Ok(());
         }
         send(handle, NodeMessage::Report(reports)).await
-    }
-
-    /// Whether a task that the managers know to be on its way is kept from starting by something they do not know.
-    fn is_new_obstacle(&self, task_id: &str, status: &TaskStatus, known: i32) -> bool {
-        let is_stuck = status.state == known && known < TaskState::Running as i32 && !status.err.is_empty();
-        is_stuck && self.obstacles.get(task_id) != Some(&status.err)
     }
 
     async fn acknowledge(&mut self, handle: &SessionHandle) -> Result<(), String> {
