@@ -153,10 +153,10 @@ impl Keys {
         self.pairs.last()
     }
 
-    /// Whether it is time for a new key pair.
+    /// Whether it is time for a new key pair. A pair that was made while the clock was far ahead counts as old, too.
     pub fn is_old(&self, now_s: u64) -> bool {
         self.newest()
-            .is_none_or(|pair| now_s.saturating_sub(pair.made_s) >= LIFE_S)
+            .is_none_or(|pair| now_s.abs_diff(pair.made_s) >= LIFE_S)
     }
 
     /// Begins to replace the key pair; `false`: one is being replaced already.
@@ -187,7 +187,7 @@ impl Keys {
             return reached;
         }
         // They send by the newest key once they have a session with it.
-        let is_over = reached && now_s.saturating_sub(self.since_s) >= LAST_S;
+        let is_over = reached && now_s.abs_diff(self.since_s) >= LAST_S;
         if is_over {
             self.pairs.remove(0);
         }
@@ -311,5 +311,14 @@ mod tests {
         };
         assert!(!is_needed(&Items::from_iter([network(false), peer(2, &[])])));
         assert!(is_needed(&Items::from_iter([network(true)])));
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_keeps_no_key_pair_for_years() {
+        let (now_s, ahead_s) = (1_800_000_000, 1_900_000_000);
+        let mut keys = Keys::new(&PrivateKey::new([1; 32]), ahead_s);
+        assert!(!keys.is_old(ahead_s - 60) && keys.is_old(now_s));
+        assert!(keys.renew(&PrivateKey::new([2; 32]), ahead_s) && keys.advance(true, ahead_s));
+        assert!(keys.advance(true, now_s) && keys.pairs.len() == 1);
     }
 }
