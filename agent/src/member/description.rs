@@ -50,7 +50,8 @@ async fn follow(
     let mut changes = std::pin::pin!(engine.changes()?);
     let mut due = Instant::now() + PERIOD;
     loop {
-        let drivers = system::plugin_files();
+        let drivers = tokio::task::spawn_blocking(system::plugin_files).await;
+        let drivers = drivers.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         let is_new = drivers != *known;
         if is_new {
             engine.find_volume_drivers().await?;

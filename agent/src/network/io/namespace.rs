@@ -10,7 +10,8 @@ use std::thread;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::block_in_place;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} the network namespace {path}: {source}")]
@@ -153,10 +154,12 @@ fn make(path: &Path) -> io::Result<()> {
     })
 }
 
-/// A thread of its own, which ends in whatever namespace it went to.
+/// Runs `work` on a thread of its own, which ends in whatever namespace it went to. The runtime's other tasks go on meanwhile.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    thread::scope(|scope| match scope.spawn(work).join() {
-        Ok(done) => done,
-        Err(panic) => std::panic::resume_unwind(panic),
-    })
+    let run = || thread::scope(|scope| scope.spawn(work).join());
+    let ended = match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => block_in_place(run),
+        _ => run(),
+    };
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
 use crate::network::core::fixed::RESOLVER;
@@ -72,7 +71,7 @@ async fn lead(namespace: &Path) -> Result<(), SandboxError> {
 }
 
 fn route_localnet(namespace: &Path, allow: bool) -> Result<(), SandboxError> {
-    block_in_place(|| namespace::inside(namespace, || sysctl::route_localnet("all", allow)))??;
+    namespace::inside(namespace, || sysctl::route_localnet("all", allow))??;
     Ok(())
 }
 
