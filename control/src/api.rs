@@ -140,10 +140,9 @@ pub async fn serve(
 }
 
 async fn serve_relayed(api: Arc<Api>, mut stream: UnixStream) {
-    match tokio::time::timeout(SHUTDOWN_GRACE, stream.read_u32()).await {
-        Ok(Ok(uid)) => serve_connection(api, stream, Caller::Relayed(uid)).await,
-        Ok(Err(error)) => tracing::debug!(%error, "the relay did not say whose connection it has"),
-        Err(_) => tracing::debug!("the relay did not say in time whose connection it has"),
+    match stream.read_u32().await {
+        Ok(uid) => serve_connection(api, stream, Caller::Relayed(uid)).await,
+        Err(error) => tracing::debug!(%error, "the relay did not say whose connection it has"),
     }
 }
 

@@ -1,24 +1,32 @@
 //! `docker version`, `docker info` and `/_ping`: adds Skep's version and the swarm's state to the Engine's answer.
 //! The content of `Swarm` in `docker info`: `api/swarm.rs`. API versions: `api/core/version.rs`.
 
+use std::time::Duration;
+
 use hyper::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, PRAGMA};
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::Api;
 use super::answer::{Answer, empty_body, full_body, json as json_answer, ok};
 use super::core::version::{ApiVersion, OLDEST, advertised};
 use crate::daemon::Membership;
 
+/// How long `/_ping` waits for the first answer of the Engine. Commands about the swarm must work without the Engine.
+const PATIENCE: Duration = Duration::from_secs(2);
+
 /// What `/_ping` and `/version` say, and every answer's `Api-Version`. Does not wait for the Engine.
 pub fn advertised_now(api: &Api) -> ApiVersion {
     advertised(api.engine.last_range().map(|range| range.newest))
 }
 
-/// Asks the Engine for its versions if that was long ago; while it is down the last answer counts.
+/// Asks the Engine for its versions if that was long ago. While the Engine is down or hangs, the last answer counts.
 async fn refresh(api: &Api) {
-    if let Err(error) = api.engine.range().await {
-        tracing::debug!(%error, "asking the Engine for its version");
+    match timeout(PATIENCE, api.engine.range()).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => tracing::debug!(%error, "asking the Engine for its version"),
+        Err(_) => tracing::debug!("the Engine has not told its version yet"),
     }
 }
 

@@ -6,7 +6,7 @@
 //! Engine is noticed at once.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,12 +27,13 @@ use crate::api::core::version::ApiVersion;
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
-/// How long the Engine may take to answer a question of ours (passed-on requests have no deadline: their clients have).
-const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
-/// How long the Engine may take to say its version: others wait for that.
-const VERSION_DEADLINE: Duration = Duration::from_secs(2);
+/// When Skep gives up a question that it asks for a client. A busy Engine may be very slow, and its own clients would wait, too; this
+/// limit only ends requests whose clients have left. Passed-on requests have no limit.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(600);
 /// After this an Engine is asked for its version again: it may have been upgraded.
 const VERSION_AGE: Duration = Duration::from_secs(30);
+/// How long a request waits for that new answer before it goes on with the last one.
+const VERSION_WAIT: Duration = Duration::from_millis(500);
 /// Bytes of an answer that is read whole.
 const ANSWER_LIMIT: usize = 64 << 20;
 
@@ -72,16 +73,17 @@ struct Known {
     range: Option<EngineRange>,
 }
 
+#[derive(Clone)]
 pub struct Engine {
     socket: PathBuf,
-    known: Mutex<Known>,
+    known: Arc<Mutex<Known>>,
 }
 
 impl Engine {
     pub fn new(socket: PathBuf) -> Engine {
         Engine {
             socket,
-            known: Mutex::new(Known::default()),
+            known: Arc::default(),
         }
     }
 
@@ -177,19 +179,27 @@ impl Engine {
         change(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// The versions that the Engine speaks; asks it when the last answer is old.
+    /// The versions that the Engine speaks. Only an Engine that has never answered is waited for. An old answer is renewed in the
+    /// background.
     pub async fn range(&self) -> Result<EngineRange, EngineError> {
         let Known { asked, range } = self.known();
-        if let (Some(asked), Some(range)) = (asked, range)
-            && asked.elapsed() < VERSION_AGE
-        {
+        let Some(range) = range else {
+            return self.ask_range().await;
+        };
+        if asked.is_some_and(|asked| asked.elapsed() < VERSION_AGE) {
             return Ok(range);
         }
-        let answer = timeout(VERSION_DEADLINE, self.get("/version")).await;
-        let (_, version) = answer.map_err(|_| EngineError::Deadline {
-            path: "/version".to_string(),
-            seconds: VERSION_DEADLINE.as_secs(),
-        })??;
+        self.set(|known| known.asked = Some(Instant::now()));
+        let engine = self.clone();
+        let asking = tokio::spawn(async move { engine.ask_range().await });
+        match timeout(VERSION_WAIT, asking).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) | Err(_) => Ok(range),
+        }
+    }
+
+    async fn ask_range(&self) -> Result<EngineRange, EngineError> {
+        let (_, version) = self.get("/version").await?;
         let read = |key: &str| version[key].as_str().and_then(ApiVersion::parse);
         // An Engine without these fields would be older than any that runs.
         let newest = read("ApiVersion").unwrap_or(ApiVersion { major: 1, minor: 24 });
@@ -242,4 +252,43 @@ pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
             source,
         })?;
     Ok(collected.to_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::UnixListener;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Answers each `/version` after a minute, with a newer version than before.
+    async fn slow_engine(listener: UnixListener) {
+        for minor in 41.. {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+            sleep(Duration::from_secs(60)).await;
+            let answer = format!("HTTP/1.1 200 OK\r\n\r\n{{\"ApiVersion\":\"1.{minor}\"}}");
+            stream.write_all(answer.as_bytes()).await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_engine_fails_no_request_and_delays_only_the_first() {
+        // The paused clock jumps to the next timer even while bytes wait in a socket. This timer keeps the jumps short.
+        tokio::spawn(async {
+            loop {
+                sleep(Duration::from_millis(100)).await;
+            }
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("engine.sock");
+        tokio::spawn(slow_engine(UnixListener::bind(&socket).unwrap()));
+        let engine = Engine::new(socket);
+        assert_eq!(engine.range().await.unwrap().newest.minor, 41);
+        sleep(VERSION_AGE * 2).await;
+        assert_eq!(engine.range().await.unwrap().newest.minor, 41);
+        sleep(Duration::from_secs(70)).await;
+        assert_eq!(engine.range().await.unwrap().newest.minor, 42);
+    }
 }
