@@ -30,6 +30,7 @@ use skep_control::run::RunningManager;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::alerts;
 use crate::certificates;
@@ -80,6 +81,8 @@ pub struct Member {
     running: Running,
     shutdown: CancellationToken,
     tasks: JoinSet<()>,
+    /// Writes to the state directory that the tasks have begun.
+    writes: TaskTracker,
     leftover: Leftover,
 }
 
@@ -99,11 +102,13 @@ struct Channels {
     engine_problem: watch::Sender<String>,
     duty: watch::Sender<Duty>,
     metrics_problem: watch::Sender<String>,
+    writes: TaskTracker,
 }
 
 impl Member {
     pub fn start(common: &Common, start: Start) -> Member {
         let shutdown = CancellationToken::new();
+        let writes = TaskTracker::new();
         let mut desired = start.desired;
         desired.node_id.clone_from(&start.identity.node_id);
         let hello = Hello {
@@ -112,7 +117,7 @@ impl Member {
             data_path_address: start.data_path_address.clone(),
             message: String::new(),
             newest_level: common.newest_level,
-            seen: SeenFile::new(&common.state_dir).load(),
+            seen: SeenFile::new(&common.state_dir, writes.clone()).load(),
             is_unable: false,
             reach: None,
         };
@@ -137,6 +142,7 @@ impl Member {
             engine_problem: watch::Sender::new(String::new()),
             duty: watch::Sender::new(duty),
             metrics_problem: watch::Sender::new(String::new()),
+            writes: writes.clone(),
         };
         let credentials = Credentials {
             identity: channels.identity.subscribe(),
@@ -175,6 +181,7 @@ impl Member {
             running,
             shutdown,
             tasks,
+            writes,
             leftover: common.leftover(),
         }
     }
@@ -209,6 +216,11 @@ impl Member {
         let running = quiet.running.lock().await.take();
         if let Some(running) = running {
             running.stop().await;
+        }
+        if remove {
+            // The state directory is emptied next. A ledger that is written after that would block the next init or join.
+            quiet.writes.close();
+            quiet.writes.wait().await;
         }
         errors
     }
@@ -254,8 +266,12 @@ fn spawn(
     tasks.spawn(until(shutdown.clone(), described));
     tasks.spawn(session::run(session::Setup {
         client,
-        storage: Storage::new(&common.state_dir, channels.storage_problem),
-        seen: SeenFile::new(&common.state_dir),
+        storage: Storage::new(
+            &common.state_dir,
+            channels.storage_problem,
+            channels.writes.clone(),
+        ),
+        seen: SeenFile::new(&common.state_dir, channels.writes),
         storage_problem: view.storage_problem.clone(),
         network_error: view.network_error.clone(),
         engine_problem: channels.engine_problem.subscribe(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio_util::task::TaskTracker;
 
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
@@ -27,6 +28,8 @@ pub struct Storage {
     unwritten: Option<Desired>,
     /// Under way: a disk that hangs keeps it, and it is the only one.
     job: Option<JoinHandle<Done>>,
+    /// Counts that job. The job may outlive this value, and a node that leaves must wait for it before it deletes the ledger.
+    writes: TaskTracker,
     hangs: bool,
     /// What keeps this node from remembering; empty: nothing.
     problem: watch::Sender<String>,
@@ -38,11 +41,12 @@ struct Done {
 }
 
 impl Storage {
-    pub fn new(state_dir: &Path, problem: watch::Sender<String>) -> Storage {
+    pub fn new(state_dir: &Path, problem: watch::Sender<String>, writes: TaskTracker) -> Storage {
         Storage {
             state_dir: state_dir.to_path_buf(),
             unwritten: None,
             job: None,
+            writes,
             hangs: false,
             problem,
         }
@@ -60,7 +64,8 @@ impl Storage {
             let job = self.job.get_or_insert_with(|| {
                 let (state_dir, desired) = (self.state_dir.clone(), self.unwritten.take());
                 let was_short = !self.problem.borrow().is_empty();
-                tokio::task::spawn_blocking(move || write(&state_dir, desired, was_short))
+                self.writes
+                    .spawn_blocking(move || write(&state_dir, desired, was_short))
             });
             let patience = if self.hangs { IMPATIENCE } else { PATIENCE };
             let Ok(done) = tokio::time::timeout(patience, job).await else {
@@ -117,6 +122,8 @@ fn write(state_dir: &Path, desired: Option<Desired>, was_short: bool) -> Done {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     fn set(index: u64) -> Desired {
@@ -132,7 +139,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().join("skep");
         let (sender, problem) = watch::channel(String::new());
-        let mut storage = Storage::new(&state_dir, sender);
+        let mut storage = Storage::new(&state_dir, sender, TaskTracker::new());
         storage.store(&set(1)).await;
         assert!(problem.borrow().contains("cannot be used"), "{problem:?}");
         storage.store(&set(2)).await;
@@ -142,5 +149,25 @@ mod tests {
         storage.look().await;
         assert_eq!(*problem.borrow(), "");
         assert_eq!(Ledger::new(&state_dir).load("n1").index, 2);
+    }
+
+    #[test]
+    fn a_write_that_outlives_its_session_can_be_waited_for() {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            // The only blocking thread stands for a slow disk.
+            let (free, slow) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || slow.recv());
+            let (dir, writes) = (tempfile::tempdir().unwrap(), TaskTracker::new());
+            let mut storage = Storage::new(dir.path(), watch::Sender::default(), writes.clone());
+            assert!(storage.store(&set(1)).now_or_never().is_none());
+            drop(storage);
+            writes.close();
+            assert!(writes.wait().now_or_never().is_none());
+            drop(free);
+            writes.wait().await;
+            assert_eq!(Ledger::new(dir.path()).load("n1").index, 1);
+        });
     }
 }

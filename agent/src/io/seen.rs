@@ -7,6 +7,7 @@ use std::time::Duration;
 use prost::Message;
 use skep_control::model::Seen;
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
 /// Between two writes. What is newer is in memory, and goes with every greeting.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -14,13 +15,16 @@ const PERIOD: Duration = Duration::from_secs(60);
 pub struct SeenFile {
     path: PathBuf,
     written: Option<Instant>,
+    /// Counts writes under way: a node that leaves waits for them before it deletes the file.
+    writes: TaskTracker,
 }
 
 impl SeenFile {
-    pub fn new(state_dir: &Path) -> SeenFile {
+    pub fn new(state_dir: &Path, writes: TaskTracker) -> SeenFile {
         SeenFile {
             path: state_dir.join("seen.pb"),
             written: None,
+            writes,
         }
     }
 
@@ -39,9 +43,13 @@ impl SeenFile {
             return Ok(());
         }
         self.written = Some(Instant::now());
-        let temporary = self.path.with_extension("new");
-        tokio::fs::write(&temporary, seen.encode_to_vec()).await?;
-        tokio::fs::rename(&temporary, &self.path).await
+        let (path, bytes) = (self.path.clone(), seen.encode_to_vec());
+        let write = self.writes.spawn_blocking(move || {
+            let temporary = path.with_extension("new");
+            std::fs::write(&temporary, bytes)?;
+            std::fs::rename(&temporary, path)
+        });
+        write.await?
     }
 }
 
@@ -56,13 +64,16 @@ mod tests {
             index,
             seal: vec![1, 2],
         };
-        let mut file = SeenFile::new(dir.path());
+        let mut file = SeenFile::new(dir.path(), TaskTracker::new());
         assert_eq!(file.load(), None);
         file.keep(&seen(5)).await.unwrap();
         file.keep(&seen(6)).await.unwrap();
         assert_eq!(file.load(), Some(seen(5)));
         file.written = None;
         file.keep(&seen(7)).await.unwrap();
-        assert_eq!(SeenFile::new(dir.path()).load(), Some(seen(7)));
+        assert_eq!(
+            SeenFile::new(dir.path(), TaskTracker::new()).load(),
+            Some(seen(7))
+        );
     }
 }
