@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_control::api::container_log;
 use skep_control::rpc::client::NodeClient;
@@ -12,8 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::core::causes::chain;
 
-/// Logs sent at a time; who asks for more is told so.
+/// Logs sent at a time.
 const LOGS: usize = 256;
+/// How long a further log waits for a place before its reader gets an error. Logs that are followed keep their places.
+const PATIENCE: Duration = Duration::from_secs(30);
 /// Pieces that wait for a slow reader; the Engine waits when it is full.
 const PIECES: usize = 4;
 
@@ -72,7 +75,7 @@ impl Logs {
         if sender.send(piece(Vec::new(), String::new())).await.is_err() {
             return;
         }
-        let failure = match self.places.try_acquire() {
+        let failure = match tokio::time::timeout(PATIENCE, self.places.acquire()).await {
             Err(_) => Some(format!("this node sends {LOGS} logs already")),
             Ok(_place) => {
                 let copying = container_log(&self.engine_socket, &order.container_id, &order.query, |data| {

@@ -104,7 +104,7 @@ impl Lead {
                 continue;
             }
             tracing::info!(raft_id = own, "this manager leads");
-            self.dispatcher.begin();
+            self.dispatcher.begin(&mut *self.news.lock().await);
             let mut loops = JoinSet::new();
             loops.spawn(planner::plan_and_propose(self.group.clone()));
             loops.spawn(dispatcher::dispatch(self.dispatcher.clone(), self.group.state()));

@@ -23,6 +23,8 @@ use crate::rpc::wire::{ManagerWord, NodeWord, Redirect, Welcome};
 /// Messages that may wait for a slow node; when they do, it gets nothing more until it took one, and then the
 /// difference to the newest state.
 const WORDS: usize = 16;
+/// Orders for logs and visits that may wait for a node. Further callers wait for a place.
+const ORDERS: usize = 16;
 /// When to look again at a node that was too slow.
 const RETRY: Duration = Duration::from_millis(50);
 /// swarmkit's default; `ClusterSpec` may say another.
@@ -58,6 +60,8 @@ struct Session {
     said: Said,
     reach: Option<Reach>,
     words: mpsc::Sender<ManagerWord>,
+    /// A queue of its own, so that many orders never keep assignments waiting.
+    orders: mpsc::Sender<ManagerWord>,
     ended: CancellationToken,
     progress: Progress,
     /// Absent before the COMPLETE set.
@@ -74,7 +78,9 @@ struct Sent {
 /// The stream's side of a session.
 pub struct Opened {
     pub id: u64,
+    /// Begins with the welcome.
     pub words: mpsc::Receiver<ManagerWord>,
+    pub orders: mpsc::Receiver<ManagerWord>,
     pub ended: CancellationToken,
 }
 
@@ -132,8 +138,10 @@ impl Dispatcher {
             .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Takes sessions from now on.
-    pub fn begin(&self) {
+    /// Takes sessions from now on. `news` is the queue of what nodes said. What is left there of an earlier term is dropped: the node
+    /// may have died or moved since, and says everything again in its next session.
+    pub fn begin(&self, news: &mut mpsc::Receiver<News>) {
+        while news.try_recv().is_ok() {}
         let mut inner = self.lock();
         *inner = Inner {
             since: Some(Instant::now()),
@@ -184,6 +192,7 @@ impl Dispatcher {
 
     fn open_checked(&self, node_id: &str, source: Option<IpAddr>, hello: Hello) -> Option<Opened> {
         let (words, receiver) = mpsc::channel(WORDS);
+        let (orders, ordered) = mpsc::channel(ORDERS);
         let ended = CancellationToken::new();
         let mut inner = self.lock();
         inner.since?;
@@ -201,6 +210,7 @@ impl Dispatcher {
             said,
             reach,
             words,
+            orders,
             ended: ended.clone(),
             progress: Progress::default(),
             sent: None,
@@ -215,6 +225,7 @@ impl Dispatcher {
         Some(Opened {
             id,
             words: receiver,
+            orders: ordered,
             ended,
         })
     }
@@ -225,11 +236,12 @@ impl Dispatcher {
 
     /// A node said something in its session.
     pub async fn hear(&self, node_id: &str, id: u64, word: NodeWord) {
-        {
+        let ended = {
             let mut inner = self.lock();
             let Some(session) = inner.sessions.get_mut(node_id).filter(|session| session.id == id) else {
                 return;
             };
+            let ended = session.ended.clone();
             if let NodeWord::Applied(index) = &word
                 && session.progress.acknowledge(*index)
             {
@@ -245,7 +257,8 @@ impl Dispatcher {
                 let ahead = beat.now.saturating_sub(self.clock.now());
                 inner.clocks.insert(node_id.to_string(), ahead);
             }
-        }
+            ended
+        };
         let news = match word {
             NodeWord::Heartbeat(_) | NodeWord::Applied(_) => return,
             NodeWord::Report(report) => News::Tasks {
@@ -255,8 +268,11 @@ impl Dispatcher {
             },
             NodeWord::Hello(hello) => News::Node(opened(node_id, hello)),
         };
-        if self.news.send(news).await.is_err() {
-            tracing::debug!(node_id, "a report came while the manager stopped");
+        // News that waits for room in the queue must not outlive its session.
+        tokio::select! {
+            biased;
+            () = ended.cancelled() => {}
+            Ok(()) = self.news.send(news) => {}
         }
     }
 
@@ -288,11 +304,16 @@ impl Dispatcher {
         }
     }
 
-    /// Gives a node an order. False: it is in no session here, or has not taken what waits for it.
-    pub fn order(&self, node_id: &str, order: ManagerWord) -> bool {
-        let inner = self.lock();
-        let session = inner.sessions.get(node_id);
-        session.is_some_and(|session| session.words.try_send(order).is_ok())
+    /// Gives a node an order, and waits while its queue is full. False: the node is in no session here, or its session ended.
+    pub async fn order(&self, node_id: &str, order: ManagerWord) -> bool {
+        let queue = |session: &Session| (session.orders.clone(), session.ended.clone());
+        let Some((orders, ended)) = self.lock().sessions.get(node_id).map(queue) else {
+            return false;
+        };
+        ended
+            .run_until_cancelled(orders.send(order))
+            .await
+            .is_some_and(|sent| sent.is_ok())
     }
 
     /// Tells all sessions how far the swarm is. One that is too slow hears it the next time.
@@ -489,33 +510,4 @@ pub async fn dispatch(dispatcher: Arc<Dispatcher>, mut state: watch::Receiver<Ar
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::clock::Clock;
-
-    #[test]
-    fn a_copied_disk_takes_no_session_from_its_original() {
-        let (news, _news) = mpsc::channel(16);
-        let dispatcher = Dispatcher::new(news, Arc::new(SwarmClock::new(Clock::default())));
-        dispatcher.begin();
-        let (home, away) = ("10.0.0.1".parse().ok(), "10.0.0.2".parse().ok());
-        let open = |source| {
-            let hello = Hello {
-                address: "10.0.0.1".to_string(),
-                ..Hello::default()
-            };
-            dispatcher
-                .open("n1", source, hello)
-                .map(|opened| opened.is_some())
-        };
-        assert_eq!(open(away), Ok(true));
-        // The original takes over, and keeps its place; its agent may restart.
-        assert_eq!(open(home), Ok(true));
-        assert_eq!(open(home), Ok(true));
-        let text = open(away).unwrap_err().to_string();
-        assert!(text.contains("at 10.0.0.1, is this node already"), "{text}");
-        assert!(dispatcher.check_source("n1", away).is_err());
-        dispatcher.drop_session("n1");
-        assert_eq!(open(away), Ok(true));
-    }
-}
+mod tests;

@@ -11,8 +11,10 @@ use tokio::sync::oneshot;
 
 use crate::model::id::object_id;
 
-/// How long a node may take to begin. A node that died a moment ago still has a session with the leader.
-const BEGIN: Duration = Duration::from_secs(5);
+/// How long a node may answer no order at all. A node that died a moment ago still has a session with the leader.
+const SILENCE: Duration = Duration::from_secs(5);
+/// How many such spans an order waits while its node answers other orders.
+const SPANS: usize = 12;
 
 /// Orders that no node has answered yet.
 pub struct Inbox<T> {
@@ -22,6 +24,8 @@ pub struct Inbox<T> {
 struct Waiting<T> {
     node_id: String,
     begun: oneshot::Sender<T>,
+    /// The node answered another order lately.
+    is_node_busy: bool,
 }
 
 /// One order's place; dropping it gives it up.
@@ -49,8 +53,19 @@ impl<T> Pending<T> {
     }
 
     /// Waits until the node begins; `None` if that takes too long.
-    pub async fn begun(self) -> Option<T> {
-        tokio::time::timeout(BEGIN, self.begun).await.ok()?.ok()
+    pub async fn begun(mut self) -> Option<T> {
+        for _ in 0..SPANS {
+            if let Ok(begun) = tokio::time::timeout(SILENCE, &mut self.begun).await {
+                return begun.ok();
+            }
+            // Without an entry, the node's answer is being handed over.
+            if let Some(waiting) = self.entry.inbox.lock().get_mut(&self.entry.id)
+                && !std::mem::take(&mut waiting.is_node_busy)
+            {
+                break;
+            }
+        }
+        None
     }
 }
 
@@ -70,6 +85,7 @@ impl<T> Inbox<T> {
         let waiting = Waiting {
             node_id: node_id.to_string(),
             begun: tell,
+            is_node_busy: false,
         };
         self.lock().insert(id.clone(), waiting);
         Pending {
@@ -88,6 +104,8 @@ impl<T> Inbox<T> {
             return None;
         }
         let Waiting { begun, .. } = waiting.remove(id)?;
+        let others = waiting.values_mut().filter(|other| other.node_id == node_id);
+        others.for_each(|other| other.is_node_busy = true);
         (!begun.is_closed()).then_some(begun)
     }
 
@@ -110,6 +128,24 @@ mod tests {
         assert!(inbox.take(&id, "n1").is_none());
         sender.send("a log").unwrap();
         assert_eq!(place.begun().await, Some("a log"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_order_waits_while_its_node_answers_others_but_not_for_a_silent_node() {
+        let inbox = Arc::new(Inbox::default());
+        let places: Vec<_> = (0..10).map(|_| inbox.wait_for("slow")).collect();
+        let ids: Vec<String> = places.iter().map(|place| place.id().to_string()).collect();
+        let silent = inbox.wait_for("dead");
+        let node = async {
+            for id in &ids {
+                tokio::time::sleep(SILENCE / 2).await;
+                inbox.take(id, "slow").unwrap().send(()).unwrap();
+            }
+        };
+        let answers = futures_util::future::join_all(places.into_iter().map(Pending::begun));
+        let silent = tokio::time::timeout(SILENCE * 2, silent.begun());
+        let (answers, silent, ()) = tokio::join!(answers, silent, node);
+        assert_eq!((answers, silent), (vec![Some(()); 10], Ok(None)));
     }
 
     #[test]

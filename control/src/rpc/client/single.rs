@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -32,6 +32,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A membership change waits for a new member to catch up.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY: Duration = Duration::from_millis(200);
+/// Connections for logs and visits that are being opened at a time. A manager closes handshakes of an address that has too many
+/// (`core/strangers.rs`).
+const OPENING: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -50,6 +53,7 @@ pub enum ClientError {
 pub struct NodeClient {
     credentials: Credentials,
     dialer: Dialer,
+    opening: Semaphore,
 }
 
 impl NodeClient {
@@ -58,6 +62,7 @@ impl NodeClient {
         NodeClient {
             dialer: Dialer::new(Trust::Member(credentials.clone()), gate),
             credentials,
+            opening: Semaphore::new(OPENING),
         }
     }
 
@@ -182,7 +187,7 @@ impl NodeClient {
     ) -> Result<(), ClientError> {
         let unreachable = |last: String| ClientError::Unreachable { last };
         let mut client = LogsClient::new(self.to_manager(&order.address, &order.manager_id)?);
-        let publishing = client.publish(ReceiverStream::new(pieces));
+        let publishing = self.in_turn(client.publish(ReceiverStream::new(pieces)));
         let mut answer = tokio::time::timeout(CALL_TIMEOUT, publishing)
             .await
             .map_err(|_| unreachable(format!("{} did not answer in time", order.address)))?
@@ -212,12 +217,18 @@ impl NodeClient {
         sender
             .try_send(first)
             .map_err(|error| failed(error.to_string()))?;
-        let opening = client.open(ReceiverStream::new(pieces));
+        let opening = self.in_turn(client.open(ReceiverStream::new(pieces)));
         let answers = tokio::time::timeout(CALL_TIMEOUT, opening)
             .await
             .map_err(|_| failed("no answer in time".to_string()))?
             .map_err(|status| failed(described(&status)))?;
         Ok(line(End::Caller, answers.into_inner(), sender))
+    }
+
+    /// Waits until few enough connections are being opened, then opens this one.
+    async fn in_turn<T>(&self, open: impl Future<Output = T>) -> T {
+        let _turn = self.opening.acquire().await;
+        open.await
     }
 
     /// A connection of its own to one manager.

@@ -26,7 +26,12 @@ impl Logs for Desk {
     async fn order(&self, request: Request<OrderLog>) -> Result<Response<Ordered>, Status> {
         let OrderLog { node_id, order } = request.into_inner();
         let leads = self.lead.dispatcher().since().is_some();
-        let told = leads && self.lead.dispatcher().order(&node_id, ManagerWord::Log(order));
+        let told = leads
+            && self
+                .lead
+                .dispatcher()
+                .order(&node_id, ManagerWord::Log(order))
+                .await;
         Ok(Response::new(Ordered { leads, told }))
     }
 

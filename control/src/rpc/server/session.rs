@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -42,7 +43,7 @@ impl Dispatcher for Desk {
         }
         let opened = self.lead.dispatcher().open(&node_id, source, hello);
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
-        let Some(session) = opened else {
+        let Some(mut session) = opened else {
             let leader = self.group.leader().borrow().clone();
             let redirect = ManagerWord::Redirect(Redirect {
                 leader: leader.map(|leader| leader.address).unwrap_or_default(),
@@ -65,7 +66,10 @@ impl Dispatcher for Desk {
             }
             lead.dispatcher().close(&node_id, id);
         });
-        let answers = tokio_stream::wrappers::ReceiverStream::new(session.words).map(|word| Ok(say(word)));
+        // The welcome must come first.
+        let welcome = tokio_stream::iter(session.words.recv().await);
+        let later = ReceiverStream::new(session.words).merge(ReceiverStream::new(session.orders));
+        let answers = welcome.chain(later).map(|word| Ok(say(word)));
         Ok(Response::new(Box::pin(answers)))
     }
 }

@@ -22,7 +22,12 @@ impl Visits for Desk {
     async fn order(&self, request: Request<OrderVisit>) -> Result<Response<Ordered>, Status> {
         let OrderVisit { node_id, order } = request.into_inner();
         let leads = self.lead.dispatcher().since().is_some();
-        let told = leads && self.lead.dispatcher().order(&node_id, ManagerWord::Visit(order));
+        let told = leads
+            && self
+                .lead
+                .dispatcher()
+                .order(&node_id, ManagerWord::Visit(order))
+                .await;
         Ok(Response::new(Ordered { leads, told }))
     }
 

@@ -87,7 +87,29 @@ fn logs_of_all_nodes(stage: &Stage) -> Result<()> {
         ensure!(out == ["first", "out"], "{task}: {out:?}");
     }
     only_one_stream(node)?;
+    many_at_once(stage)?;
     stage.remove(&["talker"])
+}
+
+/// More orders for one node than its queue has places, and more connections than a manager lets one address open at a time.
+fn many_at_once(stage: &Stage) -> Result<()> {
+    let node = stage.node(2);
+    let tasks = swarm::containers(&stage.cluster, "talker")?;
+    let elsewhere = tasks.iter().find(|task| task.node != node.number());
+    let inspect = format!("/containers/{}/json", elsewhere.context("no task elsewhere")?.id);
+    let client = || {
+        let log = http::request(node, "GET", "/services/talker/logs?stderr=1", None)?;
+        let text = String::from_utf8_lossy(&log.body);
+        ensure!(text.matches("wrong").count() == 3, "{text:?}");
+        let container = http::request(node, "GET", &inspect, None)?;
+        ensure!(container.status == 200, "{container:?}");
+        Ok(())
+    };
+    std::thread::scope(|scope| {
+        let clients: Vec<_> = (0..100).map(|_| scope.spawn(client)).collect();
+        let mut ended = clients.into_iter().map(|client| client.join());
+        ended.try_for_each(|ended| ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
 }
 
 fn only_one_stream(node: &Node) -> Result<()> {

@@ -1,0 +1,89 @@
+//! The dispatcher's queues, with a scripted node on the other side.
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+
+use super::*;
+use crate::clock::Clock;
+use crate::rpc::wire::LogOrder;
+
+fn leading(places: usize) -> (Dispatcher, mpsc::Receiver<News>) {
+    let (sender, mut news) = mpsc::channel(places);
+    let dispatcher = Dispatcher::new(sender, Arc::new(SwarmClock::new(Clock::default())));
+    dispatcher.begin(&mut news);
+    (dispatcher, news)
+}
+
+fn open(dispatcher: &Dispatcher) -> Opened {
+    dispatcher.open("n1", None, Hello::default()).unwrap().unwrap()
+}
+
+fn orders(dispatcher: &Dispatcher, count: usize) -> impl Future<Output = Vec<bool>> {
+    join_all((0..count).map(|_| dispatcher.order("n1", ManagerWord::Log(LogOrder::default()))))
+}
+
+#[test]
+fn a_copied_disk_takes_no_session_from_its_original() {
+    let (dispatcher, _news) = leading(16);
+    let (home, away) = ("10.0.0.1".parse().ok(), "10.0.0.2".parse().ok());
+    let open = |source| {
+        let hello = Hello {
+            address: "10.0.0.1".to_string(),
+            ..Hello::default()
+        };
+        dispatcher
+            .open("n1", source, hello)
+            .map(|opened| opened.is_some())
+    };
+    assert_eq!(open(away), Ok(true));
+    // The original takes over, and keeps its place; its agent may restart.
+    assert_eq!(open(home), Ok(true));
+    assert_eq!(open(home), Ok(true));
+    let text = open(away).unwrap_err().to_string();
+    assert!(text.contains("at 10.0.0.1, is this node already"), "{text}");
+    assert!(dispatcher.check_source("n1", away).is_err());
+    dispatcher.drop_session("n1");
+    assert_eq!(open(away), Ok(true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_node_gets_every_order() {
+    let (dispatcher, _news) = leading(16);
+    let mut session = open(&dispatcher);
+    let node = async {
+        for _ in 0..200 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            assert!(matches!(session.orders.recv().await, Some(ManagerWord::Log(_))));
+        }
+    };
+    let (told, ()) = tokio::join!(orders(&dispatcher, 200), node);
+    assert_eq!(told, [true; 200]);
+}
+
+#[tokio::test]
+async fn orders_that_wait_delay_no_other_word_and_end_with_the_session() {
+    let (dispatcher, _news) = leading(16);
+    let mut session = open(&dispatcher);
+    let mut told = std::pin::pin!(orders(&dispatcher, ORDERS + 1));
+    assert!(told.as_mut().now_or_never().is_none());
+    dispatcher.tell_seen(&Seen::default());
+    assert!(matches!(session.words.try_recv(), Ok(ManagerWord::Welcome(_))));
+    assert!(matches!(session.words.try_recv(), Ok(ManagerWord::Seen(_))));
+    dispatcher.drop_session("n1");
+    assert_eq!(told.await.pop(), Some(false));
+}
+
+#[tokio::test]
+async fn a_manager_that_leads_again_replays_nothing_of_its_earlier_term() {
+    let (dispatcher, mut news) = leading(1);
+    // The greeting of the session fills the queue, and a second greeting waits for room.
+    let session = open(&dispatcher);
+    let mut waiting = std::pin::pin!(dispatcher.hear("n1", session.id, NodeWord::Hello(Hello::default())));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    dispatcher.end();
+    dispatcher.begin(&mut news);
+    waiting.await;
+    assert!(news.try_recv().is_err());
+    open(&dispatcher);
+    assert!(matches!(news.try_recv(), Ok(News::Node(_))));
+}
