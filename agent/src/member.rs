@@ -120,6 +120,7 @@ impl Member {
             seen: SeenFile::new(&common.state_dir, writes.clone()).load(),
             is_unable: false,
             reach: None,
+            held: None,
         };
         let is_new = desired.items.is_empty();
         let told = start.description.as_ref().map(|d| d.local_networks.clone());

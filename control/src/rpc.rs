@@ -5,10 +5,11 @@
 //! In reading order: [`wire`] (messages), [`tls`] (who is at the other end), [`gate`] (connections that can be
 //! closed), [`channel`] (calling), [`client`] (the node's side), [`join`] (a new node's first
 //! calls), [`server`] (the manager's side), [`inbox`] (logs and connections that a manager waits for), [`line`] (such a
-//! connection).
+//! connection), [`contents`] (how secrets and configs travel in a session).
 
 pub mod channel;
 pub mod client;
+pub mod contents;
 pub mod gate;
 pub mod inbox;
 pub mod join;

@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use super::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described};
+use super::contents::{Contents, Held};
 use super::gate::Gate;
 use super::wire::service::dispatcher_client::DispatcherClient;
 use super::wire::{
@@ -58,6 +59,9 @@ pub struct Hello {
     /// Absent until it has tested them.
     #[prost(message, optional, tag = "8")]
     pub reach: Option<Reach>,
+    /// The session client sets this in a session's first greeting. Older versions do not.
+    #[prost(message, optional, tag = "9")]
+    pub held: Option<Held>,
 }
 
 /// What a node found when it tested the network to its partners ([`crate::core::reach::partners`]).
@@ -125,6 +129,7 @@ pub fn session(config: SessionConfig) -> SessionHandle {
         dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::new(Gate::default())),
         credentials,
         hello: config.hello,
+        contents: Contents::default(),
         events: events_sender,
         messages,
     };
@@ -137,6 +142,7 @@ struct SessionClient {
     credentials: Credentials,
     hello: Hello,
     seen: Option<Seen>,
+    contents: Contents,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
 }
@@ -255,6 +261,7 @@ impl SessionClient {
         let (outgoing, words) = mpsc::channel(WORDS);
         let hello = word(NodeWord::Hello(Hello {
             seen: self.seen.clone(),
+            held: Some(self.contents.held()),
             ..self.hello.clone()
         }));
         outgoing
@@ -272,6 +279,7 @@ impl SessionClient {
                 Some(ManagerWord::Redirect(redirect)) => Ok(Opened::Redirect(redirect.leader)),
                 Some(
                     ManagerWord::Assignments(_)
+                    | ManagerWord::Content(_)
                     | ManagerWord::Log(_)
                     | ManagerWord::Seen(_)
                     | ManagerWord::Visit(_),
@@ -299,7 +307,11 @@ impl SessionClient {
         let reason = loop {
             tokio::select! {
                 message = incoming.message() => match message {
-                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Assignments(assignments)) })) => {
+                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Content(item)) })) => self.contents.add(item),
+                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Assignments(mut assignments)) })) => {
+                        if let Err(missing) = self.contents.fill(&mut assignments) {
+                            break missing.to_string();
+                        }
                         self.say(SessionEvent::Assignments(assignments)).await?;
                     }
                     Ok(Some(ManagerToNode { word: Some(ManagerWord::Seen(seen)) })) => {

@@ -336,7 +336,7 @@ pub struct Report {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ManagerToNode {
-    #[prost(oneof = "ManagerWord", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "ManagerWord", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub word: Option<ManagerWord>,
 }
 
@@ -361,6 +361,9 @@ pub enum ManagerWord {
     Seen(Seen),
     #[prost(message, tag = "6")]
     Visit(VisitOrder),
+    /// A secret or config that the next assignments name. Only for nodes that said which contents they hold.
+    #[prost(message, tag = "7")]
+    Content(PayloadItem),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::Desk;
 use super::guard::{caller, source};
 use crate::core::level;
+use crate::rpc::contents;
 use crate::rpc::wire::service::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 
@@ -33,7 +34,7 @@ impl Dispatcher for Desk {
         let first = tokio::time::timeout(HELLO_TIMEOUT, words.message())
             .await
             .map_err(|_| Status::deadline_exceeded("a session begins with Hello"))??;
-        let Some(NodeWord::Hello(hello)) = first.and_then(|message| message.word) else {
+        let Some(NodeWord::Hello(mut hello)) = first.and_then(|message| message.word) else {
             return Err(Status::invalid_argument("a session begins with Hello"));
         };
         level::admits(&self.group.state().borrow(), hello.newest_level)
@@ -41,6 +42,7 @@ impl Dispatcher for Desk {
         if let Some(seen) = &hello.seen {
             self.group.hear_node(&node_id, seen).await;
         }
+        let held = hello.held.take();
         let opened = self.lead.dispatcher().open(&node_id, source, hello);
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
         let Some(mut session) = opened else {
@@ -68,7 +70,9 @@ impl Dispatcher for Desk {
         });
         // The welcome must come first.
         let welcome = tokio_stream::iter(session.words.recv().await);
-        let later = ReceiverStream::new(session.words).merge(ReceiverStream::new(session.orders));
+        let in_parts = move |word| tokio_stream::iter(contents::split(word, held.as_ref()));
+        let parts = futures_util::StreamExt::flat_map(ReceiverStream::new(session.words), in_parts);
+        let later = parts.merge(ReceiverStream::new(session.orders));
         let answers = welcome.chain(later).map(|word| Ok(say(word)));
         Ok(Response::new(Box::pin(answers)))
     }

@@ -1,0 +1,171 @@
+//! Sends the contents of secrets and configs apart from the assignments that name them, each in a message of its own. A set of
+//! assignments may then be larger than one message, and a node that changes its manager gets only the contents that it lacks.
+//!
+//! The content of an id never changes, so an item's key identifies its content. Contents come first and the assignments last: a node
+//! acts on a set only when it has all parts. Nodes and managers of older versions have the contents inside the assignments.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::wire::ManagerWord;
+use crate::model::{Assignments, AssignmentsKind, PayloadItem, payload_key};
+
+/// The keys of the contents that a node has when its session begins.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Held {
+    #[prost(string, repeated, tag = "1")]
+    pub keys: Vec<String>,
+}
+
+/// The manager's side: the messages that carry `word` to a node. `held` is `None` for a node of an older version.
+pub fn split(word: ManagerWord, held: Option<&Held>) -> Vec<ManagerWord> {
+    let (mut assignments, held) = match (word, held) {
+        (ManagerWord::Assignments(assignments), Some(held)) => (assignments, held),
+        (word, _) => return vec![word],
+    };
+    // With the complete set, the node drops all other contents.
+    let is_complete = assignments.kind() == AssignmentsKind::Complete;
+    let held: BTreeSet<&String> = held.keys.iter().filter(|_| is_complete).collect();
+    let mut words = Vec::new();
+    for (key, item) in &mut assignments.changes.put.payloads {
+        if !held.contains(key) {
+            words.push(ManagerWord::Content(item.clone()));
+        }
+        item.data = Bytes::new();
+    }
+    words.push(ManagerWord::Assignments(assignments));
+    words
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the manager did not send the content of {0}")]
+pub struct Missing(String);
+
+/// The node's side: the contents that it has, by key. They stay in memory, and outlive sessions.
+#[derive(Default)]
+pub struct Contents(BTreeMap<String, Bytes>);
+
+impl Contents {
+    pub fn held(&self) -> Held {
+        Held {
+            keys: self.0.keys().cloned().collect(),
+        }
+    }
+
+    pub fn add(&mut self, item: PayloadItem) {
+        self.0.insert(payload_key(item.kind(), &item.id), item.data);
+    }
+
+    /// Puts the contents into the assignments, and forgets those that the node no longer needs.
+    ///
+    /// # Errors
+    /// A content has not come.
+    pub fn fill(&mut self, assignments: &mut Assignments) -> Result<(), Missing> {
+        let is_complete = assignments.kind() == AssignmentsKind::Complete;
+        let changes = &mut assignments.changes;
+        for (key, item) in &mut changes.put.payloads {
+            // No secret or config is empty (`core/payload.rs`).
+            if item.data.is_empty() {
+                item.data = self.0.get(key).ok_or_else(|| Missing(key.clone()))?.clone();
+            } else {
+                self.0.insert(key.clone(), item.data.clone());
+            }
+        }
+        self.0.retain(|key, _| match is_complete {
+            true => changes.put.payloads.contains_key(key),
+            false => !changes.removed.payloads.contains_key(key),
+        });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+    use crate::model::{Items, PayloadKind};
+    use crate::rpc::wire::{MAX_MESSAGE, ManagerToNode};
+
+    static DATA: [u8; 950 << 10] = [7; 950 << 10];
+
+    fn configs(numbers: std::ops::Range<u32>) -> Items {
+        let item = |number| PayloadItem {
+            kind: PayloadKind::Config as i32,
+            id: format!("c{number}"),
+            data: Bytes::from_static(&DATA),
+            templating: String::new(),
+        };
+        numbers.map(item).map(Items::of).collect()
+    }
+
+    fn word(old: Option<&Items>, new: &Items) -> ManagerWord {
+        let kind = old.map_or(AssignmentsKind::Complete, |_| AssignmentsKind::Incremental);
+        ManagerWord::Assignments(Assignments {
+            kind: kind as i32,
+            changes: old.unwrap_or(&Items::default()).changes_to(new),
+            ..Assignments::default()
+        })
+    }
+
+    /// Takes the words as a node does, and returns how many contents came apart from the assignments.
+    fn hear(contents: &mut Contents, words: Vec<ManagerWord>) -> usize {
+        let apart = words.len() - 1;
+        for word in words {
+            let message = ManagerToNode { word: Some(word) };
+            assert!(message.encoded_len() < MAX_MESSAGE);
+            match message.word {
+                Some(ManagerWord::Content(item)) => contents.add(item),
+                Some(ManagerWord::Assignments(mut set)) => {
+                    contents.fill(&mut set).unwrap();
+                    assert!(
+                        set.changes
+                            .put
+                            .payloads
+                            .values()
+                            .all(|item| item.data.len() == DATA.len())
+                    );
+                }
+                _ => unreachable!(),
+            }
+        }
+        apart
+    }
+
+    #[test]
+    fn a_set_larger_than_a_message_arrives_and_a_new_leader_sends_only_what_is_missing() {
+        let mut contents = Contents::default();
+        let held = contents.held();
+        assert_eq!(
+            hear(&mut contents, split(word(None, &configs(0..75)), Some(&held))),
+            75
+        );
+        let (held, second) = (contents.held(), configs(5..77));
+        assert_eq!(hear(&mut contents, split(word(None, &second), Some(&held))), 2);
+        assert_eq!(contents.held().keys.len(), 72);
+        // What the node had when the session began may be gone by now.
+        let words = split(word(Some(&second), &configs(4..6)), Some(&held));
+        assert_eq!(hear(&mut contents, words), 1);
+        assert_eq!(contents.held().keys, ["config/c4", "config/c5"]);
+    }
+
+    #[test]
+    fn older_versions_have_the_contents_inside_the_assignments() {
+        let mut contents = Contents::default();
+        assert_eq!(hear(&mut contents, split(word(None, &configs(0..2)), None)), 0);
+        assert_eq!(contents.held().keys.len(), 2);
+    }
+
+    #[test]
+    fn a_set_without_one_of_its_contents_is_refused() {
+        let last = split(word(None, &configs(0..1)), Some(&Held::default())).pop();
+        let Some(ManagerWord::Assignments(mut set)) = last else {
+            unreachable!()
+        };
+        assert_eq!(
+            Contents::default().fill(&mut set),
+            Err(Missing("config/c0".into()))
+        );
+    }
+}
