@@ -22,6 +22,10 @@ const ROWS_LOG2: u32 = 12;
 /// Rendezvous hash of the task id, 64 bits.
 const ROWS_ALGORITHM: u32 = 1;
 
+/// From this level on, an automatic rollback counts as a change of the spec: whoever read the service before must read it again, and
+/// cannot save the failed version by accident.
+const ROLLBACK_IN_SEQUENCE: u32 = 4;
+
 pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
     let is_second = gateway::is_gateway(&c.spec) && state.level() >= gateway::LEVEL;
     if let Some(first) = gateway::gateway(state).filter(|_| is_second) {
@@ -148,6 +152,9 @@ pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next:
     match spec.and_then(|spec| with_spec(state, at, &next, spec)) {
         Ok(mut service) => {
             service.previous_spec = None;
+            if state.level() >= ROLLBACK_IN_SEQUENCE {
+                service.asked_version = at.index;
+            }
             service.update_progress = None;
             rest_vips(state, at, old, &service);
             service
