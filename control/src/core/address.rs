@@ -17,12 +17,14 @@ use super::ingress::scope_of;
 use super::state::*;
 use crate::model::*;
 
-/// The first VNI of a user's network, the ingress network's. Numbers below carry the mesh.
+/// The first VNI that a network gets by itself, the ingress network's.
 pub const FIRST_VNI: u32 = 4096;
 /// VNIs have 24 bits (RFC 7348).
 const LAST_VNI: u32 = (1 << 24) - 1;
-/// What a network can have.
-pub const VNIS: std::ops::RangeInclusive<u32> = FIRST_VNI..=LAST_VNI;
+/// What a user can choose. Lower numbers carry the mesh and the tests between nodes.
+pub const VNIS: std::ops::RangeInclusive<u32> = 16..=LAST_VNI;
+/// From this level on, a user can choose a VNI below [`FIRST_VNI`].
+pub const LOW_VNI_LEVEL: u32 = 4;
 /// Where published ports come from that the user left open.
 const DYNAMIC_PORTS: std::ops::RangeInclusive<u32> = 30000..=32767;
 /// Where subnets come from, unless the swarm was told otherwise at its init.

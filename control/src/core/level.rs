@@ -9,7 +9,7 @@
 
 use super::state::{ClusterState, node_name};
 use super::validate::refuse;
-use super::{allow, cron, gateway};
+use super::{address, allow, cron, gateway};
 use crate::model::*;
 
 /// The newest level that this version knows. A new swarm starts at it.
@@ -28,6 +28,7 @@ pub fn needed(change: &Change) -> u32 {
     }
     match change {
         Change::ReportNode(report) if report.is_cut_off.is_some() => 2,
+        Change::CreateNetwork(c) if has_low_vni(&c.spec) => address::LOW_VNI_LEVEL,
         Change::InitCluster(_)
         | Change::UpdateCluster(_)
         | Change::CreateNode(_)
@@ -58,6 +59,12 @@ pub fn needed(change: &Change) -> u32 {
         | Change::TurnProbeKey(_) => 1,
         Change::RunService(_) => cron::LEVEL,
     }
+}
+
+fn has_low_vni(spec: &NetworkSpec) -> bool {
+    let list = spec.options.get(VNI_OPTION);
+    let mut vnis = list.into_iter().flat_map(|list| list.split(','));
+    vnis.any(|text| text.trim().parse().is_ok_and(|vni: u32| vni < address::FIRST_VNI))
 }
 
 /// # Errors

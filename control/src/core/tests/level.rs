@@ -67,3 +67,24 @@ fn an_earlier_swarm_stores_nothing_of_nodes_that_are_cut_off() {
     assert!(check(&at(1), &report(None)).is_ok());
     assert!(check(&at(2), &report(Some(true))).is_ok());
 }
+
+#[test]
+fn a_low_vni_can_be_chosen_from_its_level_on() {
+    let mut world = World::new();
+    let mut spec = NetworkSpec {
+        name: "old".to_string(),
+        driver: OVERLAY.to_string(),
+        ..NetworkSpec::default()
+    };
+    spec.options.insert(VNI_OPTION.to_string(), "257".to_string());
+    let create = Change::CreateNetwork(CreateNetwork {
+        id: "old".into(),
+        spec,
+    });
+    for (level, is_allowed) in [(3, false), (4, true)] {
+        Arc::make_mut(world.state.cluster.as_mut().unwrap()).level = level;
+        assert_eq!(check(&world.state, &create).is_ok(), is_allowed);
+    }
+    assert_eq!(world.apply(create).refused, None);
+    assert_eq!(world.state.networks["old"].vni, 257);
+}
