@@ -179,6 +179,9 @@ pub async fn join(api: &Api, body: Incoming) -> Answer {
     if body.remote_addrs.is_empty() {
         return Err(bad_request("at least 1 RemoteAddr is required to join"));
     }
+    if body.join_token.is_empty() {
+        return Err(bad_request("join token is necessary"));
+    }
     api.daemon
         .join(JoinRequest {
             listen_addr: body.listen_addr,

@@ -23,12 +23,20 @@ pub struct Event {
 }
 
 impl Event {
+    /// As in Docker, containers and volumes belong to one node.
+    fn scope(&self) -> &'static str {
+        match self.kind {
+            "container" | "volume" => "local",
+            _ => "swarm",
+        }
+    }
+
     pub fn shape(&self) -> Value {
         json!({
             "Type": self.kind,
             "Action": self.action,
             "Actor": {"ID": self.id, "Attributes": self.attributes},
-            "scope": "swarm",
+            "scope": self.scope(),
             "time": self.at / 1_000_000_000,
             "timeNano": self.at,
         })
@@ -47,7 +55,7 @@ impl Event {
             "secret",
             "config",
         ];
-        filters.exact("scope", "swarm")
+        filters.exact("scope", self.scope())
             && filters.exact("type", self.kind)
             && filters.exact("event", self.action)
             && !filters.has("daemon")
@@ -268,5 +276,24 @@ mod tests {
         assert!(!passes(r#"{"scope":["local"]}"#));
         assert!(!passes(r#"{"event":["start"]}"#));
         assert!(!passes(r#"{"container":["x"]}"#));
+    }
+
+    #[test]
+    fn accesses_to_containers_are_not_in_the_swarm_s_scope() {
+        let filters = Filters::parse_any(r#"{"scope":{"swarm":true}}"#).unwrap();
+        let passes = |kind| {
+            let event = Event {
+                kind,
+                action: "access",
+                id: "x".to_string(),
+                attributes: BTreeMap::new(),
+                at: 0,
+            };
+            event.passes(&filters)
+        };
+        assert_eq!(
+            ["service", "container", "volume"].map(passes),
+            [true, false, false]
+        );
     }
 }

@@ -237,6 +237,13 @@ async fn join_leave_and_init() {
     );
     let join =
         json!({"RemoteAddrs": ["192.0.2.1:2377"], "JoinToken": "SWMTKN-1-a-b", "ListenAddr": "0.0.0.0:2377"});
+    let mut without_token = join.clone();
+    without_token["JoinToken"] = json!("");
+    let (status, answer) = served.call("POST", "/swarm/join", Some(without_token)).await;
+    assert_eq!(
+        (status, &answer["message"]),
+        (400, &json!("join token is necessary"))
+    );
     assert_eq!(served.call("POST", "/swarm/join", Some(join)).await.0, 200);
     assert_eq!(served.call("POST", "/swarm/leave", None).await.0, 200);
     let init = json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "192.0.2.1", "Availability": "active", "Spec": {}});

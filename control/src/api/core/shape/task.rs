@@ -107,11 +107,7 @@ pub fn task_shape(state: &ClusterState, task: &model::Task) -> TaskShape {
             state: task.status.state().word(),
             message: message(state, task),
             err: task.status.err.clone(),
-            container_status: task.status.container.as_ref().map(|container| ContainerStatus {
-                container_id: container.container_id.clone(),
-                pid: container.pid,
-                exit_code: container.exit_code.unwrap_or(0),
-            }),
+            container_status: container_status(&task.status),
             port_status: PortStatus {
                 ports: task.status.ports.clone(),
             },
@@ -121,6 +117,17 @@ pub fn task_shape(state: &ClusterState, task: &model::Task) -> TaskShape {
         job_iteration: task.job_iteration.map(|index| VersionShape { index }),
         generic: task.generic.clone(),
     }
+}
+
+/// A rejected task has an empty status, as in Swarm: Ansible's `docker_swarm_info` fails on a task without one.
+fn container_status(status: &model::TaskStatus) -> Option<ContainerStatus> {
+    let empty = (status.state() == TaskState::Rejected).then(model::ContainerStatus::default);
+    let container = status.container.clone().or(empty)?;
+    Some(ContainerStatus {
+        container_id: container.container_id,
+        pid: container.pid,
+        exit_code: container.exit_code.unwrap_or(0),
+    })
 }
 
 /// Of a task that left the data of its local volumes behind, it says so.
@@ -134,4 +141,25 @@ fn message(state: &ClusterState, task: &model::Task) -> String {
         .get(&task.volume_node)
         .map_or("a node that was removed", |node| node_name(node));
     format!("{message} (the data of its local volumes is on {left}, which the task left)")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_rejected_task_has_an_empty_container_status() {
+        let shown = |state: TaskState| {
+            let mut task = model::Task::default();
+            task.status.state = state as i32;
+            json!(task_shape(&ClusterState::default(), &task))["Status"]["ContainerStatus"].clone()
+        };
+        assert_eq!(
+            shown(TaskState::Rejected),
+            json!({"ContainerID": "", "PID": 0, "ExitCode": 0})
+        );
+        assert_eq!(shown(TaskState::Pending), Value::Null);
+    }
 }
