@@ -154,6 +154,7 @@ fn others(manager: &Manager, state: &ClusterState, known: &mut stock::Known, now
     let mut found = faults::runs(state);
     found.extend(faults::nodes(state, |raft_id| manager.reachable(raft_id)));
     found.extend(faults::certificates(state, known, now));
+    found.extend(faults::level(state, now));
     found
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use skep_control::api::service_status;
 use skep_control::core::cron::{settings, swarm_labels};
 use skep_control::core::gateway::gateway;
+use skep_control::core::level;
 use skep_control::core::state::{ClusterState, is_job, is_wanted, node_name};
 use skep_control::model::{DiskMeasure, Labels, Node, NodeState, Run, RunState, Service, TaskState};
 
@@ -21,6 +22,8 @@ const DISK_BYTES: u64 = 5 << 30;
 const CERTIFICATE_PART: i64 = 6;
 /// That is early enough for any certificate.
 const CERTIFICATE_S: i64 = 14 * DAY;
+/// How long before the level rises by itself users are told.
+const LEVEL_NOTICE_S: i64 = 2 * DAY;
 const DAY: i64 = 24 * 3600;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,6 +127,22 @@ fn failure<'a>(state: &'a ClusterState, service: &Service) -> Option<&'a str> {
     // A task that is still wanted says it best.
     let newest = failed.max_by_key(|task| (is_wanted(task), task.status.timestamp));
     newest.map(|task| task.status.err.as_str())
+}
+
+/// The swarm's level is about to rise by itself, which ends the way back to the previous version. `now`: Unix seconds.
+pub fn level(state: &ClusterState, now: i64) -> Option<Fault> {
+    let left = level::due(state)? / 1_000_000_000 - now;
+    if left > LEVEL_NOTICE_S {
+        return None;
+    }
+    let text = format!(
+        "the swarm's level rises from {} to {} by itself in {} h, and no node can go back to the previous version of Skep after that",
+        state.level(),
+        level::common(state),
+        left.max(0) / 3600
+    );
+    let remedy = "skep upgrade finish; or install the previous version on one node to wait longer";
+    Some(Fault::new("swarm", Finding::warning("level", text, remedy)))
 }
 
 /// Services with a schedule that is wrong, or whose last run failed or was missed.

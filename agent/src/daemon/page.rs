@@ -208,6 +208,7 @@ async fn status(daemon: &Daemon) -> Value {
         found.extend(faults::findings(faults::runs(&state)));
         let certificates = faults::certificates(&state, &mut Known::new(), daemon.common.clock.now_s());
         found.extend(faults::findings(certificates));
+        found.extend(faults::level(&state, daemon.common.clock.now_s()).map(|fault| fault.finding));
         found.extend(alerts::core::shown::findings(&state));
         overview::overview(&state, |raft_id| manager.reachable(raft_id))
     });

@@ -261,3 +261,25 @@ fn a_certificate_that_ends_is_named() {
     );
     assert!(ending(&only(3..5), 0).is_empty(), "there is a newer one");
 }
+
+#[test]
+fn a_level_that_rises_by_itself_is_announced_two_days_before() {
+    let cluster = skep_control::model::Cluster {
+        level: 3,
+        next_level_since: DAY * 1_000_000_000,
+        ..Default::default()
+    };
+    let node = Node {
+        newest_level: 4,
+        ..Node::default()
+    };
+    let state = ClusterState {
+        cluster: Some(Arc::new(cluster)),
+        nodes: [("n1".to_string(), Arc::new(node))].into(),
+        ..ClusterState::default()
+    };
+    assert_eq!(level(&state, 6 * DAY - 1), None);
+    let text = level(&state, 6 * DAY).unwrap().finding.text;
+    assert!(text.contains("from 3 to 4 by itself in 48 h"), "{text}");
+    assert_eq!(level(&ClusterState::default(), 6 * DAY), None);
+}
