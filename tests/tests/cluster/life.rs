@@ -1,5 +1,5 @@
 //! Tests one node from `swarm init` to `swarm leave`, on a cluster of its own: its address changes, its agent dies, a volume
-//! driver is added, a client hangs up in the middle of a leave. Nothing is left afterwards.
+//! driver is added and hangs, a client hangs up in the middle of a leave. Nothing is left afterwards.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -36,6 +36,7 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &Cluster) -> Result<()> {
         "--detach",
         "--stop-signal",
         "SIGURG",
+        "--restart-delay=0s",
         "--publish",
         "8125:80",
         "--name",
@@ -46,6 +47,7 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &Cluster) -> Result<()> {
     swarm::wait_for_replicas(node, "stubborn", "1/1", PATIENCE)?;
     changes_of_the_engine_are_seen(node)?;
     a_dead_agent_holds_nobody_up(node)?;
+    a_mount_that_hangs_holds_no_other_task_up(&cluster)?;
     let (old, new) = (node.address(), Ipv4Addr::new(192, 168, 50, 34));
     // While its agent is off, and while it runs.
     node.stop_agent(Signal::SIGTERM)?;
@@ -81,13 +83,21 @@ fn runs_on_an_overlay(node: &Node, name: &str) -> Result<()> {
 }
 
 fn changes_of_the_engine_are_seen(node: &Node) -> Result<()> {
-    // The simplest volume driver there can be.
+    // A volume driver whose server is down: a mount waits until the file /run/shelf/up exists, and fails then.
     let driver = r#"
-import http.server, json, socketserver
+import http.server, json, os, socketserver, time
 class Driver(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
-        self.rfile.read(int(self.headers.get("Content-Length") or 0))
-        body = json.dumps({"Implements": ["VolumeDriver"], "Volumes": [], "Capabilities": {"Scope": "local"}}).encode()
+        asked = self.rfile.read(int(self.headers.get("Content-Length") or 0))
+        answer = {"Implements": ["VolumeDriver"], "Volumes": [], "Capabilities": {"Scope": "local"}}
+        if self.path.endswith(".Get"):
+            answer.update({"Volume": {"Name": "far"}} if b'"far"' in asked else {"Err": "no such volume"})
+        if self.path.endswith(".Mount"):
+            os.makedirs("/run/shelf", exist_ok=True)
+            while not os.path.exists("/run/shelf/up"):
+                time.sleep(0.1)
+            answer["Err"] = "the server is down"
+        body = json.dumps(answer).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -120,6 +130,27 @@ fn a_dead_agent_holds_nobody_up(node: &Node) -> Result<()> {
     node.engine(&["volume", "ls"])?.ok()?;
     ensure!(begin.elapsed() < AT_ONCE, "volume ls took {:?}", begin.elapsed());
     node.start_agent()
+}
+
+/// While the mount hangs, the Engine answers no inspection of that container. An agent that starts inspects all containers.
+fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
+    let node = cluster.node(1);
+    let create = "service create --quiet --detach --name stuck --restart-condition none \
+        --mount type=volume,source=far,target=/data,volume-driver=shelf,volume-nocopy skep-test";
+    node.docker_ok(&create.split_whitespace().collect::<Vec<_>>())?;
+    until("the mount", PATIENCE, || {
+        node.exec(&["ls", "/run/shelf"])?.ok().map(Some)
+    })?;
+    node.stop_agent(Signal::SIGKILL)?;
+    node.start_agent()?;
+    let running = || node.docker_ok(&["ps", "--quiet", "--filter", "name=stubborn"]);
+    let killed = running()?;
+    node.docker_ok(&["kill", &killed])?;
+    until("the replacement of a killed task", PATIENCE, || {
+        Ok(Some(running()?).filter(|id| !id.is_empty() && *id != killed))
+    })?;
+    node.exec(&["touch", "/run/shelf/up"])?.ok()?;
+    swarm::remove(cluster, &["stuck"])
 }
 
 /// As after a new lease of DHCP.
