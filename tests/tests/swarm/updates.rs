@@ -22,6 +22,10 @@ pub const TESTS: &[Test<Stage>] = &[
         "only_healthy_tasks_run_and_are_found",
         only_healthy_tasks_run_and_are_found,
     ),
+    (
+        "managers_know_that_a_task_is_unhealthy_before_it_ends",
+        unhealthy_before_the_end,
+    ),
 ];
 
 /// Creates a service of test servers, or of another program of their image, in the background.
@@ -266,4 +270,30 @@ fn only_healthy_tasks_run_and_are_found(stage: &Stage) -> Result<()> {
     stage.remove(&["web", "asker"])?;
     stage.docker(&["network", "rm", "healthy"])?;
     Ok(())
+}
+
+/// The task ignores its stop signal for longer than this test waits.
+fn unhealthy_before_the_end(stage: &Stage) -> Result<()> {
+    let options = [
+        "--health-cmd=test ! -e /tmp/ill",
+        "--health-interval=200ms",
+        "--health-retries=1",
+        "--restart-condition=none",
+        "--stop-signal=SIGURG",
+        "--stop-grace-period=5m",
+    ];
+    let task = stage.create("ill", &options, "1/1")?.remove(0);
+    let node = stage.node(task.node);
+    node.docker_ok(&["exec", &task.id, "touch", "/tmp/ill"])?;
+    let known = until("the report of the failed health check", PATIENCE, || {
+        let shown = stage.docker(&["service", "ps", "--format", "{{.CurrentState}} {{.Error}}", "ill"])?;
+        ensure!(
+            shown.starts_with("Running") && shown.contains("unhealthy"),
+            "{shown}"
+        );
+        Ok(Some(()))
+    });
+    node.docker_ok(&["kill", &task.id])?;
+    known?;
+    stage.remove(&["ill"])
 }
