@@ -491,6 +491,7 @@ mod addresses;
 mod attacks;
 mod chance;
 mod clocks;
+mod contents;
 mod disk;
 mod leading;
 mod load;
