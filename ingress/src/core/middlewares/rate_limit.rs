@@ -94,7 +94,10 @@ impl RateLimit {
             buckets.retain(|_, bucket| self.level(bucket, now) < self.burst);
             // Somebody sends from very many addresses. Looking through them for each request would help him.
             if buckets.len() > SOURCES_LIMIT / SHARDS / 2 {
-                buckets.clear();
+                // The fuller half goes: those sources have waited longest, or asked least. The others stay limited.
+                let mut levels: Vec<f64> = buckets.values().map(|bucket| self.level(bucket, now)).collect();
+                let middle = *levels.select_nth_unstable_by(buckets.len() / 2, f64::total_cmp).1;
+                buckets.retain(|_, bucket| self.level(bucket, now) < middle);
             }
         }
         bucket = Bucket { level, at: now };

@@ -310,6 +310,24 @@ fn too_many_requests_are_refused() {
 }
 
 #[test]
+fn a_flood_from_other_addresses_does_not_lift_a_limit() {
+    let lines = [
+        "a.ratelimit.average=1",
+        "a.ratelimit.period=1h",
+        "a.ratelimit.burst=2",
+    ];
+    let chain = chain(&["a"], &lines, &[]).unwrap();
+    let guesser = get("http://a/").from("192.0.2.1");
+    assert_eq!([(); 3].map(|()| status(&chain, &guesser)), [200, 200, 429]);
+    let mut other = guesser.request();
+    for number in 0..80_000_u32 {
+        other.client = number.to_be_bytes().into();
+        chain.start().next(&other, moment(0));
+    }
+    assert_eq!(status(&chain, &guesser), 429);
+}
+
+#[test]
 fn requests_at_the_same_time_are_counted() {
     let chain = chain(&["a"], &["a.inflightreq.amount=2"], &[]).unwrap();
     let mut first = chain.start();
