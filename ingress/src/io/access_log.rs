@@ -3,16 +3,20 @@
 
 use std::io::Write;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use serde::Serialize;
 
 /// Lines that wait to be written.
 const WAITING: usize = 4096;
+/// The bytes of these lines. Clients choose how long a line is.
+const WAITING_BYTES: usize = 4 << 20;
 
 pub struct AccessLog {
     lines: SyncSender<Vec<u8>>,
+    bytes: Arc<AtomicUsize>,
     dropped: AtomicU64,
 }
 
@@ -50,9 +54,12 @@ impl AccessLog {
     /// Lines go to `output` from a thread of their own.
     pub fn new(output: impl Write + Send + 'static) -> AccessLog {
         let (lines, waiting) = sync_channel(WAITING);
-        std::thread::spawn(move || write(waiting, output));
+        let bytes = Arc::new(AtomicUsize::new(0));
+        let unwritten = bytes.clone();
+        std::thread::spawn(move || write(waiting, &unwritten, output));
         AccessLog {
             lines,
+            bytes,
             dropped: AtomicU64::new(0),
         }
     }
@@ -60,15 +67,25 @@ impl AccessLog {
     pub fn add(&self, mut entry: Entry<'_>) {
         entry.dropped = self.dropped.swap(0, Ordering::Relaxed);
         let line = serde_json::to_vec(&entry);
-        let is_sent = line.is_ok_and(|line| self.lines.try_send(line).is_ok());
+        let is_sent = line.is_ok_and(|line| self.send(line));
         if !is_sent {
             self.dropped.fetch_add(entry.dropped + 1, Ordering::Relaxed);
         }
     }
+
+    fn send(&self, line: Vec<u8>) -> bool {
+        let size = line.len() + 1;
+        let fits = self.bytes.fetch_add(size, Ordering::Relaxed) + size <= WAITING_BYTES;
+        let is_sent = fits && self.lines.try_send(line).is_ok();
+        if !is_sent {
+            self.bytes.fetch_sub(size, Ordering::Relaxed);
+        }
+        is_sent
+    }
 }
 
 /// Many lines go out in one write while there are many.
-fn write(waiting: Receiver<Vec<u8>>, mut output: impl Write) {
+fn write(waiting: Receiver<Vec<u8>>, unwritten: &AtomicUsize, mut output: impl Write) {
     let mut block = Vec::new();
     while let Ok(first) = waiting.recv() {
         let more = waiting.try_iter().take(256);
@@ -78,6 +95,7 @@ fn write(waiting: Receiver<Vec<u8>>, mut output: impl Write) {
         }
         // Without a reader there is nobody to tell about it.
         output.write_all(&block).and_then(|()| output.flush()).ok();
+        unwritten.fetch_sub(block.len(), Ordering::Relaxed);
         block.clear();
     }
 }
@@ -110,6 +128,17 @@ mod tests {
     fn lines(reader: PipeReader) -> impl Iterator<Item = serde_json::Value> {
         let lines = BufReader::new(reader).lines();
         lines.map(|line| serde_json::from_str(&line.unwrap()).unwrap())
+    }
+
+    #[test]
+    fn long_lines_do_not_fill_the_memory() {
+        let (_reader, writer) = pipe().unwrap();
+        let log = AccessLog::new(writer);
+        let path = "x".repeat(WAITING_BYTES / 4);
+        for _ in 0..5 {
+            log.add(entry(&path));
+        }
+        assert_eq!(log.dropped.load(Ordering::Relaxed), 2);
     }
 
     #[test]
