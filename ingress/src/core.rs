@@ -4,12 +4,14 @@
 //! - [`supported`]: which labels there are; [`labels`]: what the labels of a service ask for; [`problem`]: what is wrong with them;
 //! - [`middlewares`]: passwords, redirects, headers, limits; [`chain`]: runs those of a router;
 //! - [`framing`]: requests that are refused since their length or target is ambiguous; [`forwarding`]: how a task learns who asked;
-//!   [`balance`]: which task gets a request;
+//!   [`balance`]: which task gets a request; [`target`]: characters that clients leave unencoded; [`compression`]: which answers
+//!   are compressed; [`share`]: who gives way in a full gateway;
 //! - [`settings`]: the labels `skep.gateway.*`; [`table`]: all routers, and which one gets a request; [`meter`]: counts requests;
 //!   [`report`]: what users see.
 
 pub mod balance;
 pub mod chain;
+pub mod compression;
 pub mod forwarding;
 pub mod framing;
 pub mod labels;
@@ -22,7 +24,9 @@ pub mod report;
 pub mod request;
 pub mod rule;
 pub mod settings;
+pub mod share;
 pub mod supported;
 pub mod table;
+pub mod target;
 #[cfg(test)]
 mod trial;

@@ -3,7 +3,7 @@
 //! The gateway is two kinds of process. The [`supervisor`] opens the sockets and starts a worker; when the program is upgraded,
 //! it starts a new one before the old one ends. It does nothing else, since it cannot be replaced while the container runs. The
 //! [`worker`] does the work. A request passes these files in this order: `limits`, `accept`, `tls`, `connection`, `proxy`,
-//! `tasks`, `dial`, `access_log`.
+//! `tasks`, `dial`, `access_log`. Memory for clients is planned in `room` and `transit`.
 
 mod accept;
 mod access_log;
@@ -12,11 +12,14 @@ mod connection;
 mod dial;
 mod feed;
 mod handover;
+mod http2;
 mod limits;
+mod passwords;
 mod proxy;
+mod room;
 mod state;
 pub mod supervisor;
 mod tasks;
 mod tls;
-mod upload;
+mod transit;
 pub mod worker;

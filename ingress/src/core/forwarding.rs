@@ -1,13 +1,13 @@
 //! The headers by which a task learns who asked: `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host`, `X-Real-Ip` and so
 //! on. What a client sends under these names is removed, unless it is a proxy that is trusted (setting
 //! `skep.gateway.trusted-ips`). Also: which headers end at the gateway because `Connection` names them (hop-by-hop, RFC 9110,
-//! 7.6.1).
+//! 7.6.1), and how the cookies of HTTP/2 become one header.
 
 use std::net::IpAddr;
 
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Version};
 use pingora_http::{RequestHeader, ResponseHeader};
 
 /// As in Traefik's `pkg/middlewares/forwardedheaders/forwarded_header.go`; `forwarded` (RFC 7239) says the same in another way.
@@ -161,6 +161,72 @@ pub fn end_hop(headers: &mut HeaderMap) {
     };
 }
 
+/// Browsers send each cookie in a header of its own over HTTP/2. Applications expect one header (RFC 9113, 8.2.3).
+pub fn join_cookies(headers: &mut HeaderMap) {
+    let lines = headers.get_all(COOKIE);
+    if lines.iter().nth(1).is_none() {
+        return;
+    }
+    let cookies: Vec<&[u8]> = lines
+        .iter()
+        .map(HeaderValue::as_bytes)
+        .filter(|line| !line.is_empty())
+        .collect();
+    // Valid values stay valid when they are joined.
+    if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
+        headers.insert(COOKIE, joined);
+    }
+}
+
+/// Puts two offers of the client back into the request for the task. pingora removes them as hop-by-hop headers.
+///
+/// gRPC servers insist on `TE: trailers`. And there are more upgrades than WebSocket: `docker attach`, `kubectl exec`, Tailscale.
+/// An upgrade to HTTP itself or to TLS is not passed on: the client could then send requests that no rule has seen.
+pub fn renew_offers(client: &RequestHeader, version: Version, headers: &mut HeaderMap) {
+    let names = |name: HeaderName, wanted: &[u8]| {
+        let lines = client.headers.get_all(name).into_iter();
+        let mut items = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+        items.any(|item| item.trim_ascii().eq_ignore_ascii_case(wanted))
+    };
+    if version == Version::HTTP_2 {
+        if names(TE, b"trailers") {
+            headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
+    } else if client.version == Version::HTTP_11
+        && let Some(protocol) = client.headers.get(UPGRADE)
+        && !headers.contains_key(UPGRADE)
+        && names(CONNECTION, b"upgrade")
+        && is_other_protocol(protocol.as_bytes())
+    {
+        headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+        headers.insert(UPGRADE, protocol.clone());
+    }
+}
+
+/// Whether this is the name of one protocol, and not of HTTP or TLS.
+fn is_other_protocol(name: &[u8]) -> bool {
+    let name = name.to_ascii_lowercase();
+    name.first().is_some_and(u8::is_ascii_alphabetic)
+        && name
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._/+".contains(byte))
+        && !["h2", "http", "tls"]
+            .iter()
+            .any(|start| name.starts_with(start.as_bytes()))
+}
+
+/// Gives a task's answer a form that a client of HTTP/1 can read, whichever version the task speaks.
+pub fn adapt_answer(response: &mut ResponseHeader, client: Version) {
+    // Browsers ignore chunks in an answer of HTTP/1.0.
+    if response.version == Version::HTTP_10 {
+        response.set_version(Version::HTTP_11);
+    }
+    // A client of HTTP/1.0, such as nginx as a proxy, knows no chunks. The end of the connection ends its answer.
+    if client == Version::HTTP_10 && response.remove_header(&TRANSFER_ENCODING).is_some() {
+        response.remove_header(&CONTENT_LENGTH);
+    }
+}
+
 /// Removes from a task's answer what was between the task and the gateway.
 pub fn end_answer(response: &mut ResponseHeader) {
     let options = response.headers.get_all(CONNECTION).iter();
@@ -171,7 +237,7 @@ pub fn end_answer(response: &mut ResponseHeader) {
     for name in &named {
         response.remove_header(name);
     }
-    for name in [CONNECTION, KEEP_ALIVE, PROXY_CONNECTION, UPGRADE] {
+    for name in [CONNECTION, KEEP_ALIVE, PROXY_CONNECTION, TE, UPGRADE] {
         response.remove_header(&name);
     }
 }

@@ -91,6 +91,11 @@ pub fn host(headers: &HeaderMap) -> Cow<'_, str> {
     }
 }
 
+/// What `Content-Length` says.
+pub fn size(headers: &HeaderMap) -> Option<u64> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
 fn names_length(raw: &[u8]) -> bool {
     let name = b"content-length";
     let lines = raw.split(|byte| *byte == b'\n');

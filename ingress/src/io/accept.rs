@@ -1,7 +1,8 @@
 //! Takes connections and serves them: limits first, then TLS, then one request after the other (HTTP/1) or many at once (HTTP/2).
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,11 +18,12 @@ use tokio_rustls::TlsAcceptor;
 use tracing::warn;
 
 use super::connection::{Connection, Link, Socket};
-use super::limits::STREAMS;
+use super::http2::{WINDOW_OF_CONNECTION, Watched};
+use super::limits::{CONNECTION, REQUEST, STREAMS};
 use super::proxy::Proxy;
 use super::state::Gateway;
 use super::tls;
-use super::upload::Watched;
+use super::transit::Transit;
 
 /// After an error that another attempt would meet again, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -29,6 +31,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 const WINDOW: u32 = 1 << 20;
 /// What an HTTP/2 stream keeps of an answer that its client does not take.
 const UNSENT: usize = 128 * 1024;
+/// A thread keeps at most so many idle connections to tasks, and one for each MiB of memory for clients.
+const IDLE_TO_TASKS: u64 = 1024;
 
 /// What one thread serves its connections with.
 #[derive(Clone)]
@@ -54,7 +58,7 @@ impl Server {
     ) -> Server {
         let conf = ServerConf {
             ca_file: Some(authorities),
-            upstream_keepalive_pool_size: 1024,
+            upstream_keepalive_pool_size: IDLE_TO_TASKS.min(gateway.limits.room.size >> 20) as usize,
             ..ServerConf::default()
         };
         let mut proxy = http_proxy(&Arc::new(conf), Proxy::new(gateway.clone()));
@@ -103,10 +107,22 @@ impl Server {
 
     async fn serve(&self, stream: TcpStream, peer: SocketAddr, is_tls: bool) {
         let peer = peer.ip().to_canonical();
-        if let Some(mut connection) = self.open(stream, peer, is_tls).await
+        let is_trusted = self.gateway.state.load().trusted.contains(peer);
+        let Some(ticket) = self.gateway.limits.admit(peer, is_trusted) else {
+            return;
+        };
+        let transit = Transit::new(ticket.place.clone());
+        let link = Link::new(peer, ticket, transit.clone());
+        transit.carry(pin!(self.talk(stream, link, is_tls))).await;
+    }
+
+    async fn talk(&self, stream: TcpStream, link: Link, is_tls: bool) {
+        if let Some(mut connection) = self.open(stream, link, is_tls).await
             && connection.is_asked().await
         {
             if connection.is_http2() {
+                // HTTP/2 has buffers for frames, and tables of headers.
+                let _load = connection.place().load(CONNECTION);
                 self.http2.process_new(Box::new(connection), &self.closing).await;
             } else {
                 self.serve_http1(connection).await;
@@ -114,15 +130,10 @@ impl Server {
         }
     }
 
-    /// None: the client is over a limit, or wants nothing but a handshake.
-    async fn open(&self, stream: TcpStream, peer: IpAddr, is_tls: bool) -> Option<Connection> {
-        let is_trusted = self.gateway.state.load().trusted.contains(peer);
-        let ticket = self.gateway.limits.admit(peer, is_trusted)?;
+    /// None: the handshake failed, or the client wants nothing more.
+    async fn open(&self, stream: TcpStream, mut link: Link, is_tls: bool) -> Option<Connection> {
         if !is_tls {
-            return Some(Connection::new(
-                Socket::Plain(stream),
-                Link::new(peer, None, ticket),
-            ));
+            return Some(Connection::new(Socket::Plain(stream), link));
         }
         // Clients that fail here are too many to be logged: scanners, and browsers that do not like the certificate.
         let stream = tokio::time::timeout(self.gateway.limits.times.handshake, self.tls.accept(stream))
@@ -133,16 +144,15 @@ impl Server {
         if tls::is_proof(session.alpn_protocol()) {
             return None;
         }
-        let version = session.protocol_version().and_then(|version| version.as_str());
-        Some(Connection::new(
-            Socket::Tls(Box::new(stream)),
-            Link::new(peer, version, ticket),
-        ))
+        link.tls = session.protocol_version().and_then(|version| version.as_str());
+        Some(Connection::new(Socket::Tls(Box::new(stream)), link))
     }
 
     async fn serve_http1(&self, connection: Connection) {
         let mut connection = Box::new(connection);
         loop {
+            connection.place().touch();
+            let load = connection.place().load(REQUEST);
             let mut session = ServerSession::new_http1(connection);
             // "For ever": the connection itself has the time limits.
             session.set_keepalive(Some(0));
@@ -154,6 +164,7 @@ impl Server {
                 return;
             };
             connection = same;
+            drop(load);
             connection.rest();
             if !self.is_asked_again(&mut connection).await {
                 return;
@@ -180,10 +191,10 @@ fn http2() -> H2Options {
     options
         .max_concurrent_streams(STREAMS)
         .initial_window_size(WINDOW)
-        .initial_connection_window_size(2 * WINDOW)
+        .initial_connection_window_size(WINDOW_OF_CONNECTION)
         .max_send_buffer_size(UNSENT)
         // Requests that are taken back before the gateway has seen them; others are counted by `Link`.
-        .max_pending_accept_reset_streams(20)
+        .max_pending_accept_reset_streams(STREAMS as usize)
         .max_local_error_reset_streams(Some(100));
     options
 }

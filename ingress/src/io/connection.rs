@@ -8,6 +8,7 @@ use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use pingora_core::protocols::raw_connect::ProxyDigest;
@@ -16,18 +17,28 @@ use pingora_core::protocols::{
     ALPN, GetProxyDigest, GetSocketDigest, GetTimingDigest, Peek, Shutdown, SocketDigest, Ssl, TimingDigest,
     UniqueID, UniqueIDType,
 };
+use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::server::TlsStream;
 
+use self::burst::Burst;
 use self::write::Stall;
+use super::room::Place;
+use super::transit::Unsent;
+use crate::core::target::Line;
+use crate::core::target::frames::Frames;
 pub use link::{Link, Phase};
 
+mod burst;
 mod linger;
 mod link;
 mod read;
 mod write;
+
+/// What is stuck in an HTTP/2 connection whose client does not read, in bytes. Bodies count for their requests.
+const STUCK_FRAMES: u64 = 128 * 1024;
 
 #[derive(Debug)]
 pub enum Socket {
@@ -40,6 +51,11 @@ pub struct Connection {
     /// None only while it is dropped.
     socket: Option<Socket>,
     is_http2: bool,
+    /// Set once the connection is served as HTTP/2.
+    frames: Option<Frames>,
+    burst: Burst,
+    /// Of the present HTTP/1 request.
+    line: Line,
     link: Arc<Link>,
     /// Leads each request to its [`Link`].
     digest: Arc<ProxyDigest>,
@@ -54,7 +70,18 @@ pub struct Connection {
     out: Vec<u8>,
     sent: usize,
     stall: Stall,
+    /// Set while the socket takes nothing.
+    blocked: Option<Unsent>,
     timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Socket {
+    fn tcp(&self) -> &TcpStream {
+        match self {
+            Socket::Plain(stream) => stream,
+            Socket::Tls(stream) => stream.get_ref().0,
+        }
+    }
 }
 
 impl Connection {
@@ -77,7 +104,11 @@ impl Connection {
             deadline,
             out: Vec::new(),
             sent: 0,
+            frames: None,
+            burst: Burst::default(),
+            line: Line::default(),
             stall: Stall::default(),
+            blocked: None,
             timer: None,
         }
     }
@@ -87,20 +118,33 @@ impl Connection {
         std::future::poll_fn(|context| self.poll_asked(context)).await
     }
 
-    /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show that, so call it after [`Connection::is_asked`].
+    /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show that, so call it once, after [`Connection::is_asked`].
     pub fn is_http2(&mut self) -> bool {
         // No method of HTTP/1 begins like that: RFC 9113, 3.4.
         self.is_http2 |= self.tls.is_none() && self.ahead.starts_with(b"PRI ");
         if self.is_http2 {
             self.link.enter(Phase::Free);
+            self.link.transit.begin(Some(STUCK_FRAMES));
+            let first = std::mem::take(&mut self.ahead);
+            let heads = self
+                .frames
+                .get_or_insert_default()
+                .encode(&first, &mut self.ahead);
+            self.burst.add(heads);
         }
         self.is_http2
+    }
+
+    pub fn place(&self) -> &Arc<Place> {
+        &self.link.ticket.place
     }
 
     /// Makes it ready for the next request.
     pub fn rest(&mut self) {
         self.link.enter(Phase::Head);
         self.head = 0;
+        self.line = Line::default();
+        self.place().touch();
         self.deadline = Instant::now() + self.link.ticket.limits().idle();
         self.out = Vec::new();
         if self.ahead.is_empty() {
@@ -144,9 +188,14 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if let Some(socket) = self.socket.take()
-            && (!self.ahead.is_empty()
-                || self.head > 0 && matches!(self.link.phase(), Phase::Head | Phase::Body))
+        let Some(socket) = self.socket.take() else {
+            return;
+        };
+        if self.blocked.is_some() || self.place().is_lost() {
+            // A reset frees the kernel's buffers at once. If this call fails, the kernel frees them after its own time limit.
+            SockRef::from(socket.tcp()).set_linger(Some(Duration::ZERO)).ok();
+        } else if !self.ahead.is_empty()
+            || self.head > 0 && matches!(self.link.phase(), Phase::Head | Phase::Body)
         {
             linger::close(socket, self.link.clone());
         }
@@ -163,11 +212,7 @@ impl Shutdown for Connection {
 
 impl UniqueID for Connection {
     fn id(&self) -> UniqueIDType {
-        match &self.socket {
-            Some(Socket::Plain(stream)) => stream.as_raw_fd(),
-            Some(Socket::Tls(stream)) => stream.get_ref().0.as_raw_fd(),
-            None => -1,
-        }
+        self.socket.as_ref().map_or(-1, |socket| socket.tcp().as_raw_fd())
     }
 }
 

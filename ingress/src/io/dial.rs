@@ -18,6 +18,7 @@ use pingora_core::protocols::l4::stream::Stream;
 use pingora_core::protocols::raw_connect::ProxyDigest;
 use pingora_core::protocols::{Digest, GetProxyDigest};
 use pingora_core::{Error, ErrorType, OrErr, Result};
+use socket2::SockRef;
 use tokio::net::TcpStream;
 
 /// Time for a connection to a task: a lost packet is sent again after 1 s and 3 s.
@@ -27,7 +28,10 @@ const ESTABLISHED: u8 = 1;
 
 /// Makes connections that [`Sent`] can judge.
 #[derive(Debug)]
-pub struct Dialler;
+pub struct Dialler {
+    /// A fixed size for the kernel's buffers, in bytes. None: the kernel grows them as it likes.
+    pub buffer: Option<usize>,
+}
 
 /// Another handle of a connection's socket. pingora closes its own before it reports an error.
 #[derive(Debug)]
@@ -70,6 +74,13 @@ impl Connect for Dialler {
             }
             Err(_) => return Err(Error::new(ErrorType::ConnectTimedout)),
         };
+        if let Some(size) = self.buffer {
+            let socket = SockRef::from(&socket);
+            let fixed = socket
+                .set_recv_buffer_size(size)
+                .and_then(|()| socket.set_send_buffer_size(size));
+            fixed.or_err(ErrorType::ConnectError, "setting the size of buffers")?;
+        }
         let handle = socket.as_fd().try_clone_to_owned();
         let handle = Handle(handle.or_err(ErrorType::ConnectError, "no file descriptor is left")?);
         let mut stream = Stream::from(socket);
@@ -128,7 +139,7 @@ mod tests {
     async fn used() -> (Stream, Digest, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = SocketAddr::Inet(listener.local_addr().unwrap());
-        let mut ours = Dialler.connect(&address).await.unwrap();
+        let mut ours = Dialler { buffer: None }.connect(&address).await.unwrap();
         let (mut theirs, _) = listener.accept().await.unwrap();
         send(&mut ours, b"first").await;
         theirs.read_exact(&mut [0; 5]).await.unwrap();

@@ -1,32 +1,44 @@
-//! Limits against slow and greedy clients: how many connections there may be in total and from one address, how long a client
-//! may take for what it has to do, and how many HTTP/2 requests one address may have open. Who is over a limit is disconnected;
-//! the others go on.
+//! Limits against slow and greedy clients: how many connections and HTTP/2 requests one address may have, how long a client may
+//! take for what it has to do, and how much memory there is for all clients together (see [`super::room`]).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
+
+use super::room::{Load, Place, Room};
+use crate::core::share;
 
 /// A client that is slow to read takes at least so much within [`Times::stall`].
 pub const LEAST_TAKEN: usize = 16 * 1024;
 /// Of a request's head, in bytes.
 pub const HEAD_SIZE: usize = 64 * 1024;
+/// Headers of an HTTP/2 request, as pingora allows over HTTP/1. All cookies count as one.
+pub const HEADERS: usize = 256;
 /// Requests that an HTTP/2 connection may have open at once.
 pub const STREAMS: u32 = 100;
-/// So many requests of an HTTP/2 connection may be taken back at once (rapid reset, CVE-2023-44487) before it is closed, if
-/// they are more than half of its requests.
-pub const CANCELLED: u32 = 200;
+/// An HTTP/2 connection may take back so many requests at once, and one more for each [`CANCELLED_EVERY`], before it is closed
+/// (rapid reset, CVE-2023-44487). A browser takes back hundreds when its user scrolls through photos or a map.
+pub const CANCELLED: u32 = 1000;
+pub const CANCELLED_EVERY: Duration = Duration::from_millis(20);
 
-/// What a connection takes at worst, in bytes: pingora holds so much of a large answer for a client that is slow to read
-/// (measured; an idle connection takes 4 kB).
-const MEMORY_OF_CONNECTION: u64 = 768 * 1024;
+/// Memory that is planned for a connection, in bytes: the state of TLS, and what the kernel has not sent yet. Its file descriptor
+/// is planned by the same amount.
+pub const CONNECTION: u64 = 64 * 1024;
+/// Memory that is planned for an open request: its head, pingora's buffers, and the connection to the task with its two file
+/// descriptors. A body that is stuck takes more, see [`super::transit`].
+pub const REQUEST: u64 = 256 * 1024;
+/// The smallest room in which a page can still load.
+const LEAST_ROOM: u64 = 16 << 20;
 /// For files, idle connections to tasks and so on.
 const RESERVED_FILES: u64 = 512;
+/// So many HTTP/2 connections at a time may have a burst of requests parsed.
+const BURSTS: usize = 4;
 const SHARDS: usize = 64;
 
 /// How long a client may take.
@@ -38,7 +50,7 @@ pub struct Times {
     pub head: Duration,
     /// Between two requests of a connection.
     pub idle: Duration,
-    /// The same if half of all places are taken.
+    /// The same if half of the memory for clients is taken.
     pub idle_in_crowd: Duration,
     /// The same while the gateway closes.
     pub last_call: Duration,
@@ -61,7 +73,11 @@ impl Default for Times {
 
 pub struct Limits {
     pub times: Times,
-    max: usize,
+    pub room: Arc<Room>,
+    /// The container has a memory limit. The kernel's buffers of sockets count against that limit, so they are kept small.
+    pub is_confined: bool,
+    /// See `connection/burst.rs`.
+    pub bursts: Arc<Semaphore>,
     max_of_client: u32,
     open: AtomicUsize,
     /// Tells that `open` became 0.
@@ -83,20 +99,25 @@ pub struct Ticket {
     limits: Arc<Limits>,
     key: IpAddr,
     client: Arc<Client>,
+    is_trusted: bool,
+    pub place: Arc<Place>,
+    _load: Load,
 }
 
 /// The right to an HTTP/2 request, until it is dropped.
 pub struct Turn(Arc<Client>);
 
 impl Limits {
-    /// `max` is for all clients together; [`capacity`] finds it. No client gets more than a quarter of it.
-    pub fn new(max: usize, max_of_client: u32, times: Times) -> Limits {
+    /// `memory` is the limit of the container, in bytes. Three quarters of it, or of the machine's memory, are for clients.
+    pub fn new(memory: Option<u64>, max_of_client: u32, times: Times) -> Limits {
+        let by_memory = memory.unwrap_or(u64::MAX).min(memory_of_machine()) / 4 * 3;
+        let by_files = files().saturating_sub(RESERVED_FILES).saturating_mul(CONNECTION);
         Limits {
             times,
-            max,
-            max_of_client: max_of_client
-                .min(u32::try_from(max / 4).unwrap_or(u32::MAX))
-                .max(1),
+            room: Room::new(by_memory.min(by_files).max(LEAST_ROOM)),
+            is_confined: memory.is_some(),
+            bursts: Arc::new(Semaphore::new(BURSTS)),
+            max_of_client,
             open: AtomicUsize::new(0),
             empty: Notify::new(),
             clients: std::array::from_fn(|_| Mutex::default()),
@@ -107,7 +128,7 @@ impl Limits {
     /// None: the connection must be closed. The limit of one address is not for proxies in front of the gateway (`is_trusted`),
     /// since many clients come from each.
     pub fn admit(self: &Arc<Self>, peer: IpAddr, is_trusted: bool) -> Option<Ticket> {
-        let key = network(peer);
+        let key = share::client(peer);
         let client = {
             let mut clients = self.shard(key).lock().unwrap_or_else(PoisonError::into_inner);
             let client = clients.entry(key).or_default();
@@ -117,14 +138,21 @@ impl Limits {
             client.connections.fetch_add(1, Ordering::Relaxed);
             client.clone()
         };
-        let limits = self.clone();
-        let ticket = Ticket { limits, key, client };
-        (self.open.fetch_add(1, Ordering::Relaxed) < self.max).then_some(ticket)
+        self.open.fetch_add(1, Ordering::Relaxed);
+        let place = self.room.place(key);
+        Some(Ticket {
+            limits: self.clone(),
+            key,
+            client,
+            is_trusted,
+            _load: place.load(CONNECTION),
+            place,
+        })
     }
 
     /// How long a client may keep a connection that it does not use.
     pub fn idle(&self) -> Duration {
-        if self.open() > self.max / 2 {
+        if self.room.used() > self.room.size / 2 {
             self.times.idle_in_crowd
         } else {
             self.times.idle
@@ -165,7 +193,7 @@ impl Ticket {
     pub fn turn(&self) -> Option<Turn> {
         let turn = Turn(self.client.clone());
         let others = turn.0.requests.fetch_add(1, Ordering::Relaxed);
-        (others < self.limits.max_of_client.max(STREAMS)).then_some(turn)
+        (self.is_trusted || others < self.limits.max_of_client.max(STREAMS)).then_some(turn)
     }
 }
 
@@ -190,53 +218,48 @@ impl Drop for Turn {
     }
 }
 
-/// How many connections this process can have: by its file descriptors, of which each needs three (two are for the task, see
-/// [`super::dial`]), and by three quarters of the memory. Raises the soft limit of descriptors to the hard one.
-pub fn capacity() -> usize {
-    let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, hard)| {
+/// The memory limit of this process's container, in bytes.
+pub fn memory_limit() -> Option<u64> {
+    // Versions 2 and 1 of control groups. Without a limit, the first says "max" and the second has a huge number.
+    let files = [
+        "/sys/fs/cgroup/memory.max",
+        "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+    ];
+    let limit = |file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
+    files
+        .into_iter()
+        .find_map(limit)
+        .filter(|limit| *limit < memory_of_machine())
+}
+
+fn memory_of_machine() -> u64 {
+    let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let total = machine.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let kib = total.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
+    kib.map_or(1 << 30, |kib| kib * 1024)
+}
+
+/// How many file descriptors this process can have. Raises the soft limit to the hard one.
+fn files() -> u64 {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, hard)| {
         match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
             Ok(()) => hard,
             Err(_) => soft,
         }
-    });
-    let by_files = files.saturating_sub(RESERVED_FILES) / 3;
-    let by_memory = memory() / 4 * 3 / MEMORY_OF_CONNECTION;
-    usize::try_from(by_files.min(by_memory).max(64)).unwrap_or(usize::MAX)
-}
-
-/// Bytes that the container or the machine has.
-fn memory() -> u64 {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let of_container = read("/sys/fs/cgroup/memory.max").trim().parse::<u64>();
-    let machine = read("/proc/meminfo");
-    let total = machine.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = total.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
-    let of_machine = kib.map_or(1 << 30, |kib| kib * 1024);
-    of_container.map_or(of_machine, |limit| limit.min(of_machine))
-}
-
-/// Whoever has an IPv6 address has a /64 of them.
-fn network(address: IpAddr) -> IpAddr {
-    match address {
-        IpAddr::V4(_) => address,
-        IpAddr::V6(address) => {
-            let network = address.to_bits() & (u128::MAX << 64);
-            Ipv6Addr::from_bits(network).into()
-        }
-    }
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn limits(max: usize, of_client: u32) -> Arc<Limits> {
-        Arc::new(Limits::new(max, of_client, Times::default()))
+    fn limits(of_client: u32) -> Arc<Limits> {
+        Arc::new(Limits::new(None, of_client, Times::default()))
     }
 
     #[test]
     fn one_address_does_not_take_the_place_of_others() {
-        let limits = limits(100, 2);
+        let limits = limits(2);
         let greedy = IpAddr::from([192, 0, 2, 1]);
         let first = limits.admit(greedy, false);
         let _second = limits.admit(greedy, false).unwrap();
@@ -252,7 +275,7 @@ mod tests {
 
     #[test]
     fn addresses_of_one_ipv6_network_count_together() {
-        let limits = limits(100, 1);
+        let limits = limits(1);
         let _one = limits.admit("2001:db8::1".parse().unwrap(), false).unwrap();
         assert!(limits.admit("2001:db8::ffff:1".parse().unwrap(), false).is_none());
         assert!(limits.admit("2001:db8:0:1::1".parse().unwrap(), false).is_some());
@@ -260,13 +283,12 @@ mod tests {
 
     #[test]
     fn refused_connections_leave_nothing_behind() {
-        let limits = limits(1, 5);
+        let limits = limits(1);
         let ticket = limits.admit(IpAddr::from([192, 0, 2, 1]), false);
-        let other = IpAddr::from([192, 0, 2, 2]);
-        assert!(limits.admit(other, false).is_none(), "over the total");
+        assert!(limits.admit(IpAddr::from([192, 0, 2, 1]), false).is_none());
         assert_eq!(limits.open(), 1);
         drop(ticket);
-        assert_eq!(limits.open(), 0);
+        assert_eq!((limits.open(), limits.room.used()), (0, 0));
         assert!(
             limits
                 .clients
@@ -277,10 +299,12 @@ mod tests {
 
     #[test]
     fn requests_end_with_their_turn() {
-        let limits = limits(1000, STREAMS);
+        let limits = limits(STREAMS);
         let ticket = limits.admit(IpAddr::from([192, 0, 2, 1]), false).unwrap();
         let turns: Vec<_> = (0..STREAMS).map(|_| ticket.turn().unwrap()).collect();
         assert!(ticket.turn().is_none());
+        let proxy = limits.admit(IpAddr::from([192, 0, 2, 1]), true).unwrap();
+        assert!(proxy.turn().is_some(), "a trusted proxy may have more");
         drop(turns);
         assert!(ticket.turn().is_some());
     }

@@ -19,6 +19,7 @@ use pingora_proxy::{FailToProxy, ProxyHttp, ProxyWarnLogContext, Session};
 use tracing::warn;
 
 use self::call::Call;
+use self::compression::Compression;
 use super::connection::Phase;
 use super::dial::Sent;
 use super::state::Gateway;
@@ -75,6 +76,9 @@ impl ProxyHttp for Proxy {
         call.reply = self.enter(session, call).await.err();
         if call.changes.compress {
             session.downstream_modules_ctx = self.compressing.build_ctx();
+            if let Some(compression) = session.downstream_modules_ctx.get_mut::<Compression>() {
+                compression.transit = call.transit.clone();
+            }
         }
         Ok(())
     }
@@ -83,7 +87,7 @@ impl ProxyHttp for Proxy {
         let Some(reply) = call.reply.take() else {
             return Ok(false);
         };
-        answer::write(session, reply).await?;
+        answer::write(session, reply, call).await?;
         Ok(true)
     }
 
@@ -96,7 +100,12 @@ impl ProxyHttp for Proxy {
             .tasks
             .choose(target, headers, &call.tried)
             .ok_or_else(none)?;
-        let peer = visit.peer(address, target.scheme, session.is_upgrade_req());
+        let peer = visit.peer(
+            address,
+            target.scheme,
+            session.is_upgrade_req(),
+            self.gateway.limits.is_confined,
+        );
         call.visit = Some((visit, address));
         // Another task gets the body from its start.
         call.received = 0;
@@ -188,7 +197,9 @@ impl ProxyHttp for Proxy {
             }
             _ => None,
         };
+        let version = request.version;
         forwarding::change(request, |headers| {
+            forwarding::renew_offers(session.req_header(), version, headers);
             if let Some(link) = &call.link {
                 let origin = Origin {
                     peer: &link.peer_name,
@@ -227,6 +238,7 @@ impl ProxyHttp for Proxy {
         if call.changes.max_body.is_some_and(|max| call.received > max) {
             return Err(Error::new(ErrorType::HTTPStatus(413)));
         }
+        call.follow(body);
         if is_end && !session.was_upgraded() {
             call.expect(Phase::Answer);
         }
@@ -239,6 +251,9 @@ impl ProxyHttp for Proxy {
         answer: &mut ResponseHeader,
         call: &mut Call,
     ) -> Result<()> {
+        if let Some(transit) = &call.transit {
+            transit.expect(answer::size(answer));
+        }
         if answer.status == StatusCode::SWITCHING_PROTOCOLS {
             call.expect(Phase::Free);
             // A WebSocket may be silent for long.
@@ -285,7 +300,22 @@ impl ProxyHttp for Proxy {
     ) -> Result<Option<Duration>> {
         call.answered += body.as_ref().map_or(0, Bytes::len) as u64;
         call.check_answer(call.answered)?;
+        call.follow(body);
         Ok(None)
+    }
+
+    async fn response_filter(
+        &self,
+        session: &mut Session,
+        answer: &mut ResponseHeader,
+        _: &mut Call,
+    ) -> Result<()> {
+        let version = session.req_header().version;
+        forwarding::adapt_answer(answer, version);
+        if version == Version::HTTP_10 && answer::size(answer).is_none() {
+            session.set_keepalive(None);
+        }
+        Ok(())
     }
 
     async fn fail_to_proxy(&self, session: &mut Session, error: &Error, call: &mut Call) -> FailToProxy {
@@ -300,7 +330,7 @@ impl ProxyHttp for Proxy {
             };
             session.set_keepalive(None);
             // If that fails, the client is gone.
-            answer::write(session, reply).await.ok();
+            answer::write(session, reply, call).await.ok();
         }
         // The connection may be in the middle of something.
         FailToProxy {
@@ -310,8 +340,10 @@ impl ProxyHttp for Proxy {
     }
 
     async fn logging(&self, session: &mut Session, error: Option<&Error>, call: &mut Call) {
-        if let Some(link) = call.link.as_ref().filter(|_| session.as_downstream().is_http2()) {
-            link.count(error.is_some_and(|error| answer::status(error).is_none()));
+        if let Some(link) = call.link.as_ref().filter(|_| session.as_downstream().is_http2())
+            && error.is_some_and(|error| answer::status(error).is_none())
+        {
+            link.count_cancelled();
         }
         let state = self.gateway.state.load();
         call.count(session, error, &state.table);

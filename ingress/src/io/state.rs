@@ -7,12 +7,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use http::HeaderValue;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::access_log::AccessLog;
 use super::ask::Asker;
 use super::limits::Limits;
+use super::passwords::Passwords;
 use super::tasks::Tasks;
 use super::tls::Certificates;
 use crate::core::settings::{Settings, Trusted};
@@ -24,8 +24,7 @@ pub struct Gateway {
     pub limits: Arc<Limits>,
     pub log: AccessLog,
     pub asker: Asker,
-    /// For middlewares that compute for long: so many at once, or whoever tries passwords would take all the time of the machine.
-    pub passwords: Semaphore,
+    pub passwords: Passwords,
     pub began: Instant,
     /// Of the machine or container, for `X-Forwarded-Server`.
     pub name: HeaderValue,

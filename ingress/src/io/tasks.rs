@@ -27,6 +27,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 const REUSE: Duration = Duration::from_millis(1500);
 /// Streams on one connection to a task that speaks HTTP/2.
 const STREAMS: usize = 100;
+/// What a task may send of an answer before the gateway reads it, in bytes: enough for 1 Gbit/s over 2 ms.
+const WINDOW: u32 = 256 * 1024;
+/// The size of a socket's buffers if the container has a memory limit, in bytes. The kernel doubles it.
+const BUFFER: usize = 128 * 1024;
 
 /// All tasks of the feed, by id.
 #[derive(Debug)]
@@ -180,7 +184,14 @@ impl Visit {
     }
 
     /// How pingora is to connect to the task. `is_upgrade`: the client wants to leave HTTP (WebSocket), which only HTTP/1 can.
-    pub fn peer(&self, address: SocketAddr, scheme: Scheme, is_upgrade: bool) -> Box<HttpPeer> {
+    /// `is_confined`: the kernel must not grow its buffer for the answer, which it would do up to several megabytes.
+    pub fn peer(
+        &self,
+        address: SocketAddr,
+        scheme: Scheme,
+        is_upgrade: bool,
+        is_confined: bool,
+    ) -> Box<HttpPeer> {
         let is_tls = scheme == Scheme::Https;
         // pingora does not connect without a name. An address is not sent to the task as one.
         let name = if is_tls {
@@ -194,12 +205,18 @@ impl Visit {
         options.connection_timeout = Some(CONNECT);
         options.total_connection_timeout = Some(CONNECT * 2);
         options.idle_timeout = Some(REUSE);
+        options.tcp_recv_buf = is_confined.then_some(BUFFER);
         if scheme == Scheme::Http {
-            options.custom_l4 = Some(Arc::new(Dialler));
+            options.custom_l4 = Some(Arc::new(Dialler {
+                buffer: options.tcp_recv_buf,
+            }));
         }
         options.verify_cert = false;
         options.verify_hostname = false;
         options.max_h2_streams = STREAMS;
+        // Clients share such a connection. Those that take no data must not use up the window of the others.
+        options.h2_stream_window_size = Some(WINDOW);
+        options.h2_connection_window_size = Some(2 * WINDOW * STREAMS as u32);
         options.alpn = match scheme {
             Scheme::H2c => ALPN::H2,
             Scheme::Https if !is_upgrade => ALPN::H2H1,

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::runtime;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tracing::info;
@@ -26,12 +26,15 @@ use super::access_log::AccessLog;
 use super::ask::Asker;
 use super::handover::{self, Listener, Protocol, READY};
 pub use super::limits::Times;
-use super::limits::{Limits, capacity};
+use super::limits::{Limits, memory_limit};
+use super::passwords::Passwords;
 use super::state::Gateway;
 use super::{feed, tls};
 
 /// What the kernel keeps for a client that does not read, in bytes.
 const UNSENT: u32 = 256 * 1024;
+/// In place of [`UNSENT`] if the container has a memory limit.
+const UNSENT_IF_CONFINED: u32 = 32 * 1024;
 
 /// How long the last worker takes new connections after the order to end.
 const LAST_CALL: Duration = Duration::from_secs(1);
@@ -48,6 +51,8 @@ pub struct Options {
     pub patience: Duration,
     /// Connections that one address may have (IPv6: one /64), and open HTTP/2 requests.
     pub connections_of_client: u32,
+    /// The memory limit of the container, in bytes.
+    pub memory: Option<u64>,
     pub times: Times,
 }
 
@@ -57,6 +62,7 @@ impl Default for Options {
             feed: PathBuf::from("/run/skep-gateway/feed.sock"),
             patience: Duration::from_secs(3600),
             connections_of_client: 1000,
+            memory: memory_limit(),
             times: Times::default(),
         }
     }
@@ -97,7 +103,7 @@ pub async fn work(options: Options) -> Result<(), Error> {
         .unwrap_or_default()
         .into_encoded_bytes();
     let limits = Arc::new(Limits::new(
-        capacity(),
+        options.memory,
         options.connections_of_client,
         options.times,
     ));
@@ -107,7 +113,7 @@ pub async fn work(options: Options) -> Result<(), Error> {
         log: AccessLog::new(std::io::stdout()),
         asker: Asker::default(),
         began: Instant::now(),
-        passwords: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
+        passwords: Passwords::new(std::thread::available_parallelism().map_or(1, usize::from)),
         name: HeaderValue::from_bytes(&host).unwrap_or_else(|_| HeaderValue::from_static("gateway")),
     });
     let (is_ready, mut ready) = watch::channel(false);
@@ -182,7 +188,7 @@ fn start(
     shares.resize_with(plain.len().max(tls.len()), Vec::new);
     for listeners in [plain, tls] {
         for (share, listener) in shares.iter_mut().zip(listeners) {
-            prepare(&listener).map_err(failed("preparing a socket"))?;
+            prepare(&listener, gateway.limits.is_confined).map_err(failed("preparing a socket"))?;
             share.push(listener);
         }
     }
@@ -219,11 +225,11 @@ fn start(
 }
 
 /// On Linux, connections inherit these settings from the socket that they come from, which saves a system call for each.
-fn prepare(listener: &Listener) -> std::io::Result<()> {
+fn prepare(listener: &Listener, is_confined: bool) -> std::io::Result<()> {
     listener.socket.set_nonblocking(true)?;
     let socket = SockRef::from(&listener.socket);
     socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_notsent_lowat(UNSENT)?;
+    socket.set_tcp_notsent_lowat(if is_confined { UNSENT_IF_CONFINED } else { UNSENT })?;
     let probes = TcpKeepalive::new()
         .with_time(Duration::from_secs(60))
         .with_interval(Duration::from_secs(10));
@@ -256,7 +262,7 @@ mod tests {
             protocol: Protocol::Http,
             socket,
         };
-        prepare(&listener).unwrap();
+        prepare(&listener, false).unwrap();
         let _client = TcpStream::connect(listener.socket.local_addr().unwrap()).unwrap();
         let (connection, _) = listener.socket.accept().unwrap();
         let connection = SockRef::from(&connection);

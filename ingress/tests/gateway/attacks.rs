@@ -10,7 +10,7 @@ use hyper::body::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{ask, get, http2, raw, request, rest, tls};
+use crate::client::{PREFACE, ask, frame, get, http2, raw, request, rest, tls};
 use crate::stage::{Setting, Stage, until};
 use crate::task::{Task, feed};
 
@@ -244,20 +244,10 @@ async fn endless_continuations_end_the_connection() {
 async fn hasty(stage: &Stage) -> impl tokio::io::AsyncWrite + Unpin + use<> {
     let stream = tls(stage.https(), "web.test", &["h2"]).await.unwrap();
     let (mut read, mut write) = tokio::io::split(stream);
-    write
-        .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        .await
-        .unwrap();
+    write.write_all(PREFACE).await.unwrap();
     write.write_all(&frame(4, 0, 0, b"")).await.unwrap();
     tokio::spawn(async move { tokio::io::copy(&mut read, &mut tokio::io::sink()).await.ok() });
     write
-}
-
-/// RFC 9113, 4.1.
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-    let head = [length[1], length[2], length[3], kind, flags];
-    [&head[..], &stream.to_be_bytes(), payload].concat()
 }
 
 #[tokio::test]

@@ -13,10 +13,13 @@ use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+
+/// How an HTTP/2 connection begins.
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 pub type Address = (&'static str, u16);
 
@@ -91,6 +94,22 @@ where
         .unwrap();
     tokio::spawn(connection);
     sender
+}
+
+/// RFC 9113, 4.1.
+pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
+    let head = [length[1], length[2], length[3], kind, flags];
+    [&head[..], &stream.to_be_bytes(), payload].concat()
+}
+
+/// The kind, the stream and the payload of the next HTTP/2 frame. None: the connection has ended.
+pub async fn next_frame(stream: &mut (impl AsyncRead + Unpin)) -> Option<(u8, u32, Vec<u8>)> {
+    let [high, middle, low, kind] = stream.read_u32().await.ok()?.to_be_bytes();
+    let (_flags, id) = (stream.read_u8().await.ok()?, stream.read_u32().await.ok()?);
+    let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
+    stream.read_exact(&mut payload).await.ok()?;
+    Some((kind, id, payload))
 }
 
 #[derive(Debug)]

@@ -34,6 +34,8 @@ pub struct Setting {
     pub connections: u32,
     /// Milliseconds in place of the seconds that a client has.
     pub patience: Option<u64>,
+    /// In place of the container's limit, in bytes.
+    pub memory: Option<u64>,
 }
 
 pub struct Stage {
@@ -55,6 +57,7 @@ impl Setting {
             https,
             connections: 1000,
             patience: None,
+            memory: None,
         }
     }
 
@@ -65,7 +68,7 @@ impl Setting {
     }
 
     pub fn supervisor(&self) -> supervisor::Options {
-        let arguments = ["worker", "--exact", "--ignored", "--nocapture"];
+        let arguments = ["stage::worker", "--exact", "--ignored", "--nocapture"];
         supervisor::Options {
             http: self.http,
             https: self.https,
@@ -82,6 +85,7 @@ impl Setting {
         worker::Options {
             feed: self.folder.join("feed.sock"),
             connections_of_client: self.connections,
+            memory: self.memory,
             times,
             ..worker::Options::default()
         }
@@ -111,8 +115,10 @@ impl Stage {
             }
         });
         let supervisor = Command::new(std::env::current_exe().unwrap())
-            .args(["supervisor", "--exact", "--ignored", "--nocapture"])
+            .args(["stage::supervisor", "--exact", "--ignored", "--nocapture"])
             .env(VARIABLE, serde_json::to_string(&setting).unwrap())
+            // As the program `skep` sets it for itself.
+            .env("MALLOC_ARENA_MAX", "2")
             .stdin(Stdio::null())
             .stdout(File::create(folder.path().join("stdout")).unwrap())
             .stderr(File::create(folder.path().join("stderr")).unwrap())
@@ -172,6 +178,11 @@ impl Stage {
         std::fs::read_to_string(self.folder.path().join("stdout")).unwrap()
     }
 
+    /// What the gateway has written to its standard error.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.folder.path().join("stderr")).unwrap_or_default()
+    }
+
     /// Once the gateway has ended: all requests that it reported, by router.
     pub async fn counted(&self) -> BTreeMap<String, Counts> {
         // This one and that for new connections are left.
@@ -204,10 +215,7 @@ impl Drop for Stage {
         self.supervisor.kill().ok();
         self.supervisor.wait().ok();
         if std::thread::panicking() {
-            eprintln!(
-                "{}",
-                std::fs::read_to_string(self.folder.path().join("stderr")).unwrap_or_default()
-            );
+            eprintln!("{}", self.log());
         }
     }
 }
@@ -267,4 +275,34 @@ fn free_port() -> u16 {
             return port;
         }
     }
+}
+
+#[test]
+#[ignore = "no test: the process that `Stage` starts"]
+fn supervisor() {
+    if let Some(setting) = Setting::inherited() {
+        run(supervisor::supervise(setting.supervisor()));
+    }
+}
+
+#[test]
+#[ignore = "no test: the process that the supervisor starts"]
+fn worker() {
+    if let Some(setting) = Setting::inherited() {
+        run(worker::work(setting.worker()));
+    }
+}
+
+fn run<E: std::fmt::Debug>(process: impl Future<Output = Result<(), E>>) {
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_ansi(false)
+        .init();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let ended = runtime.block_on(process);
+    if let Err(error) = &ended {
+        eprintln!("{error:?}");
+    }
+    // Threads of a worker go on.
+    std::process::exit(i32::from(ended.is_err()));
 }

@@ -292,3 +292,10 @@ pub fn feed(tasks: &[&Task]) -> Feed {
         ..Feed::default()
     }
 }
+
+pub fn labelled(task: &Task, labels: &[(&str, &str)]) -> Feed {
+    Feed {
+        services: vec![service(&[task], labels)],
+        ..Feed::default()
+    }
+}

@@ -2,13 +2,16 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use http::HeaderValue;
 use pingora_core::protocols::raw_connect::ProxyDigest;
+use tokio::time::Instant;
 
-use crate::io::limits::{CANCELLED, Ticket};
+use crate::io::limits::{CANCELLED, CANCELLED_EVERY, Ticket};
+use crate::io::room::Load;
+use crate::io::transit::Transit;
 
 /// One for each connection, known to all its requests.
 pub struct Link {
@@ -18,9 +21,12 @@ pub struct Link {
     /// Its version, such as `TLSv1_3`.
     pub tls: Option<&'static str>,
     pub ticket: Ticket,
+    /// Of the connection itself, and of its requests over HTTP/1.
+    pub transit: Arc<Transit>,
+    window: Mutex<Weak<Load>>,
     phase: AtomicU8,
-    requests: AtomicU32,
-    cancelled: AtomicU32,
+    /// When all requests that the client took back are forgotten.
+    forgiven: Mutex<Instant>,
 }
 
 /// What the client is to send.
@@ -39,16 +45,17 @@ pub enum Phase {
 }
 
 impl Link {
-    pub fn new(peer: IpAddr, tls: Option<&'static str>, ticket: Ticket) -> Link {
+    pub fn new(peer: IpAddr, ticket: Ticket, transit: Arc<Transit>) -> Link {
         let name = HeaderValue::from_str(&peer.to_string());
         Link {
             peer,
             peer_name: name.unwrap_or_else(|_| HeaderValue::from_static("unknown")),
-            tls,
+            tls: None,
             ticket,
+            transit,
+            window: Mutex::default(),
             phase: AtomicU8::new(Phase::Head as u8),
-            requests: AtomicU32::new(0),
-            cancelled: AtomicU32::new(0),
+            forgiven: Mutex::new(Instant::now()),
         }
     }
 
@@ -56,6 +63,16 @@ impl Link {
     pub fn of(digest: Option<&pingora_core::protocols::Digest>) -> Option<&Arc<Link>> {
         let data = digest?.proxy_digest.as_ref()?.user_data.as_ref()?;
         data.downcast_ref()
+    }
+
+    /// Plans memory for what an HTTP/2 client may send before it is read. All uploads of a connection share these `bytes`.
+    pub fn window(&self, bytes: u64) -> Arc<Load> {
+        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        window.upgrade().unwrap_or_else(|| {
+            let load = Arc::new(self.ticket.place.load(bytes));
+            *window = Arc::downgrade(&load);
+            load
+        })
     }
 
     pub fn phase(&self) -> Phase {
@@ -72,15 +89,14 @@ impl Link {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// Counts an HTTP/2 request that has ended. A client that does little but take back its requests is disconnected: each of
-    /// them has cost the gateway and a task some work (rapid reset).
-    pub fn count(&self, is_cancelled: bool) {
-        let requests = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
-        if is_cancelled {
-            let cancelled = self.cancelled.fetch_add(1, Ordering::Relaxed) + 1;
-            if cancelled > CANCELLED && cancelled > requests / 2 {
-                self.enter(Phase::Expelled);
-            }
+    /// Counts an HTTP/2 request that the client took back. A client that does so too fast is disconnected: each of these
+    /// requests has cost the gateway and a task some work (rapid reset).
+    pub fn count_cancelled(&self) {
+        let now = Instant::now();
+        let mut forgiven = self.forgiven.lock().unwrap_or_else(PoisonError::into_inner);
+        *forgiven = now.max(*forgiven) + CANCELLED_EVERY;
+        if *forgiven > now + CANCELLED_EVERY * CANCELLED {
+            self.enter(Phase::Expelled);
         }
     }
 }
@@ -95,5 +111,28 @@ pub fn digest(link: Arc<Link>) -> ProxyDigest {
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.peer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::limits::{Limits, Times};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_may_take_back_many_requests_but_not_at_any_rate() {
+        let peer = IpAddr::from([192, 0, 2, 1]);
+        let ticket = Arc::new(Limits::new(None, 1, Times::default()))
+            .admit(peer, false)
+            .unwrap();
+        let transit = Transit::new(ticket.place.clone());
+        let link = Link::new(peer, ticket, transit);
+        for _ in 0..10 {
+            tokio::time::advance(CANCELLED_EVERY * CANCELLED * 2).await;
+            (0..CANCELLED).for_each(|_| link.count_cancelled());
+        }
+        assert_ne!(link.phase(), Phase::Expelled);
+        link.count_cancelled();
+        assert_eq!(link.phase(), Phase::Expelled);
     }
 }

@@ -5,7 +5,7 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use super::{Connection, Phase, Socket};
@@ -49,7 +49,13 @@ impl Connection {
             }
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
+        if let Some(encoded) = self.line.encode(&buffer.filled()[start..]) {
+            self.ahead.splice(..0, encoded);
+            buffer.set_filled(start);
+            self.take_ahead(buffer);
+        }
         let read = &buffer.filled()[start..];
+        self.line = self.line.after(read);
         if self.head == 0 {
             self.deadline = self.deadline.min(Instant::now() + self.link.ticket.times().head);
         }
@@ -63,6 +69,28 @@ impl Connection {
         if self.head > HEAD_SIZE {
             self.out.extend_from_slice(TOO_LARGE);
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Reads a body, or whatever follows an upgrade or the start of HTTP/2.
+    fn poll_free(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let start = buffer.filled().len();
+        loop {
+            ready!(self.burst.poll_turn(context, &self.link.ticket.limits().bursts));
+            if self.take_ahead(buffer) {
+                break;
+            }
+            if self.poll_socket(context, buffer)?.is_pending() {
+                self.burst.end();
+                return Poll::Pending;
+            }
+            let read = &buffer.filled()[start..];
+            let Some(frames) = self.frames.as_mut().filter(|_| !read.is_empty()) else {
+                break;
+            };
+            self.burst.add(frames.encode(read, &mut self.ahead));
+            buffer.set_filled(start);
         }
         Poll::Ready(Ok(()))
     }
@@ -94,14 +122,18 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.link.phase() {
+        let phase = self.link.phase();
+        // pingora reads while it waits for the task. It does not flush an answer of known length before its end.
+        if matches!(phase, Phase::Body | Phase::Answer)
+            && let Poll::Ready(Err(error)) = self.as_mut().poll_flush(context)
+        {
+            return Poll::Ready(Err(error));
+        }
+        match phase {
             Phase::Head => self.poll_head(context, buffer),
             Phase::Answer => self.poll_gone(context),
             Phase::Expelled => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
-            Phase::Body | Phase::Free => match self.take_ahead(buffer) {
-                true => Poll::Ready(Ok(())),
-                false => self.poll_socket(context, buffer),
-            },
+            Phase::Body | Phase::Free => self.poll_free(context, buffer),
         }
     }
 }

@@ -53,6 +53,7 @@ impl Connection {
         };
         match written {
             Poll::Ready(Ok(written)) => {
+                self.blocked = None;
                 self.stall.goes_on(written);
                 Poll::Ready(Ok(written))
             }
@@ -63,6 +64,7 @@ impl Connection {
 
     /// To be called when the socket takes nothing more.
     fn poll_stall(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+        self.blocked.get_or_insert_with(|| self.link.transit.unsent());
         let stall = self.link.ticket.times().stall;
         loop {
             let since = *self.stall.since.get_or_insert_with(Instant::now);
@@ -121,10 +123,12 @@ impl AsyncWrite for Connection {
         let Some(Socket::Tls(stream)) = self.socket.as_mut() else {
             return Poll::Ready(Ok(()));
         };
-        match Pin::new(stream).poll_flush(context) {
-            Poll::Pending => self.poll_stall(context).map(Err),
-            done => done,
-        }
+        let Poll::Ready(flushed) = Pin::new(stream).poll_flush(context) else {
+            return self.poll_stall(context).map(Err);
+        };
+        self.blocked = None;
+        self.stall.goes_on(0);
+        Poll::Ready(flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

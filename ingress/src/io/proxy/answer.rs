@@ -14,8 +14,8 @@ use pingora_proxy::Session;
 use super::Proxy;
 use super::call::Call;
 use crate::core::chain::Page;
-use crate::core::forwarding;
 use crate::core::request::{HeaderEdit, Question, Reply};
+use crate::core::{forwarding, framing};
 
 /// The status with its name as text.
 pub fn plain(status: StatusCode) -> Reply {
@@ -36,7 +36,12 @@ pub fn plain(status: StatusCode) -> Reply {
 /// # Errors
 ///
 /// The client is gone.
-pub async fn write(session: &mut Session, reply: Reply) -> Result<()> {
+pub async fn write(session: &mut Session, reply: Reply, call: &Call) -> Result<()> {
+    // A page of another service may be large.
+    let _load = call
+        .transit
+        .as_ref()
+        .map(|transit| transit.place.load(reply.body.len() as u64));
     let mut head = ResponseHeader::build(reply.status, Some(reply.headers.len() + 4))?;
     for (name, value) in &reply.headers {
         head.append_header(name, value)?;
@@ -45,16 +50,14 @@ pub async fn write(session: &mut Session, reply: Reply) -> Result<()> {
     head.insert_header(CONTENT_LENGTH, reply.body.len())?;
     let has_body = session.req_header().method != Method::HEAD;
     session.write_response_header(Box::new(head), false).await?;
-    session
-        .write_response_body(has_body.then_some(reply.body), true)
-        .await
+    let mut body = has_body.then_some(reply.body);
+    call.follow(&mut body);
+    session.write_response_body(body, true).await
 }
 
 /// Of its body, if it says so and has one.
 pub fn size(answer: &ResponseHeader) -> Option<u64> {
-    let size = answer.headers.get(CONTENT_LENGTH)?;
-    let has_body = answer.status != StatusCode::NOT_MODIFIED;
-    size.to_str().ok()?.parse().ok().filter(|_| has_body)
+    framing::size(&answer.headers).filter(|_| answer.status != StatusCode::NOT_MODIFIED)
 }
 
 pub fn edit(answer: &mut ResponseHeader, edits: &[HeaderEdit]) -> Result<()> {

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http::StatusCode;
 use http::header::{HOST, USER_AGENT};
 use jiff::Timestamp;
@@ -17,13 +18,15 @@ use crate::core::table::{Router, Table, Target};
 use crate::io::access_log::Entry;
 use crate::io::connection::{Link, Phase};
 use crate::io::dial::Sent;
+use crate::io::http2::Upload;
 use crate::io::limits::Turn;
 use crate::io::tasks::{Task, Visit};
-use crate::io::upload::Upload;
+use crate::io::transit::Transit;
 
 pub struct Call {
     pub start: Instant,
     pub link: Option<Arc<Link>>,
+    pub transit: Option<Arc<Transit>>,
     /// Of an HTTP/2 request.
     pub turn: Option<Turn>,
     /// In front of trusted proxies.
@@ -47,6 +50,7 @@ pub struct Call {
     pub answered: u64,
     /// Watched over HTTP/2.
     pub upload: Option<Upload>,
+    is_counted: bool,
 }
 
 impl Default for Call {
@@ -54,6 +58,7 @@ impl Default for Call {
         Call {
             start: Instant::now(),
             link: None,
+            transit: None,
             turn: None,
             client: None,
             is_tls: false,
@@ -67,6 +72,7 @@ impl Default for Call {
             received: 0,
             answered: 0,
             upload: None,
+            is_counted: false,
         }
     }
 }
@@ -91,6 +97,13 @@ impl Call {
         }
     }
 
+    /// Follows a part of a body on its way through the gateway.
+    pub fn follow(&self, body: &mut Option<Bytes>) {
+        if let Some(transit) = &self.transit {
+            *body = body.take().map(|part| transit.follow(part));
+        }
+    }
+
     /// What comes next from the client.
     pub fn expect(&self, phase: Phase) {
         if let Some(upload) = &self.upload {
@@ -109,7 +122,8 @@ impl Call {
     }
 
     /// Adds it to what its router has had.
-    pub fn count(&self, session: &Session, error: Option<&Error>, table: &Table) {
+    pub fn count(&mut self, session: &Session, error: Option<&Error>, table: &Table) {
+        self.is_counted = true;
         let router = self.router.as_ref();
         let meter = router.map_or(&table.meters.others, |router| &router.meter);
         let client = session.as_downstream();
@@ -142,6 +156,22 @@ impl Call {
             tls: self.link.as_ref().and_then(|link| link.tls),
             user_agent: text(USER_AGENT),
             dropped: 0,
+        }
+    }
+}
+
+/// Counts a request that the gateway breaks off: for want of memory, or because its upload has stopped.
+impl Drop for Call {
+    fn drop(&mut self) {
+        if let Some(router) = self.router.as_ref().filter(|_| !self.is_counted) {
+            let is_evicted = self
+                .transit
+                .as_ref()
+                .is_some_and(|transit| transit.place.is_lost());
+            let status = if is_evicted { 503 } else { 408 };
+            router
+                .meter
+                .add(status, self.start.elapsed(), self.received, self.answered);
         }
     }
 }

@@ -1,65 +1,108 @@
-//! Compression of answers, by pingora. What a task sends bit by bit (server-sent events, a JSON stream) is left alone, because
-//! pingora keeps text back until there is much of it.
+//! Compresses answers with gzip. Each part from the task goes to the client at once, so a page that streams still streams.
+//! pingora's own compression keeps text back until there is much of it.
 
 use std::any::Any;
+use std::io::Write;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use pingora_core::Result;
+use flate2::write::GzEncoder;
+use http::header::TRANSFER_ENCODING;
+use http::{HeaderMap, Method, Version};
 use pingora_core::modules::http::{HttpModule, HttpModuleBuilder, Module};
-use pingora_core::protocols::http::compression::ResponseCompressionCtx;
+use pingora_core::{ErrorType, OrErr, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
+
+use super::answer;
+use crate::core::compression;
+use crate::io::room::Load;
+use crate::io::transit::Transit;
 
 /// Of 1 to 9; higher ones cost much time for little.
 const LEVEL: u32 = 4;
-/// Shorter answers fit into one packet anyway. As in Traefik.
-const WORTH_IT: u64 = 1024;
+/// Memory of one compressor, in bytes.
+const COMPRESSOR: u64 = 384 * 1024;
 
 pub struct Builder;
 
-/// None: the answer stays as it is.
-struct Compression(Option<ResponseCompressionCtx>);
+#[derive(Default)]
+pub struct Compression {
+    /// Of the request. Must be set before the answer comes.
+    pub transit: Option<Arc<Transit>>,
+    is_accepted: bool,
+    knows_chunks: bool,
+    /// None: the answer stays as it is, or has ended.
+    compressor: Option<(GzEncoder<Vec<u8>>, Load)>,
+}
 
 impl HttpModuleBuilder for Builder {
     fn init(&self) -> Module {
-        Box::new(Compression(Some(ResponseCompressionCtx::new(
-            LEVEL, false, false,
-        ))))
+        Box::new(Compression::default())
+    }
+}
+
+impl Compression {
+    /// None: the answer is not compressed.
+    fn compress(&mut self, part: &[u8], is_end: bool) -> Result<Option<Bytes>> {
+        let (Some((compressor, _)), Some(transit)) = (&mut self.compressor, &self.transit) else {
+            return Ok(None);
+        };
+        let done = compressor.write_all(part).and_then(|()| match is_end {
+            true => compressor.try_finish(),
+            false => compressor.flush(),
+        });
+        done.or_err(ErrorType::InternalError, "compressing an answer")?;
+        let compressed = transit.follow(std::mem::take(compressor.get_mut()).into());
+        if is_end {
+            self.compressor = None;
+        }
+        Ok(Some(compressed))
     }
 }
 
 #[async_trait]
 impl HttpModule for Compression {
     async fn request_header_filter(&mut self, request: &mut RequestHeader) -> Result<()> {
-        if let Some(compression) = &mut self.0 {
-            compression.request_filter(request);
-        }
+        // A client of HTTP/1.0 would lose its connection with the length of the answer.
+        self.is_accepted = compression::accepts_gzip(&request.headers)
+            && request.method != Method::HEAD
+            && request.version != Version::HTTP_10;
+        self.knows_chunks = request.version == Version::HTTP_11;
         Ok(())
     }
 
-    async fn response_header_filter(&mut self, answer: &mut ResponseHeader, is_end: bool) -> Result<()> {
-        if !answer.status.is_informational() && !is_worth_it(answer) {
-            self.0 = None;
+    async fn response_header_filter(&mut self, head: &mut ResponseHeader, is_end: bool) -> Result<()> {
+        if !compression::is_worth_it(head.status, &head.headers) {
+            return Ok(());
         }
-        if let Some(compression) = &mut self.0 {
-            compression.response_header_filter(answer, is_end);
+        let transit = self.transit.as_ref().filter(|_| self.is_accepted && !is_end);
+        let edits = compression::edits(&head.headers, transit.is_some());
+        answer::edit(head, &edits)?;
+        if let Some(transit) = transit {
+            if self.knows_chunks {
+                head.insert_header(TRANSFER_ENCODING, "chunked")?;
+            }
+            let compressor = GzEncoder::new(Vec::new(), flate2::Compression::new(LEVEL));
+            self.compressor = Some((compressor, transit.place.load(COMPRESSOR)));
         }
         Ok(())
     }
 
     fn response_body_filter(&mut self, body: &mut Option<Bytes>, is_end: bool) -> Result<()> {
-        let compression = self.0.as_mut().filter(|compression| compression.is_enabled());
-        if let Some(compressed) = compression.and_then(|all| all.response_body_filter(body.as_ref(), is_end))
-        {
+        if let Some(compressed) = self.compress(body.as_deref().unwrap_or_default(), is_end)? {
             *body = Some(compressed);
         }
         Ok(())
     }
 
+    /// pingora sends the end of the compressed text in place of the trailers.
+    fn response_trailer_filter(&mut self, _: &mut Option<Box<HeaderMap>>) -> Result<Option<Bytes>> {
+        self.compress(&[], true)
+    }
+
     fn response_done_filter(&mut self) -> Result<Option<Bytes>> {
-        let compression = self.0.as_mut().filter(|compression| compression.is_enabled());
-        Ok(compression.and_then(|all| all.response_body_filter(None, true)))
+        self.compress(&[], true)
     }
 
     fn as_any(&self) -> &dyn Any {
@@ -68,22 +111,5 @@ impl HttpModule for Compression {
 
     fn as_any_mut(&mut self) -> &mut dyn Any {
         self
-    }
-}
-
-fn is_worth_it(answer: &ResponseHeader) -> bool {
-    let text = |name| answer.headers.get(name).and_then(|value| value.to_str().ok());
-    match text(CONTENT_LENGTH).and_then(|size| size.parse::<u64>().ok()) {
-        Some(size) => size >= WORTH_IT,
-        // Without a length it may be a stream. Pages are not.
-        None => text(CONTENT_TYPE).is_some_and(|kind| {
-            let pages = [
-                "text/html",
-                "text/css",
-                "text/javascript",
-                "application/javascript",
-            ];
-            pages.iter().any(|page| kind.starts_with(page))
-        }),
     }
 }

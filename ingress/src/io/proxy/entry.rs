@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION};
+use http::header::{HeaderValue, LOCATION, RETRY_AFTER};
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
 use pingora_http::RequestHeader;
@@ -12,11 +12,13 @@ use pingora_proxy::Session;
 use super::answer::plain;
 use super::call::Call;
 use super::{Phase, Proxy};
-use crate::core::chain::{Moment, Run, Step};
+use crate::core::chain::{Run, Step};
 use crate::core::request::{Reply, Request};
 use crate::core::table::{Router, Way};
 use crate::core::{forwarding, framing};
 use crate::io::connection::Link;
+use crate::io::limits::HEADERS;
+use crate::io::transit::Transit;
 
 const PROOFS: &str = "/.well-known/acme-challenge/";
 
@@ -38,6 +40,15 @@ impl Proxy {
         let link = Link::of(downstream.digest()).cloned();
         let link = link.ok_or_else(|| plain(StatusCode::INTERNAL_SERVER_ERROR))?;
         call.link = Some(link.clone());
+        let size = if downstream.is_body_done() {
+            Some(0)
+        } else {
+            framing::size(&downstream.req_header().headers)
+        };
+        let own = downstream.req_header().extensions.get::<Arc<Transit>>();
+        call.transit
+            .insert(own.unwrap_or(&link.transit).clone())
+            .begin(size);
         if downstream.is_http2() {
             let turn = link.ticket.turn();
             call.turn = Some(turn.ok_or_else(|| plain(StatusCode::TOO_MANY_REQUESTS))?);
@@ -63,8 +74,12 @@ impl Proxy {
         let head = downstream.req_header_mut();
         forwarding::change(head, |headers| {
             forwarding::end_hop(headers);
+            forwarding::join_cookies(headers);
             forwarding::remove_claims(headers, is_trusted);
         });
+        if head.headers.len() > HEADERS {
+            return Err(plain(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
+        }
         let client = forwarding::client(&head.headers, link.peer, |hop| trusted.contains(hop));
         call.client = Some(client);
         call.is_tls = link.tls.is_some() || is_trusted && forwarding::claims_https(&head.headers);
@@ -120,10 +135,7 @@ impl Proxy {
         call.changes = loop {
             let request = request(head, &host, call);
             let step = match router.chain.is_slow(&request) {
-                true => {
-                    let _turn = self.gateway.passwords.acquire().await;
-                    aside(&mut run, self.gateway.began.elapsed(), head, call).await
-                }
+                true => Box::pin(self.check_password(&router, &mut run, head, call)).await,
                 false => run.next(&request, self.gateway.began.elapsed()),
             };
             match step {
@@ -132,10 +144,7 @@ impl Proxy {
                 Step::Ask(question) => run.answered(self.gateway.asker.ask(question).await),
             }
         };
-        let size = head
-            .headers
-            .get(CONTENT_LENGTH)
-            .and_then(|size| size.to_str().ok()?.parse::<u64>().ok());
+        let size = framing::size(&head.headers);
         let is_large = call
             .changes
             .max_body
@@ -149,6 +158,46 @@ impl Proxy {
             (true, false) => Ok(()),
         }
     }
+
+    /// Does [`Run::next`] on another thread. Checking a password takes many milliseconds, and this thread has other clients.
+    async fn check_password(
+        &self,
+        router: &Router,
+        run: &mut Run,
+        head: &RequestHeader,
+        call: &Call,
+    ) -> Step {
+        let passwords = &self.gateway.passwords;
+        let host = framing::host(&head.headers);
+        let asked = request(head, &host, call);
+        let Some(first) = passwords.line_up(call.client.unwrap_or(asked.client)).await else {
+            let reply = plain(StatusCode::TOO_MANY_REQUESTS);
+            return Step::Reply(reply.with_header(RETRY_AFTER, HeaderValue::from_static("10")));
+        };
+        // A browser sends many requests with the same password, and the first of them has been checked by now.
+        if !router.chain.is_slow(&asked) {
+            return run.next(&asked, self.gateway.began.elapsed());
+        }
+        let check = passwords.begin(first).await;
+        let (head, mut moved, now) = (head.clone(), std::mem::take(run), self.gateway.began.elapsed());
+        let mut copy = Call::default();
+        (copy.link, copy.is_tls) = (call.link.clone(), call.is_tls);
+        // The thread owns `check`, because it computes on even if the request is dropped.
+        let done = tokio::task::spawn_blocking(move || {
+            let host = framing::host(&head.headers);
+            let step = moved.next(&request(&head, &host, &copy), now);
+            (moved, step, check)
+        });
+        // If a middleware has panicked, nobody gets in by that.
+        let Ok((moved, step, check)) = done.await else {
+            return Step::Reply(plain(StatusCode::INTERNAL_SERVER_ERROR));
+        };
+        *run = moved;
+        if matches!(&step, Step::Reply(reply) if reply.status == StatusCode::UNAUTHORIZED) {
+            passwords.refuse(check);
+        }
+        step
+    }
 }
 
 fn request<'a>(head: &'a RequestHeader, host: &'a str, call: &Call) -> Request<'a> {
@@ -161,29 +210,5 @@ fn request<'a>(head: &'a RequestHeader, host: &'a str, call: &Call) -> Request<'
         headers: &head.headers,
         client: peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
         is_tls: call.is_tls,
-    }
-}
-
-/// Does [`Run::next`] on another thread. Checking a password takes many milliseconds, and this thread has other clients.
-async fn aside(run: &mut Run, now: Moment, head: &RequestHeader, call: &Call) -> Step {
-    let (head, link, is_tls) = (head.clone(), call.link.clone(), call.is_tls);
-    let mut moved = std::mem::take(run);
-    let done = tokio::task::spawn_blocking(move || {
-        let call = Call {
-            link,
-            is_tls,
-            ..Call::default()
-        };
-        let host = framing::host(&head.headers);
-        let step = moved.next(&request(&head, &host, &call), now);
-        (moved, step)
-    });
-    match done.await {
-        Ok((moved, step)) => {
-            *run = moved;
-            step
-        }
-        // A middleware panicked. Nobody gets in by that.
-        Err(_) => Step::Reply(plain(StatusCode::INTERNAL_SERVER_ERROR)),
     }
 }

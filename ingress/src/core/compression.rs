@@ -1,0 +1,151 @@
+//! Which answers the middleware `compress` compresses, and how their heads change.
+
+use http::header::{
+    ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, VARY,
+};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+
+use super::framing;
+use super::request::HeaderEdit;
+
+/// Shorter answers fit into one packet anyway. As in Traefik.
+const WORTH_IT: u64 = 1024;
+/// Endings of the types outside `text/` that are not compressed already.
+const LOOSE: [&str; 11] = [
+    "json",
+    "xml",
+    "javascript",
+    "yaml",
+    "/wasm",
+    "ttf",
+    "otf",
+    "icon",
+    "/bmp",
+    "fontobject",
+    "protobuf",
+];
+
+/// Whether the client of a request takes gzip.
+pub fn accepts_gzip(request: &HeaderMap) -> bool {
+    items(request, ACCEPT_ENCODING).any(|item| {
+        let (coding, weight) = item.split_once(';').unwrap_or((item, ""));
+        let weight = weight
+            .split_once('=')
+            .and_then(|(_, weight)| weight.trim().parse::<f32>().ok());
+        coding.trim().eq_ignore_ascii_case("gzip") && weight.is_none_or(|weight| weight > 0.0)
+    })
+}
+
+/// Whether an answer is compressed for the clients that take gzip.
+pub fn is_worth_it(status: StatusCode, answer: &HeaderMap) -> bool {
+    let kind = answer
+        .get(CONTENT_TYPE)
+        .and_then(|kind| kind.to_str().ok()?.split(';').next());
+    let kind = kind.unwrap_or_default().trim().to_ascii_lowercase();
+    // Events are small, and would hold a compressor for hours. gRPC has its own compression.
+    let is_excluded = kind == "text/event-stream" || kind.starts_with("application/grpc");
+    let is_loose = kind.starts_with("text/") || LOOSE.iter().any(|end| kind.ends_with(end));
+    // A range counts the bytes of the uncompressed file.
+    !matches!(status.as_u16(), ..200 | 204 | 206 | 304)
+        && framing::size(answer).is_none_or(|size| size >= WORTH_IT)
+        && is_loose
+        && !is_excluded
+        && !answer.contains_key(CONTENT_ENCODING)
+        && !items(answer, CACHE_CONTROL).any(|item| item.eq_ignore_ascii_case("no-transform"))
+}
+
+/// For the head of an answer that is worth it. Caches must know that other clients may get other bytes.
+pub fn edits(answer: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
+    let mut edits = Vec::new();
+    if !items(answer, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
+        edits.push(HeaderEdit::Add(VARY, HeaderValue::from_static("Accept-Encoding")));
+    }
+    if is_compressed {
+        edits.extend([
+            HeaderEdit::Set(CONTENT_ENCODING, HeaderValue::from_static("gzip")),
+            HeaderEdit::Remove(CONTENT_LENGTH),
+            HeaderEdit::Remove(ACCEPT_RANGES),
+        ]);
+        // A strong tag promises the very same bytes.
+        let strong = answer.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\""));
+        let weak = strong.and_then(|tag| HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).ok());
+        edits.extend(weak.map(|weak| HeaderEdit::Set(ETAG, weak)));
+    }
+    edits
+}
+
+/// Of a header that is a list.
+fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let lines = headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).map(str::trim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::request::apply;
+
+    fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
+        let lines = lines
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        lines.collect()
+    }
+
+    #[test]
+    fn a_client_says_whether_it_takes_gzip() {
+        for (list, expected) in [
+            ("gzip, deflate, br, zstd", true),
+            ("br;q=1.0, GZIP; q=0.5", true),
+            ("gzip;q=0, identity", false),
+            ("identity", false),
+        ] {
+            assert_eq!(
+                accepts_gzip(&headers(&[("accept-encoding", list)])),
+                expected,
+                "{list}"
+            );
+        }
+    }
+
+    #[test]
+    fn ranges_downloads_and_events_stay_as_they_are() {
+        let page = ("content-type", "Text/HTML; charset=utf-8");
+        let is_worth =
+            |status, lines: &[_]| is_worth_it(StatusCode::from_u16(status).unwrap(), &headers(lines));
+        assert!(is_worth(200, &[page]) && is_worth(404, &[("content-type", "application/problem+json")]));
+        assert!(!is_worth(206, &[page]) && !is_worth(304, &[page]));
+        for line in [
+            ("content-length", "1023"),
+            ("content-encoding", "br"),
+            ("cache-control", "private, no-transform"),
+        ] {
+            assert!(!is_worth(200, &[page, line]), "{line:?}");
+        }
+        for kind in [
+            "text/event-stream",
+            "application/octet-stream",
+            "application/grpc+json",
+            "font/woff2",
+        ] {
+            assert!(!is_worth(200, &[("content-type", kind)]), "{kind}");
+        }
+    }
+
+    #[test]
+    fn caches_can_tell_the_two_forms_apart() {
+        let mut answer = headers(&[("etag", "\"1\""), ("vary", "Cookie"), ("content-length", "2000")]);
+        assert_eq!(edits(&answer, false).len(), 1);
+        apply(&edits(&answer, true), &mut answer);
+        let expected = [
+            ("etag", "W/\"1\""),
+            ("vary", "Cookie"),
+            ("vary", "Accept-Encoding"),
+            ("content-encoding", "gzip"),
+        ];
+        assert_eq!(answer, headers(&expected));
+    }
+}

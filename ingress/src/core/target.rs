@@ -1,0 +1,73 @@
+//! Percent-encodes the characters of a request's target that the HTTP libraries refuse and that clients send all the same, as in
+//! `/api/v1/query?query=up{job="node"}`. Traefik accepts them, and also queries that are not UTF-8.
+//! For HTTP/2, see [`frames`].
+//!
+//! This happens before a request is parsed, and gives only bytes that the client could have sent itself. So there is still one
+//! parser that decides where a request ends, and rules see the same target as the task.
+
+pub mod frames;
+mod huffman;
+
+/// How far the first line of an HTTP/1 request has been read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Line {
+    #[default]
+    Method,
+    Path,
+    Query,
+    /// The target is over.
+    Rest,
+}
+
+impl Line {
+    /// The next bytes of the request, with its target encoded. None: they need no change.
+    pub fn encode(self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let (mut line, mut encoded, mut copied) = (self, Vec::new(), 0);
+        for (at, byte) in bytes.iter().copied().enumerate() {
+            if line == Line::Rest {
+                break;
+            }
+            if line.refuses(byte) {
+                encoded.extend_from_slice(&bytes[copied..at]);
+                encoded.extend_from_slice(format!("%{byte:02X}").as_bytes());
+                copied = at + 1;
+            }
+            line = line.next(byte);
+        }
+        if copied == 0 {
+            return None;
+        }
+        encoded.extend_from_slice(&bytes[copied..]);
+        Some(encoded)
+    }
+
+    /// The position after these bytes.
+    pub fn after(mut self, bytes: &[u8]) -> Line {
+        for byte in bytes {
+            if self == Line::Rest {
+                break;
+            }
+            self = self.next(*byte);
+        }
+        self
+    }
+
+    fn next(self, byte: u8) -> Line {
+        match (self, byte) {
+            (Line::Method, b' ') => Line::Path,
+            (Line::Path, b'?') => Line::Query,
+            (Line::Path | Line::Query, b' ' | b'\r' | b'\n') => Line::Rest,
+            _ => self,
+        }
+    }
+
+    fn refuses(self, byte: u8) -> bool {
+        matches!(
+            (self, byte),
+            (Line::Path, b'<' | b'>' | b'`') | (Line::Query, b'<' | b'>' | b'"' | 0x80..)
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,63 @@
+//! Decodes the Huffman code of HTTP/2 headers (RFC 7541, 5.2). The code is canonical, so the lengths of its words define it.
+
+/// In bits, for each byte (RFC 7541, appendix B).
+const LENGTHS: [u8; 256] = [
+    13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28,
+    28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5, 5, 6, 6, 6, 6, 6,
+    6, 6, 7, 8, 15, 6, 12, 10, 13, 6, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 8, 7,
+    8, 13, 19, 13, 14, 6, 15, 5, 6, 5, 6, 5, 6, 6, 6, 5, 7, 7, 6, 6, 6, 5, 6, 7, 6, 5, 5, 6, 7, 7, 7, 7, 7,
+    15, 11, 14, 13, 28, 20, 22, 20, 20, 22, 22, 22, 23, 22, 23, 23, 23, 23, 23, 24, 23, 24, 24, 22, 23, 24,
+    23, 23, 23, 23, 21, 22, 23, 22, 23, 23, 24, 22, 21, 20, 22, 22, 23, 23, 21, 23, 22, 22, 24, 21, 22, 23,
+    23, 21, 21, 22, 21, 23, 22, 23, 23, 20, 22, 22, 22, 23, 22, 22, 23, 26, 26, 20, 19, 22, 23, 22, 25, 26,
+    26, 26, 27, 27, 26, 24, 25, 19, 21, 26, 27, 27, 26, 27, 24, 21, 21, 26, 26, 28, 27, 27, 27, 20, 24, 20,
+    21, 22, 21, 21, 23, 22, 22, 25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27,
+    27, 27, 26,
+];
+const LONGEST: usize = 30;
+
+struct Code {
+    /// How many words have each length.
+    counts: [usize; LONGEST + 1],
+    /// In the order of their words.
+    bytes: [u8; 256],
+}
+
+static CODE: Code = {
+    let (mut counts, mut bytes) = ([0; LONGEST + 1], [0; 256]);
+    let (mut length, mut next) = (1, 0);
+    while length <= LONGEST {
+        let mut byte = 0;
+        while byte < LENGTHS.len() {
+            if LENGTHS[byte] as usize == length {
+                counts[length] += 1;
+                bytes[next] = byte as u8;
+                next += 1;
+            }
+            byte += 1;
+        }
+        length += 1;
+    }
+    Code { counts, bytes }
+};
+
+/// None: the text is not valid.
+pub fn decode(text: &[u8]) -> Option<Vec<u8>> {
+    let mut decoded = Vec::with_capacity(text.len() * 2);
+    // `first` is the lowest word with `length` bits, and `index` is its position in `CODE.bytes`.
+    let (mut word, mut length, mut first, mut index) = (0, 0, 0, 0);
+    for byte in text {
+        for shift in (0..8).rev() {
+            word = (word << 1) | usize::from((byte >> shift) & 1);
+            length += 1;
+            let count = *CODE.counts.get(length)?;
+            if word < first + count {
+                decoded.push(CODE.bytes[index + word - first]);
+                (word, length, first, index) = (0, 0, 0, 0);
+            } else {
+                (first, index) = ((first + count) << 1, index + count);
+            }
+        }
+    }
+    // The last byte is filled up with ones.
+    (length < 8 && word == (1 << length) - 1).then_some(decoded)
+}

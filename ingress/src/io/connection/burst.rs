@@ -1,0 +1,62 @@
+//! Makes HTTP/2 connections take turns when they bring many requests at once.
+//!
+//! A request gets its place in the gateway's memory only when its task first runs. Until then, a thread may have parsed the
+//! requests of all its connections, and a header that is one byte on the wire takes 80 when it is parsed.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::yield_now;
+
+use crate::core::target::frames::Heads;
+
+/// Bytes of memory for a parsed request, and for each byte of its head at worst.
+const OF_REQUEST: usize = 4096;
+const OF_BYTE: usize = 80;
+/// So much fits into the memory that each connection has.
+const FREE: usize = 64 * 1024;
+
+#[derive(Debug, Default)]
+pub struct Burst {
+    /// Memory for the heads that were read since the connection last had to wait.
+    bytes: usize,
+    turn: Option<oneshot::Receiver<()>>,
+}
+
+impl Burst {
+    pub fn add(&mut self, heads: Heads) {
+        self.bytes += heads.requests * OF_REQUEST + heads.bytes * OF_BYTE;
+    }
+
+    /// The client has nothing more to read. The requests so far get their places before the connection runs again.
+    pub fn end(&mut self) {
+        self.bytes = 0;
+    }
+
+    /// Ready when the heads may be parsed.
+    pub fn poll_turn(&mut self, context: &mut Context<'_>, turns: &Arc<Semaphore>) -> Poll<()> {
+        if self.bytes > FREE {
+            let turn = self.turn.get_or_insert_with(|| wait(turns.clone()));
+            // An error means that the process ends.
+            ready!(Pin::new(turn).poll(context)).ok();
+            *self = Burst::default();
+        }
+        Poll::Ready(())
+    }
+}
+
+/// A task of its own holds the turn, so that no client can keep it.
+fn wait(turns: Arc<Semaphore>) -> oneshot::Receiver<()> {
+    let (begin, turn) = oneshot::channel();
+    tokio::spawn(async move {
+        let _turn = turns.acquire().await;
+        if begin.send(()).is_ok() {
+            // First the connection runs, and then its new requests.
+            yield_now().await;
+            yield_now().await;
+        }
+    });
+    turn
+}

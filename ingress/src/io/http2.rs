@@ -1,0 +1,118 @@
+//! Gives each HTTP/2 request its place in the gateway's memory, and ends requests whose client stops in the middle of the body.
+//! pingora has a time limit for bodies only in HTTP/1.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::header::CONTENT_TYPE;
+use pingora_core::apps::{HttpServerApp, HttpServerOptions, ReusedHttpStream};
+use pingora_core::protocols::http::ServerSession;
+use pingora_core::protocols::http::v2::server::H2Options;
+use pingora_core::server::ShutdownWatch;
+use pingora_proxy::HttpProxy;
+
+use super::connection::Link;
+use super::limits::REQUEST;
+use super::proxy::Proxy;
+use super::transit::Transit;
+use crate::core::framing;
+
+/// A client may send so many bytes of all its bodies together before the tasks take them.
+pub const WINDOW_OF_CONNECTION: u32 = 2 << 20;
+/// A body of this size fits into the memory that each request has.
+const SMALL: u64 = 64 * 1024;
+const OVER: u64 = u64::MAX;
+
+/// Bytes of a body that have come; the request's extensions have it.
+#[derive(Clone, Debug, Default)]
+pub struct Upload(Arc<AtomicU64>);
+
+/// The proxy, for HTTP/2.
+pub struct Watched {
+    pub proxy: Arc<HttpProxy<Proxy>>,
+    pub patience: Duration,
+}
+
+impl Upload {
+    pub fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Nothing more is expected: the body has ended, or the task answers already, and both may take their time.
+    pub fn end(&self) {
+        self.0.store(OVER, Ordering::Relaxed);
+    }
+
+    /// Returns when nothing has come for `patience`.
+    async fn stalls(&self, patience: Duration) {
+        let mut before = 0;
+        loop {
+            tokio::time::sleep(patience).await;
+            match self.0.load(Ordering::Relaxed) {
+                OVER => pending().await,
+                now if now == before => return,
+                now => before = now,
+            }
+        }
+    }
+}
+
+impl Watched {
+    async fn serve(&self, mut session: ServerSession, link: &Link, shutdown: &ShutdownWatch) {
+        let has_body = !session.is_body_done();
+        let headers = &session.req_header().headers;
+        let is_large = has_body && framing::size(headers).is_none_or(|size| size > SMALL);
+        let _window = is_large.then(|| link.window(WINDOW_OF_CONNECTION.into()));
+        // Its requests are conversations in which the client may be silent for long.
+        let is_grpc = headers
+            .get(CONTENT_TYPE)
+            .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        if is_grpc || !has_body {
+            self.proxy.process_new_http(session, shutdown).await;
+            return;
+        }
+        let upload = Upload::default();
+        session.req_header_mut().extensions_mut().insert(upload.clone());
+        tokio::select! {
+            _ = self.proxy.process_new_http(session, shutdown) => {}
+            // This drops the request, which tells client and task.
+            () = upload.stalls(self.patience) => {}
+        }
+    }
+}
+
+#[async_trait]
+impl HttpServerApp for Watched {
+    async fn process_new_http(
+        self: &Arc<Self>,
+        mut session: ServerSession,
+        shutdown: &ShutdownWatch,
+    ) -> Option<ReusedHttpStream> {
+        let link = Link::of(session.digest())?.clone();
+        let transit = Transit::new(link.ticket.place.request());
+        let _load = transit.place.load(REQUEST);
+        session.req_header_mut().extensions_mut().insert(transit.clone());
+        transit.carry(pin!(self.serve(session, &link, shutdown))).await;
+        // The end of the answer may still be in the connection's queue. Only the end of the connection is sure to remove it there.
+        if !transit.is_sent() {
+            tokio::select! {
+                biased;
+                () = transit.sent() => {}
+                () = async { transit.place.lost().await; tokio::task::yield_now().await } => link.ticket.place.evict(),
+            }
+        }
+        None
+    }
+
+    fn h2_options(&self) -> Option<H2Options> {
+        self.proxy.h2_options()
+    }
+
+    fn server_options(&self) -> Option<&HttpServerOptions> {
+        self.proxy.server_options()
+    }
+}

@@ -1,0 +1,180 @@
+//! Finds out when a body is stuck in the gateway, because the client or the task takes nothing, and plans memory for it then.
+//!
+//! pingora goes on reading until its queues are full, and does not say what is in them. So each part of a body is followed until
+//! it is dropped. A part that is still there after everybody had a turn to send it means that the queues fill up. A quiet
+//! WebSocket or stream of events has no such part, and costs little.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::task::Poll;
+
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+
+use super::room::{Load, Place};
+
+/// What a stuck body takes at most, in bytes: nine parts of 64 KiB in pingora's queues, a copy of four of them, and the kernel's
+/// buffer of the socket that they come from.
+const BACKLOG: u64 = 1280 * 1024;
+/// A part of this size is likely to have more behind it, so memory is planned at once.
+const BULK: usize = 16 * 1024;
+
+/// The bodies that pass a place.
+pub struct Transit {
+    pub place: Arc<Place>,
+    /// How many [`Unsent`] there are.
+    unsent: AtomicUsize,
+    /// The last part had the size [`BULK`] or more.
+    is_bulk: AtomicBool,
+    /// Bytes to plan while something is stuck.
+    backlog: AtomicU64,
+    /// Woken when everything is sent.
+    waker: AtomicWaker,
+}
+
+/// Stands for bytes that wait to be sent.
+pub struct Unsent(Arc<Transit>);
+
+struct Part {
+    bytes: Bytes,
+    _unsent: Unsent,
+}
+
+impl Transit {
+    pub fn new(place: Arc<Place>) -> Arc<Transit> {
+        Arc::new(Transit {
+            place,
+            unsent: AtomicUsize::new(0),
+            is_bulk: AtomicBool::new(false),
+            backlog: AtomicU64::new(BACKLOG),
+            waker: AtomicWaker::new(),
+        })
+    }
+
+    /// A request begins, with a body of this size. None: the size is unknown.
+    pub fn begin(&self, size: Option<u64>) {
+        self.backlog.store(0, Ordering::Relaxed);
+        self.expect(size);
+    }
+
+    /// An answer begins, with a body of this size.
+    pub fn expect(&self, size: Option<u64>) {
+        self.place.touch();
+        let backlog = size.map_or(BACKLOG, |size| size.saturating_mul(2).min(BACKLOG));
+        self.backlog.fetch_max(backlog, Ordering::Relaxed);
+    }
+
+    /// The same bytes. They count as unsent until they are dropped.
+    pub fn follow(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        self.place.touch();
+        self.is_bulk.store(bytes.len() >= BULK, Ordering::Relaxed);
+        let _unsent = self.unsent();
+        Bytes::from_owner(Part { bytes, _unsent })
+    }
+
+    pub fn unsent(self: &Arc<Self>) -> Unsent {
+        self.unsent.fetch_add(1, Ordering::Relaxed);
+        Unsent(self.clone())
+    }
+
+    pub fn is_sent(&self) -> bool {
+        self.unsent.load(Ordering::Relaxed) == 0
+    }
+
+    /// Waits until no part is left.
+    pub async fn sent(&self) {
+        poll_fn(|context| {
+            self.waker.register(context.waker());
+            if self.is_sent() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+    }
+
+    /// Runs the work that moves the bodies, until it ends or the place is lost.
+    pub async fn carry(&self, mut work: Pin<&mut impl Future>) {
+        let (mut had_turn, mut backlog) = (false, None::<Load>);
+        let watched = poll_fn(|context| {
+            if work.as_mut().poll(context).is_ready() {
+                return Poll::Ready(());
+            }
+            if self.is_sent() {
+                (had_turn, backlog) = (false, None);
+            } else if had_turn || self.is_bulk.load(Ordering::Relaxed) {
+                self.waker.register(context.waker());
+                let bytes = self.backlog.load(Ordering::Relaxed);
+                backlog.take_if(|load| load.bytes != bytes);
+                backlog.get_or_insert_with(|| self.place.load(bytes));
+            } else {
+                // An HTTP/2 connection sends from a task of its own, which is ahead in the thread's queue by now.
+                had_turn = true;
+                context.waker().wake_by_ref();
+            }
+            Poll::Pending
+        });
+        tokio::select! {
+            biased;
+            () = self.place.lost() => {}
+            () = watched => {}
+        }
+    }
+}
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        if self.0.unsent.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.0.waker.wake();
+        }
+    }
+}
+
+impl std::fmt::Debug for Unsent {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Unsent")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::io::room::Room;
+
+    #[tokio::test(start_paused = true)]
+    async fn memory_is_planned_only_while_a_part_is_stuck() {
+        let room = Room::new(10 * BACKLOG);
+        let transit = Transit::new(room.place([192, 0, 2, 1].into()));
+        let settled = async || {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            room.used()
+        };
+        let work = async {
+            transit.begin(Some(0));
+            transit.expect(Some(1000));
+            assert_eq!(settled().await, 0);
+            let part = transit.follow(Bytes::from_static(b"part")).slice(1..);
+            assert_eq!(settled().await, 2000);
+            transit.expect(None);
+            assert_eq!(settled().await, BACKLOG);
+            drop(part);
+            assert_eq!(settled().await, 0);
+            transit.place.evict();
+            std::future::pending::<()>().await;
+        };
+        transit.carry(pin!(work)).await;
+        assert!(transit.place.is_lost());
+    }
+}
