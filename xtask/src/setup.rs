@@ -220,6 +220,23 @@ const NEEDS: &[Need] = &[
     },
     Need {
         purpose: Purpose::Tests,
+        what: "PHP, Django, gunicorn and a WebSocket server",
+        why: "tests use them in a browser, through the gateway",
+        source: Source::Packages(&[
+            "php-cli",
+            "python3-django",
+            "python3-gunicorn",
+            "python3-websockets",
+        ]),
+        is_there: || {
+            in_path("php")
+                && ["python3-django", "python3-gunicorn", "python3-websockets"]
+                    .into_iter()
+                    .all(installed)
+        },
+    },
+    Need {
+        purpose: Purpose::Tests,
         what: "Prometheus",
         why: "tests run its discovery of Swarm services, and have it read Skep's metrics",
         source: Source::Packages(&["prometheus"]),

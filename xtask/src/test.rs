@@ -18,7 +18,7 @@ use crate::{build_ebpf, need_root, package, setup, step};
 pub enum Layer {
     /// Nothing.
     Unit,
-    /// A browser: the live page, with fixed data.
+    /// A browser: the live page with fixed data, and real applications behind the gateway.
     Pages,
     /// CAP_BPF: the programs through BPF_PROG_TEST_RUN.
     Ebpf,
@@ -57,7 +57,7 @@ impl Layer {
     fn targets(self) -> &'static [&'static str] {
         match self {
             Layer::Unit => &["--lib", "--bins", "--test", "loopback", "--test", "gateway"],
-            Layer::Pages => &["--test", "pages"],
+            Layer::Pages => &["--test", "pages", "--test", "browser"],
             Layer::Ebpf => &["--test", "ebpf"],
             Layer::Node => &["--test", "wireguard", "--test", "network", "--test", "acme"],
             Layer::Cluster => &["--test", "harness", "--test", "cluster"],
