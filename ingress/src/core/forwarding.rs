@@ -178,24 +178,17 @@ pub fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Puts two offers of the client back into the request for the task. pingora removes them as hop-by-hop headers.
+/// Puts the client's wish for an upgrade back into an HTTP/1 request for the task. pingora keeps it only for WebSocket, but
+/// `docker attach`, `kubectl exec` and Tailscale upgrade to other protocols.
 ///
-/// gRPC servers insist on `TE: trailers`. And there are more upgrades than WebSocket: `docker attach`, `kubectl exec`, Tailscale.
 /// An upgrade to HTTP itself or to TLS is not passed on: the client could then send requests that no rule has seen.
-pub fn renew_offers(client: &RequestHeader, version: Version, headers: &mut HeaderMap) {
-    let names = |name: HeaderName, wanted: &[u8]| {
-        let lines = client.headers.get_all(name).into_iter();
-        let mut items = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-        items.any(|item| item.trim_ascii().eq_ignore_ascii_case(wanted))
-    };
-    if version == Version::HTTP_2 {
-        if names(TE, b"trailers") {
-            headers.insert(TE, HeaderValue::from_static("trailers"));
-        }
-    } else if client.version == Version::HTTP_11
+pub fn renew_upgrade(client: &RequestHeader, headers: &mut HeaderMap) {
+    let lines = client.headers.get_all(CONNECTION).into_iter();
+    let mut options = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    if client.version == Version::HTTP_11
         && let Some(protocol) = client.headers.get(UPGRADE)
         && !headers.contains_key(UPGRADE)
-        && names(CONNECTION, b"upgrade")
+        && options.any(|option| option.trim_ascii().eq_ignore_ascii_case(b"upgrade"))
         && is_other_protocol(protocol.as_bytes())
     {
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));

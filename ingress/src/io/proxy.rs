@@ -197,9 +197,11 @@ impl ProxyHttp for Proxy {
             }
             _ => None,
         };
-        let version = request.version;
+        let is_http2 = request.version == Version::HTTP_2;
         forwarding::change(request, |headers| {
-            forwarding::renew_offers(session.req_header(), version, headers);
+            if !is_http2 {
+                forwarding::renew_upgrade(session.req_header(), headers);
+            }
             if let Some(link) = &call.link {
                 let origin = Origin {
                     peer: &link.peer_name,
@@ -217,7 +219,7 @@ impl ProxyHttp for Proxy {
             request.set_raw_path(path.as_str().as_bytes())?;
         }
         // pingora passes on no "100 Continue" of a task that speaks HTTP/2, so the client would wait for it.
-        if request.version == Version::HTTP_2 && request.remove_header(&EXPECT).is_some() {
+        if is_http2 && request.remove_header(&EXPECT).is_some() {
             session.as_downstream_mut().write_continue_response().await?;
         }
         Ok(())

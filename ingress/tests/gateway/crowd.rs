@@ -186,7 +186,7 @@ async fn wrong_passwords_of_one_address_do_not_hold_up_others() {
 }
 
 #[tokio::test]
-async fn an_answer_that_nobody_takes_does_not_block_the_connection_to_a_task() {
+async fn answers_that_nobody_takes_do_not_block_the_connection_to_a_task() {
     let task = Task::new("a").await;
     let label = [("traefik.http.services.web.loadbalancer.server.scheme", "h2c")];
     let stage = Stage::new(labelled(&task, &label)).await;
@@ -200,9 +200,12 @@ async fn an_answer_that_nobody_takes_does_not_block_the_connection_to_a_task() {
             .body(Full::<Bytes>::default())
             .unwrap()
     };
-    let stuck = client.send_request(get(30_000_000)).await.unwrap();
+    let mut stuck = Vec::new();
+    for _ in 0..8 {
+        stuck.push(client.send_request(get(10_000_000)).await.unwrap());
+    }
     let other = client.send_request(get(10_000_000)).await.unwrap();
     other.into_body().collect().await.unwrap();
-    // The other answer did not have to wait until the gateway gave up on this one.
-    stuck.into_body().collect().await.unwrap();
+    // The other answer did not have to wait until the gateway gave up on the first ones.
+    stuck.remove(0).into_body().collect().await.unwrap();
 }

@@ -210,15 +210,3 @@ async fn upgrades_pass_unless_they_lead_around_the_rules() {
         assert_eq!(String::from_utf8_lossy(&answer[9..]), status, "{protocol}");
     }
 }
-
-#[tokio::test]
-async fn a_grpc_server_learns_that_its_client_takes_trailers() {
-    let task = Task::new("a").await;
-    let label = [("traefik.http.services.web.loadbalancer.server.scheme", "h2c")];
-    let stage = Stage::new(labelled(&task, &label)).await;
-    let answer = http2(stage.https())
-        .await
-        .send_request(get("/", &[("te", "trailers")]))
-        .await;
-    assert_eq!(tale(answer.unwrap()).await["headers"]["te"], json!(["trailers"]));
-}
