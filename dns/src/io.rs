@@ -1,7 +1,8 @@
 //! The sockets of the DNS server: `io/udp.rs` and `io/tcp.rs` take queries, `io/upstream.rs` forwards
 //! questions, `io/socket.rs` opens sockets to other name servers. `io/outside.rs` has those for clients outside
-//! of the swarm.
+//! of the swarm. `io/frames.rs` reads and writes the messages of a connection.
 
+pub mod frames;
 pub mod outside;
 pub mod socket;
 pub mod tcp;

@@ -13,11 +13,9 @@
 //! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both
 //! read the table from a watch channel.
 //!
-//! For containers, only hickory's message format is used. Its server starts one task per datagram, accepts
-//! connections without a limit and logs each query. Its resolver keeps only the records of an upstream's
-//! answer. Both are short enough to write here, with limits that are easy to see. Clients outside want what
-//! the server has beside that, such as DNS over TLS. They get it from a thread of its own, behind the limits
-//! of the node's firewall.
+//! Only hickory's message format is used. Its server starts one task per datagram, accepts connections
+//! without a limit and logs each query. Its resolver keeps only the records of an upstream's answer. Both
+//! are short enough to write here, with limits that are easy to see.
 
 pub mod core;
 mod counts;

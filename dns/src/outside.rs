@@ -5,20 +5,21 @@
 //! run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use hickory_server::Server;
 use rustls::ServerConfig;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
 
 pub use crate::io::outside::Busy;
-use crate::io::outside::{Answers, Shared, Sockets};
+use crate::io::outside::{Answers, Sockets};
 use crate::zones::Zones;
 
 /// Between two attempts to get a port that another process has.
@@ -112,7 +113,7 @@ pub fn try_ports(addresses: &BTreeSet<IpAddr>) -> Vec<Busy> {
 struct Keeper {
     answers: Arc<Answers>,
     tls: Arc<ServerConfig>,
-    servers: BTreeMap<IpAddr, Server<Shared>>,
+    servers: BTreeMap<IpAddr, JoinSet<Infallible>>,
     standing: watch::Sender<Standing>,
 }
 
@@ -153,7 +154,7 @@ impl Keeper {
                     source,
                 };
                 sockets
-                    .serve(Arc::clone(&self.answers), Arc::clone(&self.tls))
+                    .serve(&self.answers, Arc::clone(&self.tls))
                     .map_err(failed)
             });
             match server {

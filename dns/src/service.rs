@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hickory_proto::op::ResponseCode;
+use skep_share::Place;
 use tokio::sync::watch;
 use tracing::debug;
 
 use crate::core::message::{Request, Step, Transport, respond};
 use crate::counts::{Counts, Outcome};
-use crate::io::upstream::{Admission, Upstream, ask_inside};
+use crate::io::upstream::{Upstream, ask_inside};
 use crate::table::{Inside, Table};
 
 /// What both listeners share.
@@ -40,8 +41,7 @@ pub struct Pending {
     /// The client's own server.
     own: Option<Inside>,
     counts: Arc<Counts>,
-    // Held for its drop, which gives the place back.
-    _admission: Admission,
+    place: Place,
 }
 
 impl Service {
@@ -59,7 +59,7 @@ impl Service {
         self.table.borrow().clone()
     }
 
-    /// Answers what can be answered at once. A question for upstream that finds all places taken is
+    /// Answers what can be answered at once. A question for upstream that gets no place is
     /// answered SERVFAIL: the client's resolver tries again, and nothing piles up here.
     pub fn begin(&self, client: IpAddr, bytes: &[u8], transport: Transport) -> First {
         let table = self.table();
@@ -80,17 +80,18 @@ impl Service {
             self.counts.add(Outcome::Cache);
             return First::Reply(request.relay(&kept));
         }
-        let Some(admission) = self.upstream.admit(client) else {
+        let place = self.upstream.admit(client);
+        if place.is_lost() {
             debug!(%client, "query refused: too many questions upstream");
             self.counts.add(Outcome::Refused);
             return First::Reply(request.refuse(ResponseCode::ServFail));
-        };
+        }
         First::Pending(Box::new(Pending {
             request,
             upstream: Arc::clone(&self.upstream),
             own,
             counts: Arc::clone(&self.counts),
-            _admission: admission,
+            place,
         }))
     }
 }
@@ -98,9 +99,16 @@ impl Service {
 impl Pending {
     /// Asks upstream; ends within seconds.
     pub async fn finish(self) -> Vec<u8> {
-        let answer = match &self.own {
-            Some(server) => ask_inside(server, &self.request).await,
-            None => self.upstream.resolve(&self.request).await,
+        let asking = async {
+            match &self.own {
+                Some(server) => ask_inside(server, &self.request).await,
+                None => self.upstream.resolve(&self.request).await,
+            }
+        };
+        let Some(answer) = self.place.hold(asking).await else {
+            debug!("query given up: another one needed its place");
+            self.counts.add(Outcome::Refused);
+            return self.request.refuse(ResponseCode::ServFail);
         };
         match answer {
             Ok(message) => {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -17,6 +18,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(20);
+/// More clients on `app`.
+const ON_APP: Range<u8> = 20..30;
 
 fn loopback(last: u8) -> IpAddr {
     IpAddr::from(Ipv4Addr::new(127, 0, 0, last))
@@ -47,10 +50,12 @@ fn table() -> Table {
         own: None,
     };
     Table {
-        clients: BTreeMap::from([
-            (loopback(11), client("a", false)),
-            (loopback(12), client("b", true)),
-        ]),
+        clients: (ON_APP.map(|last| (loopback(last), client("a", false))))
+            .chain([
+                (loopback(11), client("a", false)),
+                (loopback(12), client("b", true)),
+            ])
+            .collect(),
         networks: BTreeMap::from([
             ("a".into(), zone("app", &[("web", 1), ("tasks.web", 100)])),
             ("b".into(), zone("back", &[("db", 1)])),
@@ -115,7 +120,8 @@ async fn ask_on(stream: &mut TcpStream, message: &Message) -> Message {
 }
 
 /// Answers A questions with 192.0.2.1 and counts them. Names that begin with `big` are truncated over
-/// UDP, and those with `fold` come back in lower case: both must be asked again over TCP.
+/// UDP, and those with `fold` come back in lower case: both must be asked again over TCP. Names that begin with
+/// `silent` get no answer.
 async fn upstream() -> (SocketAddr, Arc<AtomicUsize>) {
     let (listener, socket) = loop {
         let listener = TcpListener::bind((loopback(54), 0)).await.unwrap();
@@ -133,7 +139,9 @@ async fn upstream() -> (SocketAddr, Arc<AtomicUsize>) {
             seen.fetch_add(1, Ordering::Relaxed);
             let mut reply = upstream_reply(&buffer[..length]);
             let name = reply.queries[0].name().to_lowercase();
-            if name.to_ascii().starts_with("big") {
+            if name.to_ascii().starts_with("silent") {
+                continue;
+            } else if name.to_ascii().starts_with("big") {
                 reply.answers.clear();
                 reply.metadata.truncation = true;
             } else if name.to_ascii().starts_with("fold") {
@@ -314,7 +322,7 @@ async fn a_silent_upstream_fails_in_time_and_holds_up_nobody() {
     let silent = UdpSocket::bind((loopback(56), 0)).await.unwrap();
     let (server, _table) = start(&[silent.local_addr().unwrap()]);
     let at = server.local_addr();
-    let slow = tokio::spawn(async move { ask_udp(at, 11, &query("example.com.", RecordType::A)).await });
+    let slow = tokio::spawn(async move { ask_udp(at, 20, &query("example.com.", RecordType::A)).await });
     timeout(PATIENCE, silent.recv_from(&mut [0; 512]))
         .await
         .unwrap()
@@ -335,6 +343,36 @@ async fn a_silent_upstream_fails_in_time_and_holds_up_nobody() {
 }
 
 #[tokio::test]
+async fn containers_that_wait_for_a_silent_server_leave_room_for_others() {
+    let (address, _count) = upstream().await;
+    let (server, _table) = start(&[address]);
+    let at = server.local_addr();
+    for client in ON_APP {
+        let flood = UdpSocket::bind((loopback(client), 0)).await.unwrap();
+        for number in 0..64 {
+            let question = query(&format!("silent{number}.example.com."), RecordType::A);
+            flood.send_to(&question.to_vec().unwrap(), at).await.unwrap();
+        }
+        // The server has read the flood when this is answered.
+        ask_udp(at, client, &query("web.", RecordType::A)).await;
+    }
+    let reply = ask_udp(at, 11, &query("example.com.", RecordType::A)).await;
+    assert_eq!(reply.answers.len(), 1, "{reply:?}");
+}
+
+#[tokio::test]
+async fn idle_connections_of_many_containers_keep_nobody_out() {
+    let (server, _table) = start(&[]);
+    let web = query("web.", RecordType::A);
+    let mut open = Vec::new();
+    for client in ON_APP.flat_map(|client| [client; 30]).chain([11]) {
+        let mut stream = connect(server.local_addr(), client).await;
+        assert_eq!(ask_on(&mut stream, &web).await.answers.len(), 1);
+        open.push(stream);
+    }
+}
+
+#[tokio::test]
 async fn connections_of_one_client_are_bounded_and_noise_ends_one() {
     let (server, _table) = start(&[]);
     let mut open = Vec::new();
@@ -343,9 +381,13 @@ async fn connections_of_one_client_are_bounded_and_noise_ends_one() {
         ask_on(&mut stream, &query("web.", RecordType::A)).await;
         open.push(stream);
     }
-    let mut refused = connect(server.local_addr(), 11).await;
-    let read = timeout(PATIENCE, refused.read(&mut [0; 1])).await.unwrap();
-    assert!(matches!(read, Ok(0) | Err(_)), "closed at once");
+    // The connection that was silent longest makes room.
+    ask_on(&mut open[0], &query("web.", RecordType::A)).await;
+    let mut newest = connect(server.local_addr(), 11).await;
+    ask_on(&mut newest, &query("web.", RecordType::A)).await;
+    let read = timeout(PATIENCE, open[1].read(&mut [0; 1])).await.unwrap();
+    assert!(matches!(read, Ok(0) | Err(_)), "closed");
+    ask_on(&mut open[0], &query("web.", RecordType::A)).await;
     let mut other = connect(server.local_addr(), 12).await;
     ask_on(&mut other, &query("db.", RecordType::A)).await;
     // A frame of nothing is not a query: the connection ends.

@@ -1,5 +1,5 @@
 //! Reads a DNS query and writes the reply: error codes such as REFUSED or NOTIMP, how large a reply over UDP
-//! may be, and what is cut off. Which addresses are in it: `answer.rs`.
+//! may be, and what is cut off. Which addresses are in it: `answer.rs` for containers, `authority.rs` for clients outside.
 
 use std::net::IpAddr;
 
@@ -8,11 +8,17 @@ use hickory_proto::rr::rdata::{A, AAAA, PTR};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::answer::{Answer, Kind, Question, TTL_S, answer};
+use super::authority;
 use crate::table::Table;
+use crate::zones::Zones;
 
 /// Bytes of a UDP reply that no path fragments (DNS flag day 2020), and what we offer to others.
 pub const UDP_PAYLOAD: u16 = 1232;
+/// Bytes of a query. Real queries are far shorter. A longer datagram is cut and then found malformed.
+pub const MAX_QUERY: usize = 4096;
 const HEADER_LEN: usize = 12;
+/// Bytes of the shortest record: the root's name, type, class, TTL and length.
+const LEAST_RECORD: usize = 11;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
@@ -36,36 +42,71 @@ pub struct Request {
     query: Query,
     has_edns: bool,
     limit: usize,
+    /// Whether this server asks others for the client.
+    recurses: bool,
+}
+
+/// Reads a query. The error is the reply to a query that cannot be answered, or `None` for a message that is no query.
+fn read(bytes: &[u8], transport: Transport, recurses: bool) -> Result<Request, Option<Vec<u8>>> {
+    let header = bytes.first_chunk::<HEADER_LEN>().ok_or(None)?;
+    if header[2] & 0x80 != 0 {
+        return Err(None);
+    }
+    let malformed = || Some(bare_reply(header, ResponseCode::FormErr));
+    // The counts are looked at before anything is parsed: the parser reserves room for as many questions
+    // and records as the header claims.
+    let count = |at: usize| usize::from(u16::from_be_bytes([header[at], header[at + 1]]));
+    if count(4) != 1 || (count(6) + count(8) + count(10)) * LEAST_RECORD > bytes.len() {
+        return Err(malformed());
+    }
+    let message = Message::from_vec(bytes).map_err(|_| malformed())?;
+    let request = Request::new(&message, transport, recurses).ok_or_else(malformed)?;
+    let code = if message.version() > 0 {
+        ResponseCode::BADVERS
+    } else if message.metadata.op_code != OpCode::Query {
+        ResponseCode::NotImp
+    } else if request.query.query_class() != DNSClass::IN {
+        ResponseCode::Refused
+    } else {
+        return Ok(request);
+    };
+    Err(Some(request.refuse(code)))
+}
+
+/// Answers a client outside of the swarm from its zones. `None`: the message is no query.
+pub fn respond_outside(zones: &Zones, bytes: &[u8], transport: Transport, turn: u64) -> Option<Vec<u8>> {
+    let request = match read(bytes, transport, false) {
+        Ok(request) => request,
+        Err(reply) => return reply,
+    };
+    let reply = authority::answer(zones, request.query.name(), request.query.query_type(), turn);
+    let mut message = request.response(reply.code);
+    message.metadata.authoritative = matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain);
+    message.answers = reply.answers;
+    message.authorities = reply.authorities;
+    message.additionals = reply.additionals;
+    Some(request.encode(message))
+}
+
+/// A reply that only says "ask by TCP", and is no longer than the query. `None`: the query cannot be answered by TCP either.
+pub fn ask_by_tcp(bytes: &[u8]) -> Option<Vec<u8>> {
+    let request = read(bytes, Transport::Udp, false).ok()?;
+    let mut message = request.response(ResponseCode::NoError);
+    message.metadata.truncation = true;
+    Some(request.encode(message))
+}
+
+/// Whether a reply says that the query could not be read.
+pub fn says_malformed(reply: &[u8]) -> bool {
+    reply.len() == HEADER_LEN && reply[3] == ResponseCode::FormErr.low()
 }
 
 /// Answers `bytes` from the table, or says that upstream must be asked. `turn` orders several addresses.
 pub fn respond(table: &Table, client: IpAddr, bytes: &[u8], transport: Transport, turn: u64) -> Step {
-    let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
-        return Step::Ignore;
+    let request = match read(bytes, transport, true) {
+        Ok(request) => request,
+        Err(reply) => return reply.map_or(Step::Ignore, Step::Reply),
     };
-    if header[2] & 0x80 != 0 {
-        return Step::Ignore;
-    }
-    // The count is looked at before anything is parsed: the parser reserves room for as many questions
-    // as the header claims.
-    if header[4..6] != [0, 1] {
-        return Step::Reply(bare_reply(header, ResponseCode::FormErr));
-    }
-    let Ok(message) = Message::from_vec(bytes) else {
-        return Step::Reply(bare_reply(header, ResponseCode::FormErr));
-    };
-    let Some(request) = Request::new(&message, transport) else {
-        return Step::Reply(bare_reply(header, ResponseCode::FormErr));
-    };
-    if message.version() > 0 {
-        return Step::Reply(request.refuse(ResponseCode::BADVERS));
-    }
-    if message.metadata.op_code != OpCode::Query {
-        return Step::Reply(request.refuse(ResponseCode::NotImp));
-    }
-    if request.query.query_class() != DNSClass::IN {
-        return Step::Reply(request.refuse(ResponseCode::Refused));
-    }
     match answer(table, client, &question(&request.query), turn) {
         Answer::Addresses(addresses) => Step::Reply(request.addresses(&addresses)),
         Answer::Name(name) => Step::Reply(request.pointer(&name)),
@@ -108,7 +149,7 @@ fn question(query: &Query) -> Question {
 }
 
 impl Request {
-    fn new(message: &Message, transport: Transport) -> Option<Self> {
+    fn new(message: &Message, transport: Transport, recurses: bool) -> Option<Self> {
         let query = message.queries.first()?.clone();
         let limit = match transport {
             Transport::Udp => message.max_payload().min(UDP_PAYLOAD),
@@ -119,6 +160,7 @@ impl Request {
             query,
             has_edns: message.edns.is_some(),
             limit: usize::from(limit),
+            recurses,
         })
     }
 
@@ -189,7 +231,7 @@ impl Request {
         let mut message = Message::response(self.metadata.id, self.metadata.op_code);
         message.metadata = Metadata::response_from_request(&self.metadata);
         // glibc takes an empty answer without this bit for a lame delegation and asks the next server.
-        message.metadata.recursion_available = true;
+        message.metadata.recursion_available = self.recurses;
         message.metadata.response_code = code;
         message.add_query(self.query.clone());
         if self.has_edns {

@@ -1,12 +1,18 @@
-//! How many questions a client outside of the swarm may ask, and what becomes of those above. For IPv6, a client is a network of 64 bits.
+//! How many questions a client outside of the swarm may ask, and what becomes of those above. For IPv6, a client is a /64.
+//!
+//! The sender of a datagram may be forged. Datagrams therefore have a quota of their own, and cannot use up a client's quota for TCP.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-/// Questions a second, and in one go. Resolvers that keep answers ask far less.
+use skep_share::Source;
+
+/// Questions of a client in a second. Resolvers that keep answers ask far less.
 const RATE: u64 = 500;
-const BURST: u64 = 1000;
+/// Full answers by UDP in a second to all clients of a /24 or /48. A forger must not flood a network through its many addresses.
+const RATE_OF_NETWORK: u64 = 5000;
+/// Seconds for which a client may save up its questions.
+const BURST_S: u64 = 2;
 /// Clients that are remembered.
 const MOST: usize = 10_000;
 
@@ -18,103 +24,143 @@ pub enum Verdict {
     Ignore,
 }
 
-/// What each client has left.
+/// What each client has left. `now` is always the time since any fixed moment.
 #[derive(Debug, Default)]
 pub struct Quota {
-    clients: HashMap<IpAddr, Left>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Left {
-    /// In thousandths of a question.
-    left: u64,
-    at: Duration,
-    refused: u64,
+    datagrams: Buckets<RATE>,
+    networks: Buckets<RATE_OF_NETWORK>,
+    connections: Buckets<RATE>,
 }
 
 impl Quota {
-    /// Counts a question. `now`: since any moment that stays the same.
-    pub fn ask(&mut self, client: IpAddr, now: Duration) -> Verdict {
-        if self.clients.len() >= MOST {
+    /// Counts a question by UDP.
+    pub fn ask(&mut self, client: Source, now: Duration) -> Verdict {
+        let bucket = self.datagrams.of(client, now);
+        if !bucket.spend(1) {
+            bucket.says_less = !bucket.says_less;
+            return match bucket.says_less {
+                true => Verdict::SayLess,
+                false => Verdict::Ignore,
+            };
+        }
+        match self.networks.of(client.network(), now).spend(1) {
+            true => Verdict::Answer,
+            false => Verdict::SayLess,
+        }
+    }
+
+    /// Counts work for a connection that costs as much as this many questions. False: the client has to wait.
+    pub fn spend(&mut self, client: Source, questions: u64, now: Duration) -> bool {
+        self.connections.of(client, now).spend(questions)
+    }
+}
+
+/// Token buckets that gain `PER_SECOND` questions in a second.
+#[derive(Debug, Default)]
+struct Buckets<const PER_SECOND: u64>(HashMap<Source, Bucket>);
+
+#[derive(Clone, Copy, Debug)]
+struct Bucket {
+    /// In millionths of a question.
+    left: u64,
+    at: Duration,
+    /// Whether the last question above the quota got a short reply.
+    says_less: bool,
+}
+
+const QUESTION: u64 = 1_000_000;
+
+impl<const PER_SECOND: u64> Buckets<PER_SECOND> {
+    const FULL: u64 = PER_SECOND * BURST_S * QUESTION;
+
+    fn of(&mut self, source: Source, now: Duration) -> &mut Bucket {
+        if self.0.len() >= MOST {
             self.forget(now);
         }
-        let full = Left {
-            left: BURST * 1000,
+        let bucket = self.0.entry(source).or_insert(Bucket {
+            left: Self::FULL,
             at: now,
-            refused: 0,
-        };
-        let client = self.clients.entry(network(client)).or_insert(full);
-        *client = client.after(now);
-        if client.left >= 1000 {
-            client.left -= 1000;
-            return Verdict::Answer;
-        }
-        client.refused += 1;
-        match client.refused % 2 {
-            1 => Verdict::SayLess,
-            _ => Verdict::Ignore,
-        }
+            says_less: false,
+        });
+        (bucket.left, bucket.at) = (Self::left(bucket, now), now);
+        bucket
     }
 
-    /// Those who asked nothing for a while; all of them if there are none: a flood from forged senders.
+    fn left(bucket: &Bucket, now: Duration) -> u64 {
+        let micros = u64::try_from(now.saturating_sub(bucket.at).as_micros()).unwrap_or(u64::MAX);
+        let gained = micros.saturating_mul(PER_SECOND);
+        bucket.left.saturating_add(gained).min(Self::FULL)
+    }
+
+    /// Forgets the clients that asked nothing for a while. Forgets all clients if that frees too little: their senders are forged.
     fn forget(&mut self, now: Duration) {
-        self.clients
-            .retain(|_, client| client.after(now).left < BURST * 1000);
-        if self.clients.len() >= MOST {
-            self.clients.clear();
+        self.0.retain(|_, bucket| Self::left(bucket, now) < Self::FULL);
+        if self.0.len() > MOST / 2 {
+            self.0.clear();
         }
     }
 }
 
-impl Left {
-    fn after(self, now: Duration) -> Left {
-        let passed = u64::try_from(now.saturating_sub(self.at).as_millis()).unwrap_or(u64::MAX);
-        Left {
-            left: self
-                .left
-                .saturating_add(passed.saturating_mul(RATE))
-                .min(BURST * 1000),
-            // What is less than a millisecond is not lost.
-            at: if passed == 0 { self.at } else { now },
-            ..self
-        }
-    }
-}
-
-fn network(client: IpAddr) -> IpAddr {
-    match client.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX)).into(),
-        address => address,
+impl Bucket {
+    fn spend(&mut self, questions: u64) -> bool {
+        let left = self.left.checked_sub(questions * QUESTION);
+        self.left = left.unwrap_or(self.left);
+        left.is_some()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::{IpAddr, Ipv6Addr};
+
     use super::*;
+
+    const START: Duration = Duration::ZERO;
+
+    fn source(number: u32) -> Source {
+        IpAddr::from(number.to_be_bytes()).into()
+    }
+
+    /// How many full answers and how many short ones there are.
+    fn count(verdicts: impl Iterator<Item = Verdict>) -> (u64, u64) {
+        let verdicts: Vec<Verdict> = verdicts.collect();
+        let of = |kind| verdicts.iter().filter(|verdict| **verdict == kind).count() as u64;
+        (of(Verdict::Answer), of(Verdict::SayLess))
+    }
 
     #[test]
     fn a_flood_gets_few_answers_and_others_get_all() {
         let mut quota = Quota::default();
-        let (one, other) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
-        let mut asked = |client, count: u64, from_ms| {
-            let verdicts = (0..count).map(|_| quota.ask(client, Duration::from_millis(from_ms)));
-            let verdicts: Vec<Verdict> = verdicts.collect();
-            let of = |kind| verdicts.iter().filter(|verdict| **verdict == kind).count() as u64;
-            (of(Verdict::Answer), of(Verdict::SayLess))
-        };
-        assert_eq!(asked(one, 3000, 0), (BURST, 1000));
-        assert_eq!(asked(other, 100, 0), (100, 0));
-        assert_eq!(asked(one, 3000, 1000).0, RATE);
+        let mut asked = |client, times, now| count((0..times).map(|_| quota.ask(source(client), now)));
+        assert_eq!(asked(1, 3000, START), (BURST_S * RATE, 1000));
+        assert_eq!(asked(2, 100, START), (100, 0));
+        assert_eq!(asked(1, 3000, Duration::from_secs(1)).0, RATE);
+    }
+
+    #[test]
+    fn datagrams_in_a_client_s_name_leave_its_connections_alone() {
+        let mut quota = Quota::default();
+        assert_eq!(count((0..3000).map(|_| quota.ask(source(1), START))).1, 1000);
+        assert!(quota.spend(source(1), BURST_S * RATE, START));
+        assert!(!quota.spend(source(1), 1, START));
+        assert!(quota.spend(source(1), RATE, Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn a_network_cannot_be_flooded_through_its_many_addresses() {
+        let mut quota = Quota::default();
+        let subnet = |n| IpAddr::from(Ipv6Addr::new(0x2001, 0xdb8, 0, n, 0, 0, 0, 1)).into();
+        let answered = count((0..30_000).map(|n| quota.ask(subnet(n), START)));
+        assert_eq!(answered, (BURST_S * RATE_OF_NETWORK, 20_000));
+        assert_eq!(quota.ask(source(1), START), Verdict::Answer);
     }
 
     #[test]
     fn forged_senders_take_no_more_memory() {
         let mut quota = Quota::default();
         for n in 0..3 * MOST as u32 {
-            quota.ask(IpAddr::from(n.to_be_bytes()), Duration::ZERO);
-            assert!(quota.clients.len() <= MOST);
+            quota.ask(source(n << 8), START);
+            assert!(quota.datagrams.0.len() <= MOST && quota.networks.0.len() <= MOST);
         }
-        let near = |last: u128| IpAddr::from(Ipv6Addr::from_bits((0x2001_0db8 << 96) | last));
-        assert_eq!(network(near(1)), network(near(2)));
     }
 }

@@ -1,39 +1,48 @@
-//! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858). How long an idle connection stays,
-//! and the errors for ports that others have. What is answered: `core/authority.rs`. How many connections a client may have is up to the
-//! node's firewall (`agent/src/network/core/firewall.rs`), because hickory's server takes all.
+//! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858). How many connections there may
+//! be, and the errors for ports that others have. What is answered: `core/authority.rs`; how often: `core/quota.rs`.
 
-use std::io;
+use std::convert::Infallible;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hickory_proto::op::{Edns, Header, HeaderCounts, Metadata, OpCode, ResponseCode};
-use hickory_proto::rr::DNSClass;
-use hickory_server::Server;
-use hickory_server::net::runtime::Time;
-use hickory_server::net::xfer::Protocol;
-use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
-use hickory_server::zone_handler::MessageResponseBuilder;
 use rustls::ServerConfig;
+use skep_share::{Limits, Place, Places, accept};
 use socket2::{Domain, Socket, Type};
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
-use tokio::time::Instant;
-use tracing::debug;
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tracing::{debug, warn};
 
-use crate::core::authority::{Reply, answer};
-use crate::core::message::UDP_PAYLOAD;
+use super::frames::{IDLE, read_query, write_reply};
+use super::udp::{BATCH, ERROR_PAUSE, send};
+use crate::core::message::{MAX_QUERY, Transport, ask_by_tcp, respond_outside, says_malformed};
 use crate::core::quota::{Quota, Verdict};
 use crate::zones::Zones;
 
+#[cfg(test)]
+mod tests;
+
 const PORT: u16 = 53;
 const TLS_PORT: u16 = 853;
-/// For the next question, and for a handshake.
-const IDLE: Duration = Duration::from_secs(10);
-/// Replies that may wait in a connection.
-const WAITING: usize = 16;
-const BACKLOG: i32 = 128;
+/// On all addresses and both ports together.
+const CONNECTIONS: Limits = Limits {
+    in_all: 512,
+    of_one: 32,
+    grace: Duration::ZERO,
+};
+const BACKLOG: i32 = 1024;
+/// A TLS handshake counts as this many questions.
+const HANDSHAKE: u64 = 5;
+/// How long a connection waits before it looks again whether its client has quota.
+const THROTTLE: Duration = Duration::from_millis(100);
+/// Ports below this one belong to servers.
+const FIRST_CLIENT_PORT: u16 = 1024;
 
 /// A port of an address that could not be had.
 #[derive(Debug, thiserror::Error)]
@@ -76,13 +85,18 @@ impl Sockets {
         })
     }
 
-    /// Answers there until the server is dropped. Has to be called in a runtime.
-    pub fn serve(self, answers: Arc<Answers>, tls: Arc<ServerConfig>) -> io::Result<Server<Shared>> {
-        let mut server = Server::new(Shared(answers));
-        server.register_socket(UdpSocket::from_std(self.udp)?);
-        server.register_listener(TcpListener::from_std(self.tcp)?, IDLE, WAITING);
-        server.register_tls_listener_with_tls_config(TcpListener::from_std(self.tls)?, IDLE, tls)?;
-        Ok(server)
+    /// Answers there until the tasks are dropped. Has to be called in a runtime.
+    pub fn serve(self, answers: &Arc<Answers>, tls: Arc<ServerConfig>) -> io::Result<JoinSet<Infallible>> {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(datagrams(UdpSocket::from_std(self.udp)?, Arc::clone(answers)));
+        for (listener, tls) in [(self.tcp, None), (self.tls, Some(TlsAcceptor::from(tls)))] {
+            tasks.spawn(connections(
+                TcpListener::from_std(listener)?,
+                tls,
+                Arc::clone(answers),
+            ));
+        }
+        Ok(tasks)
     }
 }
 
@@ -107,10 +121,95 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
     Ok(socket)
 }
 
+async fn datagrams(socket: UdpSocket, answers: Arc<Answers>) -> Infallible {
+    let mut buffer = vec![0; MAX_QUERY];
+    loop {
+        let ready = socket.readable().await;
+        if let Err(error) = ready.and_then(|()| batch(&socket, &answers, &mut buffer)) {
+            warn!(%error, "receive a DNS query from outside");
+            sleep(ERROR_PAUSE).await;
+        }
+        // Connections get their turn in a flood of datagrams.
+        yield_now().await;
+    }
+}
+
+fn batch(socket: &UdpSocket, answers: &Answers, buffer: &mut [u8]) -> io::Result<()> {
+    for _ in 0..BATCH {
+        let (length, client) = match socket.try_recv_from(buffer) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+            received => received?,
+        };
+        if let Some(reply) = answers.to_datagram(client, &buffer[..length]) {
+            send(socket, client, &reply);
+        }
+    }
+    Ok(())
+}
+
+async fn connections(listener: TcpListener, tls: Option<TlsAcceptor>, answers: Arc<Answers>) -> Infallible {
+    let talk = |stream, client| {
+        let place = answers.places.take(client);
+        let (tls, answers) = (tls.clone(), Arc::clone(&answers));
+        async move {
+            let connection = Connection {
+                answers: &answers,
+                client,
+                place: &place,
+            };
+            if let Some(Err(error)) = place.hold(connection.run(stream, tls)).await {
+                debug!(%client, %error, "a DNS connection from outside ended");
+            }
+        }
+    };
+    accept(&listener, &mut JoinSet::new(), talk).await
+}
+
+struct Connection<'a> {
+    answers: &'a Answers,
+    client: IpAddr,
+    place: &'a Place,
+}
+
+impl Connection<'_> {
+    async fn run(&self, stream: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let Some(tls) = tls else {
+            return self.answer(stream).await;
+        };
+        let handshake = async {
+            self.wait_for_quota(HANDSHAKE).await;
+            tls.accept(stream).await
+        };
+        self.answer(timeout(IDLE, handshake).await??).await
+    }
+
+    async fn answer(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+        loop {
+            let query = read_query(&mut stream).await?;
+            self.wait_for_quota(1).await;
+            let reply = self.answers.reply(&query, Transport::Tcp);
+            let reply = reply.ok_or(ErrorKind::InvalidData)?;
+            self.place.renew();
+            write_reply(&mut stream, &reply).await?;
+            // Other clients get their turn, however many questions this one has sent ahead.
+            yield_now().await;
+        }
+    }
+
+    /// A client above its quota is slowed down. A resolver would pass a refusal on to its own clients.
+    async fn wait_for_quota(&self, questions: u64) {
+        while !self.answers.spend(self.client, questions) {
+            sleep(THROTTLE).await;
+        }
+    }
+}
+
 /// What all sockets share.
 pub struct Answers {
     zones: watch::Receiver<Arc<Zones>>,
     quota: Mutex<Quota>,
+    places: Places,
     started: Instant,
     turn: AtomicU64,
 }
@@ -120,92 +219,40 @@ impl Answers {
         Answers {
             zones,
             quota: Mutex::default(),
+            places: Places::new(CONNECTIONS),
             started: Instant::now(),
             turn: AtomicU64::new(0),
         }
     }
 
-    fn verdict(&self, client: IpAddr) -> Verdict {
-        let mut quota = self.quota.lock().unwrap_or_else(PoisonError::into_inner);
-        quota.ask(client, self.started.elapsed())
+    fn quota(&self) -> MutexGuard<'_, Quota> {
+        self.quota.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn reply(&self, request: &Request) -> Reply {
-        let code = |code| Reply {
-            code,
-            ..Reply::default()
+    fn spend(&self, client: IpAddr, questions: u64) -> bool {
+        self.quota()
+            .spend(client.into(), questions, self.started.elapsed())
+    }
+
+    fn to_datagram(&self, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
+        let verdict = self.quota().ask(client.ip().into(), self.started.elapsed());
+        let reply = match verdict {
+            Verdict::Answer => self.reply(query, Transport::Udp)?,
+            Verdict::SayLess => ask_by_tcp(query)?,
+            Verdict::Ignore => return None,
         };
-        if request.version() > 0 {
-            return code(ResponseCode::BADVERS);
-        }
-        if request.metadata.op_code != OpCode::Query {
-            return code(ResponseCode::NotImp);
-        }
-        let Ok(info) = request.request_info() else {
-            return code(ResponseCode::FormErr);
-        };
-        let query = info.query.original();
-        if query.query_class() != DNSClass::IN {
-            return code(ResponseCode::Refused);
-        }
+        // After one forged datagram, this server and a server of another protocol would send each other errors forever.
+        let may_loop = client.port() < FIRST_CLIENT_PORT && says_malformed(&reply);
+        (!may_loop).then_some(reply)
+    }
+
+    fn reply(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let zones = self.zones.borrow().clone();
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        answer(&zones, query.name(), query.query_type(), turn)
+        respond_outside(
+            &zones,
+            query,
+            transport,
+            self.turn.fetch_add(1, Ordering::Relaxed),
+        )
     }
-}
-
-/// One for each address.
-#[derive(Clone)]
-pub struct Shared(Arc<Answers>);
-
-#[async_trait::async_trait]
-impl RequestHandler for Shared {
-    async fn handle_request<R: ResponseHandler, T: Time>(
-        &self,
-        request: &Request,
-        mut to: R,
-    ) -> ResponseInfo {
-        let mut metadata = Metadata::response_from_request(&request.metadata);
-        let reply = match (self.0.verdict(request.src().ip()), request.protocol()) {
-            (Verdict::Answer, _) => self.0.reply(request),
-            (Verdict::SayLess, Protocol::Udp) => {
-                metadata.truncation = true;
-                Reply::default()
-            }
-            (Verdict::Ignore, Protocol::Udp) => return info(metadata),
-            (Verdict::SayLess | Verdict::Ignore, _) => Reply {
-                code: ResponseCode::Refused,
-                ..Reply::default()
-            },
-        };
-        metadata.response_code = reply.code;
-        metadata.authoritative = matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain);
-        let edns = request.edns.as_ref().map(|_| {
-            let mut edns = Edns::new();
-            // The server sends no more than this by UDP.
-            edns.set_max_payload(request.max_payload().min(UDP_PAYLOAD));
-            edns.set_rcode_high(reply.code.high());
-            edns
-        });
-        let mut builder = MessageResponseBuilder::from_message_request(request);
-        if let Some(edns) = &edns {
-            builder.edns(edns);
-        }
-        let message = builder.build(
-            metadata,
-            &reply.answers,
-            &reply.authorities,
-            &[],
-            &reply.additionals,
-        );
-        to.send_response(message).await.unwrap_or_else(|error| {
-            debug!(%error, client = %request.src(), "send a DNS reply to a client outside");
-            info(metadata)
-        })
-    }
-}
-
-fn info(metadata: Metadata) -> ResponseInfo {
-    let counts = HeaderCounts::default();
-    Header { metadata, counts }.into()
 }

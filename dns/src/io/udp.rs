@@ -11,17 +11,16 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::core::message::Transport;
+use super::upstream::PENDING;
+use crate::core::message::{MAX_QUERY, Transport};
 use crate::core::replies::Replies;
 use crate::service::{First, Service};
 
-/// A query is far shorter; a longer datagram is cut and then found malformed.
-const MAX_QUERY: usize = 4096;
 /// Before the socket is read again after an error, so that a lasting one does not spin.
-const ERROR_PAUSE: Duration = Duration::from_millis(50);
+pub const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// Queries that are answered in a row before the rest of the server gets its turn.
-const BATCH: usize = 64;
+pub const BATCH: usize = 64;
 
 /// Serves until `stop` is cancelled, then finishes what is being asked upstream.
 /// Only such questions get a task of their own, and their number is bounded by admission.
@@ -37,7 +36,8 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, stop: CancellationT
                 report(done);
                 continue;
             }
-            ready = socket.readable() => ready,
+            // Tasks that have lost their place must end before a flood starts more.
+            ready = socket.readable(), if pending.len() < 2 * PENDING.in_all => ready,
         };
         if let Err(error) =
             ready.and_then(|()| batch(&socket, &service, &mut replies, &mut buffer, &mut pending))
@@ -86,14 +86,14 @@ fn batch(
 }
 
 /// A reply that finds no room is lost, as any datagram may be: the client asks again.
-fn send(socket: &UdpSocket, client: SocketAddr, reply: &[u8]) {
+pub fn send(socket: &UdpSocket, client: SocketAddr, reply: &[u8]) {
     if let Err(error) = socket.try_send_to(reply, client) {
         debug!(%client, %error, "send a DNS reply over UDP");
     }
 }
 
 /// A panic in a query's task costs that query; it is ours to fix, so it is said aloud.
-pub fn report(done: Result<(), tokio::task::JoinError>) {
+fn report(done: Result<(), tokio::task::JoinError>) {
     if let Err(error) = done
         && error.is_panic()
     {

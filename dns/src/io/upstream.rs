@@ -7,15 +7,15 @@
 //! If a container has servers of its own, its questions go there. Those answers are not cached, because other containers may get
 //! other answers.
 
-use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, ResponseCode};
+use skep_share::{Limits, Place, Places};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::core::cache::Cache;
@@ -29,9 +29,12 @@ const DEADLINE: Duration = Duration::from_secs(4);
 const ROUNDS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(2000)];
 /// For a container's own server, which may first have to give up one of its servers (Docker's does after 4 s).
 const INSIDE_DEADLINE: Duration = Duration::from_secs(5);
-/// Questions upstream at once, of the node and of one client.
-const MAX_PENDING: usize = 512;
-const MAX_PENDING_OF_CLIENT: usize = 64;
+/// Questions that wait for another server. A question that is not answered within the first round will probably never be.
+pub const PENDING: Limits = Limits {
+    in_all: 512,
+    of_one: 64,
+    grace: ROUNDS[0],
+};
 const CACHE_ENTRIES: usize = 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -62,8 +65,7 @@ pub struct Upstream {
     own: SocketAddr,
     kept: Mutex<Kept>,
     started: Instant,
-    places: Arc<Semaphore>,
-    clients: Arc<Mutex<HashMap<IpAddr, usize>>>,
+    places: Places,
 }
 
 /// What these servers said.
@@ -78,26 +80,6 @@ impl Kept {
         Self {
             servers,
             cache: Cache::new(CACHE_ENTRIES),
-        }
-    }
-}
-
-/// A place among the questions that are asked upstream; given back on drop.
-#[derive(Debug)]
-pub struct Admission {
-    clients: Arc<Mutex<HashMap<IpAddr, usize>>>,
-    client: IpAddr,
-    _place: OwnedSemaphorePermit,
-}
-
-impl Drop for Admission {
-    fn drop(&mut self) {
-        let mut clients = lock(&self.clients);
-        if let Some(count) = clients.get_mut(&self.client) {
-            *count -= 1;
-            if *count == 0 {
-                clients.remove(&self.client);
-            }
         }
     }
 }
@@ -121,8 +103,7 @@ impl Upstream {
             own,
             kept: Mutex::new(Kept::new(Vec::new())),
             started: Instant::now(),
-            places: Arc::new(Semaphore::new(MAX_PENDING)),
-            clients: Arc::default(),
+            places: Places::new(PENDING),
         }
     }
 
@@ -141,20 +122,9 @@ impl Upstream {
         kept
     }
 
-    /// Takes a place, or None when the node's or this client's are all taken.
-    pub fn admit(&self, client: IpAddr) -> Option<Admission> {
-        let place = Arc::clone(&self.places).try_acquire_owned().ok()?;
-        let mut clients = lock(&self.clients);
-        let count = clients.entry(client).or_default();
-        if *count >= MAX_PENDING_OF_CLIENT {
-            return None;
-        }
-        *count += 1;
-        Some(Admission {
-            clients: Arc::clone(&self.clients),
-            client,
-            _place: place,
-        })
+    /// Takes a place among the questions that wait. Another question may lose its place for it.
+    pub fn admit(&self, client: IpAddr) -> Place {
+        self.places.take(client)
     }
 
     /// Asks the servers in order, twice, and keeps the answer for a little while.

@@ -26,6 +26,10 @@ pub const TESTS: &[Test<Stage>] = &[
         a_name_server_in_front_forwards_the_zone,
     ),
     (
+        "a_crowd_of_idle_clients_keeps_nobody_out",
+        a_crowd_of_idle_clients_keeps_nobody_out,
+    ),
+    (
         "a_flood_of_questions_disturbs_no_container",
         a_flood_of_questions_disturbs_no_container,
     ),
@@ -47,10 +51,17 @@ end = time.time() + 3
 while time.time() < end:
     for _ in range(100):
         udp.sendto(question, server)
+# A busy server may still be accepting. It takes connections in order, so this one is the last.
+for port in [53, 853]:
+    with socket.create_connection((server[0], port), 30) as last:
+        last.shutdown(socket.SHUT_WR)
+        last.recv(100)
 stood = 0
 for one in idle:
     try:
-        one.send(b"\0")
+        one.getpeername()
+        one.recv(1)
+    except BlockingIOError:
         stood += 1
     except OSError:
         pass
@@ -289,6 +300,20 @@ fn a_name_server_in_front_forwards_the_zone(stage: &Stage) -> Result<()> {
     )?;
     dnsmasq.wait()?;
     answered.map(drop)
+}
+
+fn a_crowd_of_idle_clients_keeps_nobody_out(stage: &Stage) -> Result<()> {
+    const CROWD: &str = "192.168.50.128/27";
+    let (client, server) = (&stage.cluster.client, stage.node(3).address().to_string());
+    let route = |word| {
+        client
+            .exec(&["ip", "route", word, "local", CROWD, "dev", "lo"])?
+            .ok()
+    };
+    route("add")?;
+    let asked = client.exec(&["python3", "-c", include_str!("crowd.py"), &server, CROWD]);
+    route("del")?;
+    asked?.ok().map(drop)
 }
 
 fn a_flood_of_questions_disturbs_no_container(stage: &Stage) -> Result<()> {

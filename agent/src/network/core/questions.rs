@@ -1,5 +1,5 @@
-//! The firewall's limits for clients outside that ask the swarm's DNS zones: how many questions a second, and how many connections at a time.
-//! They stand in a table of their own, which is there while there is a zone. Running `nft`: `network/io/nft.rs`.
+//! The firewall's limit for clients outside that ask the swarm's DNS zones by UDP. It stands in a table of its own, which is there while
+//! there is a zone. Running `nft`: `network/io/nft.rs`. The server itself limits connections: a firewall would count forged SYNs, too.
 //!
 //! Questions by UDP are not tracked: a flood of them would fill the kernel's table of connections, which everything else on the node needs.
 
@@ -8,16 +8,38 @@ use std::net::IpAddr;
 
 /// In family inet.
 pub const TABLE: &str = "skep_dns";
-/// Questions by UDP that a client may ask in a second; the server itself answers half as many.
-const QUESTIONS: u32 = 1000;
-/// Connections of one client, and of all.
-const OF_ONE: u32 = 32;
-const OF_ALL: u32 = 512;
 
-/// A family of addresses: its word in nft, the type of a set, and the part of an address that is one client.
-const FAMILIES: [(&str, &str, &str); 2] = [
-    ("ip", "ipv4_addr", ""),
-    ("ip6", "ipv6_addr", " and ffff:ffff:ffff:ffff::"),
+/// Senders that are limited together.
+struct Limit {
+    /// Part of the name of the set that counts for them.
+    name: &'static str,
+    /// What keeps the part of an address that they have in common.
+    mask: &'static str,
+    /// Questions by UDP in a second. The server itself answers half as many.
+    rate: u32,
+}
+
+const ADDRESS: Limit = Limit {
+    name: "asked",
+    mask: "",
+    rate: 1000,
+};
+const SUBNET: Limit = Limit {
+    mask: " and ffff:ffff:ffff:ffff::",
+    ..ADDRESS
+};
+/// Whoever has a /48 has 65,536 subnets.
+const SITE: Limit = Limit {
+    name: "site",
+    mask: " and ffff:ffff:ffff::",
+    rate: 10_000,
+};
+
+/// A family of addresses: its word in nft, the type of a set, and its limits. The narrow limit is first, so that one client cannot use up
+/// the limit of its site.
+const FAMILIES: [(&str, &str, &[Limit]); 2] = [
+    ("ip", "ipv4_addr", &[ADDRESS]),
+    ("ip6", "ipv6_addr", &[SUBNET, SITE]),
 ];
 
 /// The script for `nft -f`: replaces the table, or removes it if nobody answers anywhere.
@@ -26,9 +48,8 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     if addresses.is_empty() {
         return gone;
     }
-    let (mut sets, mut questions, mut replies, mut connections) =
-        (String::new(), String::new(), String::new(), String::new());
-    for (word, kind, client) in FAMILIES {
+    let (mut sets, mut questions, mut replies) = (String::new(), String::new(), String::new());
+    for (word, kind, limits) in FAMILIES {
         let ours = addresses
             .iter()
             .filter(|address| address.is_ipv4() == (word == "ip"));
@@ -37,24 +58,17 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
             continue;
         }
         let ours = ours.join(", ");
-        let double = 2 * QUESTIONS;
-        sets += &format!(
-            "\tset skep_asked_{word} {{ type {kind}; size 16384; flags dynamic,timeout; timeout 10s; }}
-\tset skep_open_{word} {{ type {kind}; size 16384; flags dynamic; }}
-"
-        );
-        questions += &format!(
-            "\t\t{word} daddr {{ {ours} }} udp dport 53 update @skep_asked_{word} {{ {word} saddr{client} limit rate over {QUESTIONS}/second burst {double} packets }} counter drop
-\t\t{word} daddr {{ {ours} }} udp dport 53 notrack
-"
-        );
+        let asked = format!("\t\t{word} daddr {{ {ours} }} udp dport 53");
+        for Limit { name, mask, rate } in limits {
+            let (set, burst) = (format!("skep_{name}_{word}"), 2 * rate);
+            sets +=
+                &format!("\tset {set} {{ type {kind}; size 16384; flags dynamic,timeout; timeout 10s; }}\n");
+            questions += &format!(
+                "{asked} update @{set} {{ {word} saddr{mask} limit rate over {rate}/second burst {burst} packets }} counter drop\n"
+            );
+        }
+        questions += &format!("{asked} notrack\n");
         replies += &format!("\t\t{word} saddr {{ {ours} }} udp sport 53 notrack\n");
-        let new = format!("\t\t{word} daddr {{ {ours} }} tcp dport {{ 53, 853 }} ct state new");
-        connections += &format!(
-            "{new} add @skep_open_{word} {{ {word} saddr{client} ct count over {OF_ONE} }} counter reject with tcp reset
-{new} ct count over {OF_ALL} counter reject with tcp reset
-"
-        );
     }
     format!(
         "{gone}table inet {TABLE} {{
@@ -64,9 +78,6 @@ pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
 \tchain skep_replies {{
 \t\ttype filter hook output priority raw; policy accept;
 {replies}\t}}
-\tchain skep_connections {{
-\t\ttype filter hook input priority filter; policy accept;
-{connections}\t}}
 }}
 "
     )
@@ -81,7 +92,12 @@ mod tests {
         let address = IpAddr::from([192, 0, 2, 1]);
         let text = script(&BTreeSet::from([address]));
         assert!(
-            text.contains("ip saddr ct count over 32") && !text.contains("ip6"),
+            text.contains("ip saddr limit rate over 1000/second") && !text.contains("ip6"),
+            "{text}"
+        );
+        let text = script(&BTreeSet::from(["2001:db8::1".parse().unwrap()]));
+        assert!(
+            text.contains("ffff:ffff:ffff:: limit rate over 10000/second"),
             "{text}"
         );
         assert_eq!(script(&BTreeSet::new()).lines().count(), 2);

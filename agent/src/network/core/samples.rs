@@ -138,7 +138,7 @@ mod tests {
             "fib daddr type local tcp dport 8080 dnat ip to",
             "ip daddr 192.0.2.1 udp dport 8080 dnat ip to",
             "ip6 saddr != {",
-            "ip6 saddr and ffff:ffff:ffff:ffff:: ct count over",
+            "ip6 saddr and ffff:ffff:ffff:ffff:: limit rate over",
         ] {
             assert!(scripts.contains(rule), "{rule} in {scripts}");
         }

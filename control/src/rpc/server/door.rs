@@ -17,7 +17,7 @@ use tonic::transport::server::Connected;
 
 use crate::core::joins::Joins;
 use crate::core::state::ClusterState;
-use crate::core::strangers::{Source, Strangers, node_sources};
+use crate::core::strangers::{Number, Source, Strangers, node_sources};
 
 /// Bytes that a connection without a certificate may send in its life: a request to join has a few thousand. So nothing that
 /// it sends, however often, can fill the memory.
@@ -107,7 +107,7 @@ pub struct Guest(Arc<GuestConnection>);
 
 struct GuestConnection {
     door: Arc<Door>,
-    number: u64,
+    number: Number,
     source: Source,
 }
 

@@ -1,0 +1,56 @@
+//! Reads queries from a connection and writes replies to it, each behind its length (RFC 7766). How long a client may take for both.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+use crate::core::message::MAX_QUERY;
+
+/// The longest wait for the next whole query, and for room to write a reply.
+pub const IDLE: Duration = Duration::from_secs(10);
+
+pub async fn read_query(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let reading = async {
+        let length = usize::from(stream.read_u16().await?);
+        if length > MAX_QUERY {
+            return Err(io::Error::new(ErrorKind::InvalidData, "the query is too long"));
+        }
+        let mut query = vec![0; length];
+        stream.read_exact(&mut query).await?;
+        Ok(query)
+    };
+    timeout(IDLE, reading).await?
+}
+
+pub async fn write_reply(stream: &mut (impl AsyncWrite + Unpin), reply: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(reply.len()).map_err(io::Error::other)?;
+    let writing = async {
+        stream.write_all(&[&length.to_be_bytes(), reply].concat()).await?;
+        stream.flush().await
+    };
+    timeout(IDLE, writing).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_stalls_or_sends_too_much_is_given_up() {
+        let (mut ours, mut theirs) = tokio::io::duplex(16);
+        theirs.write_all(&[0, 12, 1]).await.unwrap();
+        assert_eq!(
+            read_query(&mut ours).await.unwrap_err().kind(),
+            ErrorKind::TimedOut
+        );
+        let unread = write_reply(&mut ours, &[0; 100]).await;
+        assert_eq!(unread.unwrap_err().kind(), ErrorKind::TimedOut);
+        theirs.write_all(&[255, 255]).await.unwrap();
+        assert_eq!(
+            read_query(&mut ours).await.unwrap_err().kind(),
+            ErrorKind::InvalidData
+        );
+    }
+}

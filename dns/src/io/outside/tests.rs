@@ -1,0 +1,137 @@
+//! Floods the server for clients outside over real sockets. Each address 127.0.x.y is another client.
+
+use hickory_proto::op::{Message, MessageType, OpCode, Query};
+use hickory_proto::rr::{Name, RecordType};
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::{PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpSocket;
+use tokio_rustls::TlsConnector;
+
+use super::*;
+use crate::zones::Entry;
+
+const ZONE: &str = "swarm.example.lan";
+const CLIENT: [u8; 4] = [127, 0, 9, 1];
+
+fn answers() -> Arc<Answers> {
+    let mut zones = Zones::default();
+    zones.add_zone(ZONE);
+    let entry = Entry {
+        addresses: [IpAddr::from([192, 0, 2, 1])].into(),
+        ..Entry::default()
+    };
+    zones.add(ZONE, "web", entry);
+    Arc::new(Answers::new(watch::channel(Arc::new(zones)).1))
+}
+
+fn question() -> Vec<u8> {
+    let mut message = Message::new(77, MessageType::Query, OpCode::Query);
+    let name = Name::from_ascii(format!("web.{ZONE}.")).unwrap();
+    message.add_query(Query::query(name, RecordType::A));
+    message.to_vec().unwrap()
+}
+
+fn is_the_answer(reply: &[u8]) -> bool {
+    let Message {
+        metadata, answers, ..
+    } = Message::from_vec(reply).unwrap();
+    answers.len() == 1 && metadata.authoritative && !metadata.recursion_available
+}
+
+async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> bool {
+    write_reply(stream, &question()).await.unwrap();
+    is_the_answer(&read_query(stream).await.unwrap())
+}
+
+async fn connect(client: [u8; 4], server: SocketAddr) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((client, 0).into()).unwrap();
+    socket.connect(server).await.unwrap()
+}
+
+fn certificate() -> (Arc<ServerConfig>, TlsConnector) {
+    let made = rcgen::generate_simple_self_signed([ZONE.to_string()]).unwrap();
+    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+    let provider = Arc::new(default_provider());
+    let server = ServerConfig::builder_with_provider(Arc::clone(&provider));
+    let server = server.with_safe_default_protocol_versions().unwrap();
+    let chain = vec![made.cert.der().clone()];
+    let server = server.with_no_client_auth().with_single_cert(chain, key);
+    let mut roots = RootCertStore::empty();
+    roots.add(made.cert.der().clone()).unwrap();
+    let client = ClientConfig::builder_with_provider(provider);
+    let client = client.with_safe_default_protocol_versions().unwrap();
+    let client = client.with_root_certificates(roots).with_no_client_auth();
+    (Arc::new(server.unwrap()), Arc::new(client).into())
+}
+
+#[tokio::test]
+async fn idle_connections_from_a_whole_network_keep_nobody_out() {
+    let any = |kind| bind(([127, 0, 0, 1], 0).into(), kind).unwrap();
+    let sockets = Sockets {
+        udp: any(Type::DGRAM).into(),
+        tcp: any(Type::STREAM).into(),
+        tls: any(Type::STREAM).into(),
+    };
+    let [tcp, tls] = [&sockets.tcp, &sockets.tls].map(|listener| listener.local_addr().unwrap());
+    let (config, connector) = certificate();
+    let answers = answers();
+    let _server = sockets.serve(&answers, config).unwrap();
+    let mut early = connect(CLIENT, tcp).await;
+    assert!(ask(&mut early).await);
+    // Most places are taken without a socket, to stay within the usual limit of open files.
+    let flooder = |n: usize| [127, 0, 1, (n % 250) as u8 + 1];
+    let take = |n| answers.places.take(flooder(n).into());
+    let taken: Vec<Place> = (0..CONNECTIONS.in_all).map(take).collect();
+    let mut idle = Vec::new();
+    for n in 0..40 {
+        idle.push(connect(flooder(n), [tcp, tls][n % 2]).await);
+    }
+    assert!(ask(&mut connect(CLIENT, tcp).await).await);
+    let name = ServerName::try_from(ZONE).unwrap();
+    let late = connector.connect(name, connect(CLIENT, tls).await).await;
+    assert!(ask(&mut late.unwrap()).await);
+    assert!(ask(&mut early).await);
+    assert!(taken.iter().filter(|place| place.is_lost()).count() >= idle.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_is_answered_by_tcp_however_many_datagrams_bear_its_address() {
+    let answers = answers();
+    let client = SocketAddr::from((CLIENT, 4000));
+    let question = question();
+    let replies = (0..1200).filter_map(|_| answers.to_datagram(client, &question));
+    let (whole, short): (Vec<_>, Vec<_>) = replies.partition(|reply| is_the_answer(reply));
+    assert_eq!((whole.len(), short.len()), (1000, 100));
+    assert!(Message::from_vec(&short[0]).unwrap().metadata.truncation);
+    assert!(short[0].len() <= question.len());
+    let (ours, mut theirs) = tokio::io::duplex(4096);
+    let connection = Connection {
+        answers: &answers,
+        client: client.ip(),
+        place: &answers.places.take(client.ip()),
+    };
+    let start = Instant::now();
+    let asking = async {
+        for _ in 0..1200 {
+            assert!(ask(&mut theirs).await);
+        }
+    };
+    tokio::select! {
+        ended = connection.answer(ours) => panic!("{ended:?}"),
+        () = asking => assert!(start.elapsed() >= THROTTLE, "the client was not slowed down"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_datagram_starts_a_loop_or_escapes_the_quota() {
+    let answers = answers();
+    let from = |port, bytes: &[u8]| answers.to_datagram((CLIENT, port).into(), bytes);
+    let error = from(4000, &[0; 12]).unwrap();
+    assert!(says_malformed(&error));
+    assert_eq!(from(4000, &error), None, "a reply is answered");
+    assert_eq!(from(19, b"0123456789:;<=>?@ABCDEFG"), None, "chargen is answered");
+    assert!(is_the_answer(&from(53, &question()).unwrap()));
+    assert!((0..3000).filter_map(|_| from(4000, &[0; 12])).count() < 1000);
+}
