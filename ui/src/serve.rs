@@ -1,40 +1,43 @@
-//! Serves the live page: how many connections there may be and how long they may take, which headers every answer has.
+//! Serves the live page: TLS, HTTP, and their limits. How many connections there may be, and for how long: `serve/visit.rs`.
 //! What a path of the API may be asked for: `core/gate.rs`.
 
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use skep_share::accept;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::core::token::Key;
 use crate::io::tls::{self, CertificateError, Named};
 use answer::answer;
+use visit::{Visit, Visits};
 
 mod answer;
 #[cfg(test)]
 mod tests;
+mod visit;
 
-/// Further clients are turned away.
-const CONNECTIONS: usize = 256;
 /// Streams of one connection of HTTP/2.
 const STREAMS: u32 = 64;
-/// For the handshake, and for the head of each request.
+/// For the head of each request, and for the answer to a ping.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// How often a silent client is asked whether it is still there.
 const PING: Duration = Duration::from_secs(30);
-/// Pause after a failed accept (no file descriptors left, most likely).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// For the answers that are under way when a connection without a valid token has to go.
+const FAREWELL: Duration = Duration::from_secs(5);
+/// Bytes of a request's head in HTTP/1. Browsers also send the cookies of the services on the same host.
+const HEAD: usize = 64 << 10;
 
 /// What the agent says.
 #[derive(Clone)]
@@ -66,7 +69,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    socket.listen(128)?;
+    socket.listen(1024)?;
     TcpListener::from_std(socket.into())
 }
 
@@ -81,36 +84,31 @@ pub async fn serve(listener: TcpListener, settings: Settings) -> Result<Infallib
         allows_changes: settings.allows_changes,
         api: settings.api,
     });
-    let mut connections = JoinSet::new();
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            Some(_) = connections.join_next() => continue,
-        };
-        match accepted {
-            Ok(_) if connections.len() >= CONNECTIONS => {
-                tracing::warn!("the live page has {CONNECTIONS} connections, and turns further ones away");
-            }
-            Ok((stream, _)) => {
-                connections.spawn(connection(Arc::clone(&server), acceptor.clone(), stream));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "accepting a connection to the live page");
-                sleep(ACCEPT_PAUSE).await;
+    let visits = Visits::default();
+    let talk = |stream, client| {
+        let visit = Arc::new(visits.begin(client));
+        let connection = connection(Arc::clone(&server), Arc::clone(&visit), acceptor.clone(), stream);
+        async move {
+            tokio::select! {
+                biased;
+                () = visit.pushed_out() => {}
+                () = visit.overdue(FAREWELL) => {}
+                () = connection => {}
             }
         }
-    }
+    };
+    Ok(accept(&listener, &mut JoinSet::new(), talk).await)
 }
 
-async fn connection(server: Arc<Server>, acceptor: TlsAcceptor, stream: TcpStream) {
-    let Ok(Ok(stream)) = timeout(PATIENCE, acceptor.accept(stream)).await else {
+async fn connection(server: Arc<Server>, visit: Arc<Visit>, acceptor: TlsAcceptor, stream: TcpStream) {
+    let Ok(stream) = acceptor.accept(stream).await else {
         // A browser that does not know the certificate hangs up.
         return;
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-    let service = service_fn(move |request| {
-        let server = Arc::clone(&server);
-        async move { Ok::<_, Infallible>(answer(&server, request).await) }
+    let service = service_fn(|request| {
+        let (server, visit) = (Arc::clone(&server), Arc::clone(&visit));
+        async move { Ok::<_, Infallible>(answer(&server, &visit, request).await) }
     });
     let stream = TokioIo::new(stream);
     let ended = if is_http2 {
@@ -120,15 +118,30 @@ async fn connection(server: Arc<Server>, acceptor: TlsAcceptor, stream: TcpStrea
             .max_concurrent_streams(STREAMS)
             .keep_alive_interval(PING)
             .keep_alive_timeout(PATIENCE);
-        builder.serve_connection(stream, service).await
+        let connection = builder.serve_connection(stream, service);
+        run(connection, &visit, http2::Connection::graceful_shutdown).await
     } else {
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
-        builder.serve_connection(stream, service).await
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(PATIENCE)
+            .max_buf_size(HEAD);
+        let connection = builder.serve_connection(stream, service);
+        run(connection, &visit, http1::Connection::graceful_shutdown).await
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection to the live page ended");
     }
+}
+
+/// Runs a connection. When its time is over, `close` tells the client. A browser that is still loading the page then connects again.
+async fn run<C: Future>(connection: C, visit: &Visit, close: impl FnOnce(Pin<&mut C>)) -> C::Output {
+    let mut connection = pin!(connection);
+    tokio::select! {
+        ended = &mut connection => return ended,
+        () = visit.overdue(Duration::ZERO) => close(connection.as_mut()),
+    }
+    connection.await
 }
 
 /// Unix seconds.

@@ -3,6 +3,8 @@
 
 use serde_json::{Value, json};
 
+use super::update::Order;
+
 /// What becomes of a request that may pass.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Way {
@@ -10,8 +12,8 @@ pub enum Way {
     Whole(String),
     /// The answer goes back without what `hide.rs` leaves out.
     Hidden(String),
-    /// The request is about this service, and its new specification is made by `update.rs`.
-    Update { service: String, target: String },
+    /// The request changes a service, as far as `update.rs` allows.
+    Update(Order),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,26 +37,41 @@ pub fn way(method: &str, path: &str, query: &str, can_change: bool) -> Result<Wa
     match (method, segments.as_slice()) {
         ("GET", ["skep", "watch"]) => Ok(Way::Whole(target(&format!("changes={can_change}")))),
         ("GET", ["events"]) => Ok(Way::Whole(target(&of_the_swarm(query)))),
-        ("GET", ["services" | "tasks"] | ["services" | "tasks", _] | ["skep", "gateway"]) => {
-            Ok(Way::Hidden(target(query)))
-        }
+        // No query: a filter would tell whether a guess of a hidden label is right.
         (
             "GET",
-            ["version" | "nodes" | "networks"]
-            | ["nodes" | "networks", _]
+            ["services" | "tasks" | "nodes" | "networks"]
+            | ["services" | "tasks" | "nodes" | "networks", _]
+            | ["skep", "gateway"],
+        ) if query.is_empty() => Ok(Way::Hidden(target(""))),
+        (
+            "GET",
+            ["version"]
             | ["services" | "tasks", _, "logs"]
             | ["skep", "cron" | "explain", _]
             | ["skep", "cron" | "measures" | "ingress" | "containers"]
             | ["skep", "ingress", "addresses" | "allow"],
         ) => Ok(Way::Whole(target(query))),
-        ("POST", ["services", service, "update"]) if can_change => Ok(Way::Update {
-            service: (*service).to_string(),
-            target: target(query),
-        }),
+        ("POST", ["services", service, "update"]) if can_change => {
+            order(service, query).map(Way::Update).ok_or(Refusal::Unknown)
+        }
         ("POST", ["skep", "cron", _, "run"]) if can_change => Ok(Way::Whole(target(""))),
         ("POST", ["services", _, "update"] | ["skep", "cron", _, "run"]) => Err(Refusal::ReadOnly),
         _ => Err(Refusal::Unknown),
     }
+}
+
+/// `None`: the query has an option that the page does not use.
+fn order(service: &str, query: &str) -> Option<Order> {
+    let (version, is_rollback) = match query.strip_suffix("&rollback=previous") {
+        Some(version) => (version, true),
+        None => (query, false),
+    };
+    Some(Order {
+        service: service.to_string(),
+        version: version.strip_prefix("version=")?.parse().ok()?,
+        is_rollback,
+    })
 }
 
 /// Events of this node's containers show commands that were run in them. Those of the swarm do not.
@@ -132,7 +149,7 @@ mod tests {
         assert_eq!(way("GET", read, "follow=1", false), Ok(Way::Whole(target)));
         for path in ["/services/web/update", "/skep/cron/dump/run"] {
             assert_eq!(way("POST", path, "", false), Err(Refusal::ReadOnly));
-            assert!(way("POST", path, "", true).is_ok());
+            assert!(way("POST", path, "version=7", true).is_ok());
         }
         let hidden = Way::Hidden("/services/web".to_string());
         assert_eq!(way("GET", "/services/web", "", true), Ok(hidden));
@@ -147,5 +164,25 @@ mod tests {
         };
         assert!(events.starts_with("/events?since=1&filters=%7B%22scope%22%3A%5B%22swarm%22%5D"));
         assert!(!events.contains("{}"), "{events}");
+    }
+
+    #[test]
+    fn no_option_gets_past_the_checks() {
+        let update = |query| way("POST", "/services/web/update", query, true);
+        let Ok(Way::Update(order)) = update("version=7&rollback=previous") else {
+            panic!("a rollback is refused");
+        };
+        assert!(order.is_rollback);
+        assert_eq!(order.target(), "/services/web/update?version=7&rollback=previous");
+        for query in [
+            "rollback=previous&version=7",
+            "version=7&%72ollback=previous",
+            "version=7&registryAuthFrom=previous-spec",
+            "version=7&version=8",
+        ] {
+            assert_eq!(update(query), Err(Refusal::Unknown), "{query}");
+        }
+        let guess = r#"filters={"label":["password=hunter2"]}"#;
+        assert_eq!(way("GET", "/services", guess, false), Err(Refusal::Unknown));
     }
 }

@@ -1,10 +1,32 @@
-//! Leaves out what specifications of services often hold and no page has to show: values of environment variables, passwords in labels of
-//! the gateway, options of log drivers and volumes.
+//! Leaves out what may hold a secret and no page has to show: commands and their arguments, health checks, and the values of environment
+//! variables, labels and drivers' options. Of a container's specification, only the members that are listed here are shown.
 
 use serde_json::Value;
 
 /// Stands in for what is left out.
 pub const HIDDEN: &str = "(hidden)";
+
+/// The members of a `ContainerSpec` whose texts are shown. Labels and options within them are hidden as everywhere else.
+const OF_A_CONTAINER: [&str; 16] = [
+    "CapabilityAdd",
+    "CapabilityDrop",
+    "Configs",
+    "DNSConfig",
+    "Dir",
+    "Env",
+    "Groups",
+    "Hostname",
+    "Image",
+    "Isolation",
+    "Labels",
+    "Mounts",
+    "Secrets",
+    "StopSignal",
+    "Ulimits",
+    "User",
+];
+/// The labels that `docker stack deploy` sets. Any other label may hold a password, whatever its name.
+const STACK_LABELS: [&str; 2] = ["com.docker.stack.namespace", "com.docker.stack.image"];
 
 /// Goes through a whole answer.
 pub fn hide(value: &mut Value) {
@@ -14,8 +36,12 @@ pub fn hide(value: &mut Value) {
             for (name, member) in members.iter_mut() {
                 match name.as_str() {
                     "Env" => variables(member),
-                    "Options" => all(member),
-                    "Labels" | "labels" | "settings" => passwords(member),
+                    "Options" | "DriverOpts" => texts(member),
+                    "Labels" | "labels" | "settings" => all_but(&STACK_LABELS, member),
+                    "ContainerSpec" => {
+                        all_but(&OF_A_CONTAINER, member);
+                        hide(member);
+                    }
                     _ => hide(member),
                 }
             }
@@ -32,31 +58,22 @@ fn variables(list: &mut Value) {
     }
 }
 
-fn all(options: &mut Value) {
-    for value in options
-        .as_object_mut()
-        .into_iter()
-        .flat_map(|all| all.values_mut())
-    {
-        *value = HIDDEN.into();
-    }
-}
-
-fn passwords(labels: &mut Value) {
-    let labels = labels.as_object_mut().into_iter().flatten();
-    for (name, value) in labels {
-        if is_private(name) {
-            *value = HIDDEN.into();
+fn all_but(shown: &[&str], object: &mut Value) {
+    for (name, member) in object.as_object_mut().into_iter().flatten() {
+        if !shown.contains(&name.as_str()) {
+            texts(member);
         }
     }
 }
 
-/// Such as `traefik.http.middlewares.x.basicauth.users`.
-fn is_private(label: &str) -> bool {
-    let label = label.to_ascii_lowercase();
-    ["auth", "password", "secret", "token", "key"]
-        .iter()
-        .any(|word| label.contains(word))
+/// Hides every text within the value.
+fn texts(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = HIDDEN.to_string(),
+        Value::Array(items) => items.iter_mut().for_each(texts),
+        Value::Object(members) => members.values_mut().for_each(texts),
+        _ => {}
+    }
 }
 
 #[cfg(test)]
@@ -68,12 +85,23 @@ mod tests {
     #[test]
     fn passwords_stay_where_they_are() {
         let mut services = json!([{"Spec": {
-            "Labels": {"traefik.http.middlewares.x.basicAuth.users": "me:hunter2", "tier": "web"},
+            "Labels": {
+                "traefik.http.middlewares.x.basicAuth.users": "me:hunter2",
+                "backup.url": "postgres://me:hunter2@db",
+                "com.docker.stack.namespace": "shop",
+            },
             "TaskTemplate": {
                 "ContainerSpec": {
+                    "Image": "redis",
+                    "Command": ["sh", "-c", "echo hunter2"],
+                    "Args": ["--requirepass", "hunter2"],
+                    "Healthcheck": {"Test": ["CMD", "redis-cli", "-a", "hunter2"], "Retries": 3},
+                    "Labels": {"dsn": "hunter2"},
+                    "OfALaterVersion": "hunter2",
                     "Env": ["A=hunter2", "B"],
                     "Mounts": [{"VolumeOptions": {"DriverConfig": {"Name": "local", "Options": {"o": "password=hunter2"}}}}],
                 },
+                "Networks": [{"DriverOpts": {"key": "hunter2"}}],
                 "LogDriver": {"Name": "splunk", "Options": {"splunk-token": "hunter2"}},
             },
         }, "PreviousSpec": {"TaskTemplate": {"ContainerSpec": {"Env": ["A=hunter2"]}}}}]);
@@ -82,6 +110,10 @@ mod tests {
         assert!(!text.contains("hunter2"), "{text}");
         let container = &services[0]["Spec"]["TaskTemplate"]["ContainerSpec"];
         assert_eq!(container["Env"], json!(["A=(hidden)", "B"]));
-        assert_eq!(services[0]["Spec"]["Labels"]["tier"], "web");
+        assert_eq!(
+            services[0]["Spec"]["Labels"]["com.docker.stack.namespace"],
+            "shop"
+        );
+        assert_eq!(container["Image"], "redis");
     }
 }

@@ -1,17 +1,44 @@
-//! What the page may change of a service: the number of its tasks, its image, and that they are replaced. The page sends the whole
-//! specification, as it read it; only these parts are taken from it. So a link that allows changes gives nobody the hosts: that
-//! would need mounts, for example.
+//! What the page may change of a service: the number of its tasks, the tag or digest of its image, and that they are replaced. The page
+//! sends the whole specification, as it read it; only these parts are taken from it. So a link that allows changes gives nobody the hosts
+//! or the service's secrets: that would need a mount, or an image of one's own.
 
 use serde_json::Value;
 
 use super::hide::hide;
 
+const IMAGE: &str = "/TaskTemplate/ContainerSpec/Image";
 /// Places in the specification.
-const OPEN: [&str; 3] = [
-    "/Mode/Replicated/Replicas",
-    "/TaskTemplate/ContainerSpec/Image",
-    "/TaskTemplate/ForceUpdate",
+const OPEN: [&str; 3] = ["/Mode/Replicated/Replicas", IMAGE, "/TaskTemplate/ForceUpdate"];
+/// Places that the `docker` command changes together with the image.
+const WITH_THE_IMAGE: [&str; 2] = [
+    "/Labels/com.docker.stack.image",
+    "/TaskTemplate/Placement/Platforms",
 ];
+
+/// A request to change a service, without its body.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Order {
+    pub service: String,
+    /// Of the service, as the page has read it.
+    pub version: u64,
+    /// The service goes back to its previous specification, whatever the body says.
+    pub is_rollback: bool,
+}
+
+impl Order {
+    /// The path and query to ask the API for.
+    pub fn target(&self) -> String {
+        let rollback = if self.is_rollback {
+            "&rollback=previous"
+        } else {
+            ""
+        };
+        format!(
+            "/services/{}/update?version={}{rollback}",
+            self.service, self.version
+        )
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -21,31 +48,80 @@ pub enum Refusal {
         "the live page changes only the number of tasks and the image: use 'docker service update' for the rest"
     )]
     More,
+    #[error(
+        "the live page changes only the tag or digest of an image: use 'docker service update --image' for another repository"
+    )]
+    Repository,
+    #[error(
+        "the live page rolls back only the number of tasks and the image's tag, and the last change was more: use 'docker service rollback'"
+    )]
+    Rollback,
 }
 
 /// The service's specification with what `asked` changes. `asked` was made from one that `hide.rs` had its hands on.
 ///
 /// # Errors
 /// If something else would change.
-pub fn update(service: &Value, asked: &Value, version: &str) -> Result<Value, Refusal> {
-    let known = service["Version"]["Index"].as_u64();
-    if known.is_none() || known != version.parse().ok() {
+pub fn update(service: &Value, asked: &Value, order: &Order) -> Result<Value, Refusal> {
+    if service["Version"]["Index"].as_u64() != Some(order.version) {
         return Err(Refusal::Outdated);
     }
-    let spec = &service["Spec"];
-    let (mut shown, mut rest) = (spec.clone(), asked.clone());
+    let (spec, previous) = (&service["Spec"], &service["PreviousSpec"]);
+    // The previous specification may have a mount or a secret that was taken away on purpose. The API refuses if there is none.
+    if order.is_rollback && !previous.is_null() {
+        let rest = |spec| without(&without(spec, &OPEN), &WITH_THE_IMAGE);
+        if rest(previous) != rest(spec) || repository(previous) != repository(spec) {
+            return Err(Refusal::Rollback);
+        }
+    }
+    let mut shown = spec.clone();
     hide(&mut shown);
+    if without(asked, &OPEN) != without(&shown, &OPEN) {
+        return Err(Refusal::More);
+    }
+    if repository(asked) != repository(spec) {
+        return Err(Refusal::Repository);
+    }
     let mut made = spec.clone();
     for place in OPEN {
-        let new = rest.pointer(place).cloned().unwrap_or_default();
-        put(&mut made, place, new);
+        put(
+            &mut made,
+            place,
+            asked.pointer(place).cloned().unwrap_or_default(),
+        );
+    }
+    Ok(made)
+}
+
+/// The specification's image without its tag and digest, and without Docker Hub's default prefixes.
+fn repository(spec: &Value) -> Option<&str> {
+    let image = spec.pointer(IMAGE)?.as_str()?;
+    // An image's id names no repository.
+    if image.starts_with("sha256:") {
+        return Some(image);
+    }
+    let name = image.split_once('@').map_or(image, |(name, _)| name);
+    let name = match name.rsplit_once(':') {
+        Some((name, tag)) if !tag.contains('/') => name,
+        _ => name,
+    };
+    // `docker.io/example.com/x` is on Docker Hub, and `example.com/x` is not.
+    let is_registry = |first: &str| {
+        first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase)
+    };
+    let on_hub = name.strip_prefix("docker.io/");
+    let on_hub = on_hub.filter(|rest| !rest.split_once('/').is_some_and(|(first, _)| is_registry(first)));
+    let name = on_hub.unwrap_or(name);
+    let official = name.strip_prefix("library/").filter(|rest| !rest.contains('/'));
+    Some(official.unwrap_or(name))
+}
+
+fn without(spec: &Value, places: &[&str]) -> Value {
+    let mut rest = spec.clone();
+    for place in places {
         put(&mut rest, place, Value::Null);
-        put(&mut shown, place, Value::Null);
     }
-    match rest == shown {
-        true => Ok(made),
-        false => Err(Refusal::More),
-    }
+    rest
 }
 
 /// Null: removes it. A place whose surroundings are missing stays so: a global service has no number of tasks.
@@ -79,6 +155,14 @@ mod tests {
         }})
     }
 
+    fn order(version: u64) -> Order {
+        Order {
+            service: "web".to_string(),
+            version,
+            is_rollback: false,
+        }
+    }
+
     fn shown() -> Value {
         let mut spec = service()["Spec"].clone();
         hide(&mut spec);
@@ -90,11 +174,14 @@ mod tests {
         let mut asked = shown();
         asked["Mode"]["Replicated"]["Replicas"] = 5.into();
         asked["TaskTemplate"]["ForceUpdate"] = 1.into();
-        let made = update(&service(), &asked, "7").unwrap();
+        let made = update(&service(), &asked, &order(7)).unwrap();
         assert_eq!(made["Mode"]["Replicated"]["Replicas"], 5);
         assert_eq!(made["TaskTemplate"]["ForceUpdate"], 1);
         assert_eq!(made["TaskTemplate"]["ContainerSpec"]["Env"], json!(["A=secret"]));
-        assert_eq!(update(&service(), &shown(), "7").unwrap(), service()["Spec"]);
+        assert_eq!(
+            update(&service(), &shown(), &order(7)).unwrap(),
+            service()["Spec"]
+        );
     }
 
     #[test]
@@ -108,9 +195,67 @@ mod tests {
         for change in changes {
             let mut asked = shown();
             change(&mut asked);
-            assert_eq!(update(&service(), &asked, "7"), Err(Refusal::More), "{asked}");
+            assert_eq!(
+                update(&service(), &asked, &order(7)),
+                Err(Refusal::More),
+                "{asked}"
+            );
         }
-        assert_eq!(update(&service(), &shown(), "6"), Err(Refusal::Outdated));
-        assert_eq!(update(&service(), &Value::Null, "7"), Err(Refusal::More));
+        assert_eq!(update(&service(), &shown(), &order(6)), Err(Refusal::Outdated));
+        assert_eq!(update(&service(), &Value::Null, &order(7)), Err(Refusal::More));
+    }
+
+    #[test]
+    fn an_image_stays_in_its_repository() {
+        for (old, new, is_allowed) in [
+            ("redis:7@sha256:ab", "redis:8", true),
+            ("redis", "docker.io/library/redis@sha256:cd", true),
+            ("docker.io/me/app:1", "me/app:2", true),
+            ("registry:5000/app", "registry:5000/app:2", true),
+            ("redis:7", "evil/redis:7", false),
+            ("redis:7", "redis:5000/evil", false),
+            ("redis:7", "redis-evil:7", false),
+            ("redis:7", "", false),
+            ("registry:5000/app:1", "registry:5001/app:1", false),
+            ("registry:5000/app:1", "registry:5000/app/evil:1", false),
+            ("example.com/app", "docker.io/example.com/app", false),
+            ("me/app", "library/me/app", false),
+            ("sha256:ab", "sha256:cd", false),
+        ] {
+            let (mut service, mut asked) = (service(), shown());
+            put(&mut service["Spec"], IMAGE, old.into());
+            put(&mut asked, IMAGE, new.into());
+            let refusal = update(&service, &asked, &order(7)).err();
+            assert_eq!(
+                refusal,
+                (!is_allowed).then_some(Refusal::Repository),
+                "{old} to {new}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_rollback_brings_back_only_what_the_page_could_set() {
+        let rollback = Order {
+            is_rollback: true,
+            ..order(7)
+        };
+        for (place, before, is_allowed) in [
+            (IMAGE, json!("a:old"), true),
+            ("/Mode/Replicated/Replicas", json!(9), true),
+            (IMAGE, json!("evil"), false),
+            ("/TaskTemplate/ContainerSpec/Env", json!(["A=leaked"]), false),
+            (
+                "/TaskTemplate/ContainerSpec/Mounts",
+                json!([{"Source": "/"}]),
+                false,
+            ),
+        ] {
+            let mut service = service();
+            service["PreviousSpec"] = service["Spec"].clone();
+            put(&mut service["PreviousSpec"], place, before);
+            let refusal = update(&service, &shown(), &rollback).err();
+            assert_eq!(refusal, (!is_allowed).then_some(Refusal::Rollback), "{place}");
+        }
     }
 }

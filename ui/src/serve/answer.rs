@@ -13,16 +13,17 @@ use hyper::{Method, Request, Response, StatusCode};
 use ring::digest;
 use serde_json::{Value, json};
 
+use super::visit::Visit;
 use super::{Server, now};
 use crate::core::gate::{self, Way, way};
 use crate::core::hide::hide;
 use crate::core::pages::page;
 use crate::core::token::{Grant, Refusal};
-use crate::core::update::{self, update};
+use crate::core::update::{self, Order, update};
 use crate::io::api::{Answered, ask};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
-pub type Body = UnsyncBoxBody<Bytes, BoxError>;
+pub type Body = UnsyncBoxBody<Bytes, hyper::Error>;
 type Answer = Result<Response<Body>, Refused>;
 
 /// An answer that says why there is no other.
@@ -35,6 +36,8 @@ struct Refused {
 const REQUEST: usize = 1 << 20;
 /// Bytes of an answer that is read whole.
 const ANSWER: usize = 64 << 20;
+/// A connection ends this long after its last request, also if the token is valid for longer.
+const LONGEST_STAY: Duration = Duration::from_secs(30 * 24 * 3600);
 
 const HEADERS: [(&str, &str); 7] = [
     (
@@ -50,11 +53,11 @@ const HEADERS: [(&str, &str); 7] = [
     ("permissions-policy", "camera=(), geolocation=(), microphone=()"),
 ];
 
-pub async fn answer(server: &Server, request: Request<Incoming>) -> Response<Body> {
+pub async fn answer(server: &Server, visit: &Visit, request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().path().to_string();
     let mut response = match (request.method(), path.as_str()) {
         (_, "/api") => Err(refusal(StatusCode::NOT_FOUND, "page not found")),
-        (_, path) if path.starts_with("/api/") => api(server, request).await,
+        (_, path) if path.starts_with("/api/") => api(server, visit, request).await,
         (&Method::GET | &Method::HEAD, path) => file(path, request.headers()),
         _ => Err(refusal(StatusCode::METHOD_NOT_ALLOWED, "pages can only be read")),
     }
@@ -129,8 +132,10 @@ fn session(server: &Server, headers: &HeaderMap) -> Result<Grant, Refused> {
     })
 }
 
-async fn api(server: &Server, request: Request<Incoming>) -> Answer {
+async fn api(server: &Server, visit: &Visit, request: Request<Incoming>) -> Answer {
     let grant = session(server, request.headers())?;
+    let session = Duration::from_secs(u64::try_from(grant.until - now()).unwrap_or_default());
+    visit.admit(session.min(LONGEST_STAY));
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().strip_prefix("/api").unwrap_or_default();
     let query = parts.uri.query().unwrap_or_default();
@@ -142,44 +147,41 @@ async fn api(server: &Server, request: Request<Incoming>) -> Answer {
         };
         refusal(status, refused)
     })?;
-    let seconds = u64::try_from(grant.until - now()).unwrap_or_default();
-    let node = Node {
-        server,
-        session: Duration::from_secs(seconds),
-    };
+    let node = Node { server, session };
     match way {
         Way::Whole(target) => {
             let body = read(body, REQUEST).await?;
             let response = node.ask(&parts.method, &target, body).await?;
-            Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()))
+            Ok(response.map(BodyExt::boxed_unsync))
         }
         Way::Hidden(target) => {
             let (status, mut value) = node.read(&target).await?;
             hide(&mut value);
             Ok(whole(status, "application/json", value.to_string()))
         }
-        Way::Update { service, target } => {
+        Way::Update(order) => {
             let asked = read(body, REQUEST).await?;
             let asked = serde_json::from_slice(&asked);
             let asked: Value = asked.map_err(|error| refusal(StatusCode::BAD_REQUEST, error))?;
-            let spec = updated(&node, &service, query, &asked).await?;
+            let spec = updated(&node, &order, &asked).await?;
+            let target = order.target();
             let response = node.ask(&parts.method, &target, spec.to_string().into()).await?;
-            Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()))
+            Ok(response.map(BodyExt::boxed_unsync))
         }
     }
 }
 
-async fn updated(node: &Node<'_>, service: &str, query: &str, asked: &Value) -> Result<Value, Refused> {
-    let (status, present) = node.read(&format!("/services/{service}")).await?;
+async fn updated(node: &Node<'_>, order: &Order, asked: &Value) -> Result<Value, Refused> {
+    let (status, present) = node.read(&format!("/services/{}", order.service)).await?;
     if !status.is_success() {
         return Err(refusal(status, present["message"].as_str().unwrap_or_default()));
     }
-    let mut pairs = query.split('&');
-    let version = pairs.find_map(|pair| pair.strip_prefix("version="));
-    update(&present, asked, version.unwrap_or_default()).map_err(|refused| {
+    update(&present, asked, order).map_err(|refused| {
         let status = match refused {
             update::Refusal::Outdated => StatusCode::CONFLICT,
-            update::Refusal::More => StatusCode::FORBIDDEN,
+            update::Refusal::More | update::Refusal::Repository | update::Refusal::Rollback => {
+                StatusCode::FORBIDDEN
+            }
         };
         refusal(status, refused)
     })

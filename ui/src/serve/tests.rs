@@ -1,4 +1,4 @@
-//! Tests which certificate a browser gets, with real handshakes.
+//! Tests which certificate a browser gets, and which connections stay, with real handshakes.
 
 use std::net::Ipv4Addr;
 use std::sync::Mutex;
@@ -8,9 +8,12 @@ use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::*;
+use crate::core::token::Grant;
 
 fn made(name: &str) -> String {
     let key = KeyPair::generate().unwrap();
@@ -23,19 +26,29 @@ fn made(name: &str) -> String {
 
 /// A handshake of a browser that knows only this certificate.
 async fn shakes_hands(address: SocketAddr, name: &'static str, known: &str) -> bool {
+    connect(address, name, known, b"http/1.1").await.is_ok()
+}
+
+async fn connect(
+    address: SocketAddr,
+    name: &'static str,
+    known: &str,
+    protocol: &[u8],
+) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_slice(known.as_bytes()).unwrap())
         .unwrap();
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
+    config.alpn_protocols = vec![protocol.to_vec()];
     let stream = TcpStream::connect(address).await.unwrap();
     let name = ServerName::try_from(name).unwrap();
     let connector = TlsConnector::from(Arc::new(config));
-    connector.connect(name, stream).await.is_ok()
+    connector.connect(name, stream).await
 }
 
 #[tokio::test]
@@ -64,4 +77,70 @@ async fn a_name_gets_its_certificate_also_after_a_renewal() {
     *stored.lock().unwrap() = "not PEM".to_string();
     assert!(!shakes_hands(address, "swarm.example.com", &second).await);
     server.abort();
+}
+
+/// Serves until the test ends. Returns the address and the certificate.
+fn start() -> (SocketAddr, String) {
+    let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let (address, pem) = (listener.local_addr().unwrap(), made("localhost"));
+    let settings = Settings {
+        pem: pem.clone(),
+        named: Arc::new(|_| None),
+        allows_changes: false,
+        api: PathBuf::new(),
+    };
+    tokio::spawn(serve(listener, settings));
+    (address, pem)
+}
+
+/// Asks for a path that the gate refuses, and returns the status: 404 with a valid token, and 401 without.
+async fn status(stream: &mut TlsStream<TcpStream>, token: &str) -> String {
+    let request = format!("GET /api/swarm HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"}") {
+        answer.push(stream.read_u8().await.unwrap());
+    }
+    String::from_utf8_lossy(&answer[9..12]).into_owned()
+}
+
+#[tokio::test]
+async fn idle_connections_keep_nobody_out_and_push_out_nobody_with_a_token() {
+    let (address, pem) = start();
+    let token = Key::new(&pem).sign(Grant {
+        until: i64::MAX,
+        can_change: false,
+    });
+    let mut early = connect(address, "localhost", &pem, b"http/1.1").await.unwrap();
+    assert_eq!(status(&mut early, &token).await, "404");
+    let mut idle = Vec::new();
+    for _ in 0..300 {
+        idle.push(TcpStream::connect(address).await.unwrap());
+    }
+    let mut late = connect(address, "localhost", &pem, b"http/1.1").await.unwrap();
+    assert_eq!(status(&mut late, "wrong").await, "401");
+    assert_eq!(status(&mut early, &token).await, "404");
+}
+
+#[tokio::test]
+async fn a_connection_without_a_token_is_closed_in_every_state() {
+    let (address, pem) = start();
+    let mut silent = TcpStream::connect(address).await.unwrap();
+    let mut refused = connect(address, "localhost", &pem, b"http/1.1").await.unwrap();
+    assert_eq!(status(&mut refused, "wrong").await, "401");
+    let mut http2 = connect(address, "localhost", &pem, b"h2").await.unwrap();
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    http2.write_all(preface).await.unwrap();
+    http2.read_u8().await.unwrap();
+    // No other time limit of the server is over by then.
+    tokio::time::pause();
+    tokio::time::advance(visit::WITHOUT_TOKEN + FAREWELL).await;
+    tokio::time::resume();
+    let closed = async {
+        // A connection may end with a reset, or without TLS's farewell.
+        drop(silent.read_to_end(&mut Vec::new()).await);
+        drop(refused.read_to_end(&mut Vec::new()).await);
+        drop(http2.read_to_end(&mut Vec::new()).await);
+    };
+    tokio::time::timeout(PING / 2, closed).await.unwrap();
 }
