@@ -1,18 +1,29 @@
 //! `skep forward`: opens ports of this machine, and joins each connection with one to a task. Which task it is, and how its port is
 //! reached: `control/src/api/forward.rs`.
 
+use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
+use skep_share::{Limits, Places, accept};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
 use super::ask::{escape, upgrade};
 
-/// Connections that are opened at a time; any number may be open. The leader keeps 16 messages for a node, and each opening is one.
+/// Connections that are opened at a time. The leader keeps 16 messages for a node, and each opening is one.
 const OPENINGS: usize = 6;
+/// Open connections of one port. Each takes two of the 1024 files that a command may usually open. A client never pushes out its own
+/// connections: they may be a database's pool.
+const CONNECTIONS: Limits = Limits {
+    in_all: 480,
+    of_one: 400,
+    grace: Duration::MAX,
+};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
@@ -64,22 +75,24 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let start = |(listener, page)| tokio::spawn(serve(listener, page));
     let serving: Vec<_> = open.into_iter().map(start).collect();
     for one in serving {
-        one.await??;
+        one.await?;
     }
     Ok(())
 }
 
-async fn serve(listener: TcpListener, page: String) -> anyhow::Result<()> {
-    let openings = Arc::new(Semaphore::new(OPENINGS));
-    loop {
-        let (client, _) = listener.accept().await.context("accept a connection")?;
-        let (page, openings) = (page.clone(), Arc::clone(&openings));
-        tokio::spawn(async move {
-            if let Err(error) = join(client, &page, &openings).await {
-                eprintln!("{error:#}");
+async fn serve(listener: TcpListener, page: String) -> Infallible {
+    let (openings, places) = (Arc::new(Semaphore::new(OPENINGS)), Places::new(CONNECTIONS));
+    let talk = |stream, client| {
+        let (page, openings, place) = (page.clone(), Arc::clone(&openings), places.take(client));
+        async move {
+            match place.hold(join(stream, &page, &openings)).await {
+                Some(Ok(())) => {}
+                Some(Err(error)) => eprintln!("{error:#}"),
+                None => eprintln!("a connection of {client} was closed, because there are too many"),
             }
-        });
-    }
+        }
+    };
+    accept(&listener, &mut JoinSet::new(), talk).await
 }
 
 async fn join(mut client: TcpStream, page: &str, openings: &Semaphore) -> anyhow::Result<()> {

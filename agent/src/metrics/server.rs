@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -14,60 +15,92 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use skep_control::model::MetricsItem;
+use skep_share::{Limits, Place, Places, accept};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::Source;
 use super::core::readers::{may_read, refusal};
 
-/// More are hung up on.
-const CLIENTS: usize = 64;
-const STRANGERS: usize = 16;
-/// For the next question of a client.
+#[cfg(test)]
+mod tests;
+
+/// For clients that may read, and once more for strangers. All containers of another node come from that node's address.
+const CONNECTIONS: Limits = Limits {
+    in_all: 64,
+    of_one: 16,
+    grace: Duration::ZERO,
+};
+/// For the first question of a client, and for each further one.
+const FIRST: Duration = Duration::from_secs(5);
 const IDLE: Duration = Duration::from_secs(150);
 /// For a stranger's question.
 const REFUSAL: Duration = Duration::from_secs(1);
-/// After a failed accept: no file descriptors left, most likely.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Bytes of a request's head.
+const HEAD: usize = 16 << 10;
+
+type Answer = Response<Full<Bytes>>;
 
 /// Until it is dropped.
 pub async fn serve(listener: TcpListener, source: &Arc<Source>, settings: &MetricsItem) -> Infallible {
-    let settings = Arc::new(settings.clone());
-    let (mut clients, mut strangers) = (JoinSet::new(), JoinSet::new());
-    loop {
-        let (stream, client) = match listener.accept().await {
-            Ok((stream, client)) => (stream, client.ip().to_canonical()),
-            Err(error) => {
-                tracing::warn!(%error, "a client of the metrics was not accepted");
-                sleep(PAUSE).await;
-                continue;
-            }
-        };
-        while clients.try_join_next().is_some() || strangers.try_join_next().is_some() {}
-        let items = source.view.desired.borrow().items.clone();
-        if !may_read(client, &settings, &items) {
-            if strangers.len() < STRANGERS {
-                strangers.spawn(timeout(REFUSAL, refuse(stream, refusal(client))));
-            }
-        } else if clients.len() < CLIENTS {
-            clients.spawn(talk(stream, client, Arc::clone(source), Arc::clone(&settings)));
-        }
-    }
+    let is_reader = |client| may_read(client, settings, &source.view.desired.borrow().items);
+    let (source, settings) = (Arc::clone(source), Arc::new(settings.clone()));
+    let respond = move |request, client| {
+        let (source, settings) = (Arc::clone(&source), Arc::clone(&settings));
+        async move { answer(&request, client, &source, &settings).await }
+    };
+    share(listener, is_reader, respond).await
 }
 
-async fn talk(stream: TcpStream, client: IpAddr, source: Arc<Source>, settings: Arc<MetricsItem>) {
+/// Gives each client its share of the connections.
+async fn share<F: Future<Output = Answer> + Send>(
+    listener: TcpListener,
+    is_reader: impl Fn(IpAddr) -> bool,
+    respond: impl Fn(Request<Incoming>, IpAddr) -> F + Clone + Send + Sync + 'static,
+) -> Infallible {
+    let (readers, strangers) = (Places::new(CONNECTIONS), Places::new(CONNECTIONS));
+    let connection = |stream, client| {
+        let is_reader = is_reader(client);
+        let place = if is_reader { &readers } else { &strangers }.take(client);
+        let respond = respond.clone();
+        async move {
+            if is_reader {
+                let talking = talk(stream, &place, |request| respond(request, client));
+                place.hold(talking).await;
+            } else {
+                place
+                    .hold(timeout(REFUSAL, refuse(stream, refusal(client))))
+                    .await;
+            }
+        }
+    };
+    accept(&listener, &mut JoinSet::new(), connection).await
+}
+
+async fn talk<F: Future<Output = Answer>>(
+    stream: TcpStream,
+    place: &Place,
+    respond: impl Fn(Request<Incoming>) -> F,
+) {
+    let asked = Notify::new();
     let service = service_fn(|request| {
-        let (source, settings) = (Arc::clone(&source), Arc::clone(&settings));
-        async move { Ok::<_, Infallible>(answer(&request, client, &source, &settings).await) }
+        asked.notify_one();
+        place.renew();
+        respond(request).map(Ok::<_, Infallible>)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(IDLE)
+        .max_buf_size(HEAD)
         .serve_connection(TokioIo::new(stream), service);
-    if let Err(error) = connection.await {
-        tracing::debug!(%error, "a client of the metrics left");
+    tokio::select! {
+        Err(_) = timeout(FIRST, asked.notified()) => tracing::debug!("a client of the metrics asked nothing"),
+        ended = connection => if let Err(error) = ended {
+            tracing::debug!(%error, "a client of the metrics left");
+        },
     }
 }
 
@@ -76,7 +109,7 @@ async fn answer(
     client: IpAddr,
     source: &Source,
     settings: &MetricsItem,
-) -> Response<Full<Bytes>> {
+) -> Answer {
     let found = match *request.method() {
         Method::GET | Method::HEAD => source.page(request.uri().path(), client, settings).await,
         _ => Err("metrics can only be read\n".to_string()),
