@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use tracing_subscriber::EnvFilter;
 
 use crate::cli::Log;
+use crate::say::Journal;
 
 pub const VARIABLE: &str = "SKEP_LOG";
 
@@ -15,11 +16,9 @@ static FILTER: OnceLock<String> = OnceLock::new();
 /// # Errors
 /// When the filter is wrong.
 pub fn begin(log: &Log) -> anyhow::Result<()> {
-    // It has a line for each question that anybody asks from outside.
-    let filter = format!("hickory_server=off,hickory_net=off,{}", log.filter);
     tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_new(&filter)?)
-        .with_writer(std::io::stderr)
+        .with_env_filter(EnvFilter::try_new(&log.filter)?)
+        .with_writer(|| Journal)
         .with_ansi(false)
         .init();
     FILTER.get_or_init(|| log.filter.clone());

@@ -12,14 +12,14 @@ use skep_agent::daemon;
 use skep_agent::docker_socket::{self, relay, switch};
 use skep_agent::doctor;
 use skep_agent::io::memory::{forbid_dumps, keep_little};
-use skep_agent::logging;
+use skep_agent::{logging, say};
 
 fn main() -> ExitCode {
     keep_little();
     match parse().and_then(|cli| run(cli.command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("skep: {error:#}");
+            say::error(format_args!("skep: {error:#}"));
             ExitCode::FAILURE
         }
     }

@@ -70,10 +70,14 @@ impl Webhook {
     fn answer(&self, stream: TcpStream) -> Result<()> {
         stream.set_read_timeout(Some(DEADLINE))?;
         let mut reader = BufReader::new(stream);
-        let mut length = 0;
+        let (mut length, mut text) = (0, "ok".to_string());
         loop {
             let mut line = String::new();
             reader.read_line(&mut line)?;
+            // As a careless or hostile server would: it repeats the token, and clears the reader's screen.
+            if let Some((_, token)) = line.split_once("Bearer ") {
+                text = format!("ok, {} \x1b[2J", token.trim());
+            }
             let line = line.trim().to_ascii_lowercase();
             if let Some(value) = line.strip_prefix("content-length:") {
                 length = value.trim().parse()?;
@@ -92,7 +96,9 @@ impl Webhook {
                 .unwrap_or_else(PoisonError::into_inner)
                 .push(body);
         }
-        let answer = format!("HTTP/1.1 {status} x\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok");
+        let length = text.len();
+        let answer =
+            format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{text}");
         Ok(reader.into_inner().write_all(answer.as_bytes())?)
     }
 }

@@ -1,5 +1,6 @@
 //! Sends a message to the user's server, and reads what it answers.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,8 +19,10 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const ANSWER: usize = 4096;
 /// Characters of an answer that are shown.
 const SHOWN: usize = 200;
+/// So many characters in a row of a secret are hidden in an answer. A server may repeat a secret shortened, or with escapes in it.
+const PIECE: usize = 8;
 
-/// None of them has the address in it, which is a secret.
+/// None of them has the address or the token in it, which are secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum PostError {
     #[error(transparent)]
@@ -62,7 +65,7 @@ pub async fn post(webhook: &Webhook, message: &Message) -> Result<Taken, PostErr
     // What it says matters less than that it took the message.
     let body = timeout(DEADLINE, body).await.ok().and_then(Result::ok);
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-    let text = told(&String::from_utf8_lossy(&body), &webhook.url);
+    let text = told(&String::from_utf8_lossy(&body), webhook);
     match status.is_success() {
         true => Ok(Taken {
             status: status.as_u16(),
@@ -72,16 +75,44 @@ pub async fn post(webhook: &Webhook, message: &Message) -> Result<Taken, PostErr
     }
 }
 
-/// One line of an answer, without the address if the server repeats it.
-fn told(text: &str, url: &str) -> String {
-    let uri: Option<Uri> = url.parse().ok();
-    let path = uri.as_ref().map_or("", Uri::path);
-    let text = match path.len() {
-        0 | 1 => text.to_string(),
-        _ => text.replace(path, "/..."),
-    };
+/// One line of an answer, without the address and the token if the server repeats them.
+fn told(text: &str, webhook: &Webhook) -> String {
+    let uri: Option<Uri> = webhook.url.parse().ok();
+    let path = uri.as_ref().map(|uri| uri.path().trim_start_matches('/'));
+    let query = uri.as_ref().and_then(Uri::query).unwrap_or_default();
+    let values = query.split('&').filter_map(|pair| Some(pair.split_once('=')?.1));
+    let secrets = [webhook.token.as_deref(), path, Some(query)];
+    // A short value, such as the 1 of `silent=1`, is no secret.
+    let secrets = secrets
+        .into_iter()
+        .flatten()
+        .chain(values.filter(|value| value.len() >= PIECE / 2));
+    let text = without(text, secrets);
     let words: Vec<&str> = text.split_whitespace().collect();
     words.join(" ").chars().take(SHOWN).collect()
+}
+
+/// Replaces each stretch of the text that is a secret, or a piece of one, by three dots.
+fn without<'a>(text: &str, secrets: impl Iterator<Item = &'a str>) -> String {
+    let text: Vec<char> = text.chars().collect();
+    let mut is_secret = vec![false; text.len()];
+    for secret in secrets.filter(|secret| !secret.is_empty()) {
+        let secret: Vec<char> = secret.chars().collect();
+        let length = secret.len().min(PIECE);
+        let pieces: BTreeSet<&[char]> = secret.windows(length).collect();
+        for (at, window) in text.windows(length).enumerate() {
+            if pieces.contains(window) {
+                is_secret[at..at + length].fill(true);
+            }
+        }
+    }
+    let marked: Vec<(char, bool)> = text.into_iter().zip(is_secret).collect();
+    let stretches = marked.chunk_by(|one, next| one.1 && next.1);
+    let shown = stretches.map(|stretch| match stretch[0] {
+        (character, false) => character.to_string(),
+        (_, true) => "...".to_string(),
+    });
+    shown.collect()
 }
 
 #[cfg(test)]
@@ -89,9 +120,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_do_not_give_the_address_away() {
-        let url = "https://hooks.example.com/services/abc?d=e";
-        let shown = told("Cannot POST /services/abc\n<br>", url);
-        assert_eq!(shown, "Cannot POST /... <br>");
+    fn answers_give_away_neither_the_address_nor_the_token() {
+        let webhook = Webhook {
+            url: "https://hooks.example.com/services/abc?key=k3y5&silent=1".to_string(),
+            token: Some("0123456789/abcdefghij".to_string()),
+            after: 1,
+        };
+        for (answer, shown) in [
+            ("Cannot POST /services/abc\n<br>", "Cannot POST /... <br>"),
+            ("bad key k3y5, error 1", "bad key ..., error 1"),
+            ("got Bearer 0123456789/abcdefghij.", "got Bearer ...."),
+            (r#"{"token":"0123456789\/abcdefghij"}"#, r#"{"token":"...\..."}"#),
+            ("0123456789/a is unknown", "... is unknown"),
+        ] {
+            assert_eq!(told(answer, &webhook), shown);
+        }
     }
 }

@@ -14,8 +14,6 @@ use super::ask::ask;
 use super::show::{list, rows_of, text};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Moves the cursor to the upper left corner, and clears the screen from there.
-const CLEAR: &str = "\x1b[H\x1b[J";
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
@@ -43,7 +41,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         match options.output {
             Format::Json => say!("{}", serde_json::to_string_pretty(&rows)?),
             Format::Table if is_once => say!("{}", table(&rows)),
-            Format::Table => say!("{CLEAR}{}", table(&rows)),
+            Format::Table => crate::say::screen(&table(&rows)),
         }
         if is_once {
             return Ok(());

@@ -15,6 +15,7 @@ pub const TESTS: &[Test<Cluster>] = &[(
 )];
 
 const SECRET: &str = "T0PS3CR3T";
+const TOKEN: &str = "B34R3R-70K3N";
 
 /// `state text` of each alert that was sent.
 fn told(webhook: &Webhook) -> Vec<String> {
@@ -45,10 +46,18 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
     let (first, second) = (cluster.node(1), cluster.node(2));
     let off = first.skep_output(&["alert", "test"])?.refused()?;
     ensure!(off.contains("alerts are off"), "{off}");
-    first.skep(&["alert", "set", &webhook.url(SECRET), "--after", "3s"])?;
+    first.skep(&[
+        "alert",
+        "set",
+        &webhook.url(SECRET),
+        "--secret",
+        TOKEN,
+        "--after",
+        "3s",
+    ])?;
     for node in &cluster.nodes {
         let answer = node.skep(&["alert", "test"])?;
-        ensure!(answer.contains("answered 200: ok"), "{answer}");
+        ensure!(answer.contains(r"answered 200: ok, ... \u001b[2J"), "{answer}");
     }
     let taken = webhook.taken();
     let text = taken.last().and_then(|message| message["text"].as_str());
@@ -58,6 +67,8 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
     );
 
     webhook.set_status(500);
+    let error = first.skep_output(&["alert", "test"])?.refused()?;
+    ensure!(error.contains(r"ok, ... \u001b[2J"), "{error}");
     let nowhere = ["--constraint", "node.labels.no==where", "--detach", "skep-test"];
     first.docker_ok(&[&["service", "create", "--name", "stuck"], &nowhere[..]].concat())?;
     swarm::wait_for_finding(second, "alerts", PATIENCE)?;
@@ -116,8 +127,14 @@ fn is_secret(cluster: &Cluster) -> Result<()> {
         for id in ids.lines() {
             shown.push(node.docker_ok(&["secret", "inspect", id])?);
         }
-        let leaks = shown.iter().any(|text| text.contains(SECRET));
-        ensure!(!leaks, "{} shows the address", node.name());
+        let leaks = shown
+            .iter()
+            .any(|text| text.contains(SECRET) || text.contains(TOKEN) || text.contains('\x1b'));
+        ensure!(
+            !leaks,
+            "{} shows the address, the token or an escape",
+            node.name()
+        );
     }
     Ok(())
 }

@@ -8,9 +8,11 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use skep_share::accept;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 pub const PORT: u16 = 80;
@@ -58,15 +60,12 @@ pub async fn run(peer: Peer) -> anyhow::Result<()> {
     let own = std::env::var(NODE).with_context(|| format!("read {NODE}"))?;
     let node = own.clone();
     tokio::spawn(async move {
-        loop {
-            if let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(answer(stream, node.clone()));
-            }
-        }
+        let talk = |stream, _| answer(stream, node.clone());
+        accept(&listener, &mut JoinSet::new(), talk).await
     });
     tokio::select! {
         _ = stop.recv() => return Ok(()),
-        found = look(&peer, own) => println!("{}", serde_json::to_string(&found)?),
+        found = look(&peer, own) => say!("{}", serde_json::to_string(&found)?),
     }
     stop.recv().await;
     Ok(())
