@@ -9,7 +9,7 @@
 //! - [`leftover`]: what was made for tasks and is no longer needed.
 //! - [`names`]: what the node's DNS answers.
 //! - [`overview`]: how the whole swarm is.
-//! - [`payloads`], [`resolv`]: files of a task.
+//! - [`payloads`], [`resolv`], [`remap`]: files of a task, and their owners.
 //! - [`setting`]: a setting, and where it comes from.
 //! - [`sockets`]: which TCP connections a container has.
 //! - [`backoff`]: how long to wait before the next try.
@@ -33,6 +33,7 @@ pub mod names;
 pub mod overview;
 pub mod payloads;
 pub mod plan;
+pub mod remap;
 pub mod resolv;
 pub mod role;
 pub mod room;

@@ -163,6 +163,21 @@ impl Node {
         done
     }
 
+    /// Restarts dockerd with `userns-remap`: root in its containers is then this user and this group of the node.
+    pub fn remap_users(&self, uid: u32, gid: u32) -> Result<()> {
+        let script = format!(
+            r#"set -e; cd /etc/docker; echo daemon:{uid}:65536 > subuid; echo daemon:{gid}:65536 > subgid
+            mount --bind subuid /etc/subuid; mount --bind subgid /etc/subgid
+            sed -i '1a "userns-remap": "daemon",' daemon.json"#
+        );
+        self.without_dockerd(|| self.exec(&["sh", "-c", &script])?.ok().map(drop))?;
+        // Each mapping has images of its own.
+        let images = self.settings.images.display().to_string();
+        self.engine(&["load", "--quiet", "--input", &images])?
+            .ok()
+            .map(drop)
+    }
+
     fn start_space(&self) -> Result<Space> {
         let data = self.settings.run.data()?.join(&self.name);
         let etc = data.join("etc");

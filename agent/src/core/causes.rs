@@ -39,6 +39,22 @@ fn words(error: &(dyn std::error::Error + 'static)) -> String {
     first.chain(letters).collect()
 }
 
+/// Older Engines repeat the options of a volume that they cannot mount. A task's error is shown in many places, the live page among them.
+pub fn without_passwords(message: &str) -> String {
+    let Some((before, options)) = message.split_once(", data: ") else {
+        return message.to_string();
+    };
+    let (options, reason) = options.split_at(options.rfind(": ").unwrap_or(options.len()));
+    let options = options.split(',').map(|option| match option.split_once('=') {
+        Some((name @ ("password" | "password2" | "pass" | "secret"), _)) => format!("{name}=********"),
+        _ => option.to_string(),
+    });
+    format!(
+        "{before}, data: {}{reason}",
+        options.collect::<Vec<_>>().join(",")
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -48,5 +64,16 @@ mod tests {
         let error = std::io::Error::from_raw_os_error(libc::EADDRINUSE);
         assert_eq!(chain(&error), "address already in use");
         assert_eq!(chain(&std::io::Error::other("No such thing")), "No such thing");
+    }
+
+    #[test]
+    fn a_failed_mount_does_not_show_its_password() {
+        let failed = |password| {
+            format!(
+                "failed to mount local volume: mount //nas/a:/b, data: username=me,password={password}: permission denied"
+            )
+        };
+        assert_eq!(without_passwords(&failed("hunter2")), failed("********"));
+        assert_eq!(without_passwords("no such image: a"), "no such image: a");
     }
 }

@@ -17,8 +17,11 @@ use bollard::query_parameters::*;
 use bollard::{ClientVersion, Docker};
 use futures_util::{Stream, StreamExt};
 use skep_control::model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
+use tokio::sync::watch;
 
+use crate::core::causes::without_passwords;
 use crate::core::plan::{Container, Health, Phase};
+use crate::core::remap::Remap;
 
 pub mod create;
 pub mod image;
@@ -100,6 +103,7 @@ pub struct ContainerEvent {
 pub struct Engine {
     socket: PathBuf,
     api_minor: Arc<AtomicUsize>,
+    remap: watch::Sender<Remap>,
 }
 
 impl Engine {
@@ -107,6 +111,7 @@ impl Engine {
         Engine {
             socket,
             api_minor: Arc::new(AtomicUsize::new(OLDEST_MINOR)),
+            remap: watch::Sender::default(),
         }
     }
 
@@ -117,6 +122,11 @@ impl Engine {
     /// The Engine speaks version 1.x of its API, as far as we know how to.
     pub fn api_minor(&self) -> usize {
         self.api_minor.load(Ordering::Relaxed)
+    }
+
+    /// Who root in a container is on the host, as of the last [`Engine::info`].
+    pub fn remap(&self) -> Remap {
+        *self.remap.borrow()
     }
 
     fn client(&self, operation: &'static str, object: &str) -> Result<Docker, EngineError> {
@@ -154,6 +164,9 @@ impl Engine {
             state,
             None | Some(LocalNodeState::EMPTY | LocalNodeState::INACTIVE)
         );
+        let data_root = PathBuf::from(info.docker_root_dir.unwrap_or_default());
+        let security = info.security_options.unwrap_or_default();
+        self.remap.send_replace(Remap::of(&security, &data_root));
         let labels = info.labels.unwrap_or_default();
         let plugins = plugins(info.plugins.unwrap_or_default());
         let description = NodeDescription {
@@ -183,7 +196,7 @@ impl Engine {
             swarm_active: !inactive,
             live_restore: info.live_restore_enabled.unwrap_or(false),
             storage_driver: info.driver.unwrap_or_default(),
-            data_root: info.docker_root_dir.unwrap_or_default().into(),
+            data_root,
             limits_memory: info.memory_limit.unwrap_or(true),
             description,
         })
@@ -459,7 +472,7 @@ fn failed(operation: &'static str, object: &str, source: BollardError) -> Engine
             operation,
             object,
             status: status_code,
-            message,
+            message: without_passwords(&message),
         },
         // Told within an answer that had begun well.
         BollardError::DockerStreamError { error } => EngineError::Refused {

@@ -11,6 +11,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::core::payloads::PayloadFile;
+use crate::core::remap::Remap;
 
 /// Where a file stands on the host, and in the container.
 pub type Placed = (PathBuf, String);
@@ -51,7 +52,12 @@ impl TaskFiles {
     ///
     /// # Errors
     /// [`TaskFilesError`]; what was written so far is gone with the next call, or with [`TaskFiles::remove`].
-    pub fn write(&self, task_id: &str, files: &[PayloadFile]) -> Result<Vec<Placed>, TaskFilesError> {
+    pub fn write(
+        &self,
+        task_id: &str,
+        files: &[PayloadFile],
+        remap: Remap,
+    ) -> Result<Vec<Placed>, TaskFilesError> {
         if files.is_empty() {
             return Ok(Vec::new());
         }
@@ -65,7 +71,7 @@ impl TaskFiles {
         let mut placed = Vec::with_capacity(files.len());
         for (number, file) in files.iter().enumerate() {
             let path = directory.join(number.to_string());
-            let written = write_file(&path, file);
+            let written = write_file(&path, file, remap);
             written.map_err(|source| TaskFilesError::Write {
                 path: path.clone(),
                 source,
@@ -136,9 +142,12 @@ fn mount_memory(directory: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-fn write_file(path: &Path, file: &PayloadFile) -> std::io::Result<()> {
+fn write_file(path: &Path, file: &PayloadFile, remap: Remap) -> std::io::Result<()> {
+    let owner = remap.on_host(file.uid, file.gid);
+    let (uid, gid) =
+        owner.ok_or_else(|| std::io::Error::other("its uid or gid is too large for userns-remap"))?;
     File::create(path)?.write_all(&file.data)?;
-    chown(path, Some(file.uid), Some(file.gid))?;
+    chown(path, Some(uid), Some(gid))?;
     fs::set_permissions(path, Permissions::from_mode(file.mode))
 }
 
@@ -174,6 +183,6 @@ mod tests {
         assert_eq!(files.task_ids().unwrap(), BTreeSet::from(["t2".into()]));
         assert!(files.clear().is_empty());
         assert_eq!(files.task_ids().unwrap(), BTreeSet::new());
-        assert_eq!(files.write("t3", &[]).unwrap(), []);
+        assert_eq!(files.write("t3", &[], Remap::default()).unwrap(), []);
     }
 }

@@ -21,6 +21,7 @@ use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::core::payloads::{self, PayloadError};
 use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
+use crate::core::remap::Remap;
 use crate::core::resolv::{resolv_conf, search_of};
 use crate::gateway::GatewayFiles;
 use crate::io::docker::create::{self, NodeContext, creation, values};
@@ -259,7 +260,13 @@ impl Worker {
             // The node's DNS is reached through overlays.
             return Ok(context);
         }
-        let file = write_resolv_conf(self.files.directory(&task.id), task, &network).await;
+        let file = write_resolv_conf(
+            self.files.directory(&task.id),
+            task,
+            &network,
+            self.engine.remap(),
+        )
+        .await;
         context.resolv_conf =
             Some(file.map_err(|e| rejected(format!("write resolv.conf of the task: {e}")))?);
         Ok(context)
@@ -311,8 +318,8 @@ impl Worker {
             }
             Err(error) => return Err(rejected(error.to_string())),
         };
-        let (files, task_id) = (self.files.clone(), task.id.clone());
-        let placed = tokio::task::spawn_blocking(move || files.write(&task_id, &written)).await;
+        let (files, task_id, remap) = (self.files.clone(), task.id.clone(), self.engine.remap());
+        let placed = tokio::task::spawn_blocking(move || files.write(&task_id, &written, remap)).await;
         let placed = placed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         placed.map_err(|error| rejected(chain(&error)))
     }
@@ -586,6 +593,7 @@ async fn write_resolv_conf(
     directory: PathBuf,
     task: &TaskItem,
     network: &Network,
+    remap: Remap,
 ) -> std::io::Result<PathBuf> {
     let host = match tokio::fs::read_to_string("/etc/resolv.conf").await {
         Ok(text) => text,
@@ -600,5 +608,8 @@ async fn write_resolv_conf(
     tokio::fs::create_dir_all(&directory).await?;
     let file = directory.join("resolv.conf");
     tokio::fs::write(&file, text).await?;
+    // Root in a container may edit the file.
+    let (uid, gid) = remap.on_host(0, 0).unzip();
+    std::os::unix::fs::chown(&file, uid, gid)?;
     Ok(file)
 }

@@ -1,5 +1,5 @@
 //! Tests one node from `swarm init` to `swarm leave`, on a cluster of its own: its address changes, its agent dies, a volume
-//! driver is added, a client hangs up in the middle of a leave. Nothing is left afterwards.
+//! driver is added, a client hangs up in the middle of a leave. Nothing is left afterwards. In the end, its Docker remaps users.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -62,6 +62,7 @@ fn a_node_lives_through_changes_and_leaves_nothing(_: &Cluster) -> Result<()> {
     let error = node.docker(&["swarm", "init"])?.refused()?;
     ensure!(error.contains("already part of a swarm"), "{error}");
     runs_on_an_overlay(node, "second")?;
+    remapped_users_read_their_secrets(node)?;
     node.docker_ok(&["swarm", "leave", "--force"])?;
     Ok(())
 }
@@ -77,6 +78,30 @@ fn runs_on_an_overlay(node: &Node, name: &str) -> Result<()> {
         "    a container on an overlay {:.1?} after the init",
         begin.elapsed()
     );
+    Ok(())
+}
+
+/// With `userns-remap`, which is switched on while the agent runs.
+fn remapped_users_read_their_secrets(node: &Node) -> Result<()> {
+    node.engine(&["rm", "--force", "second"])?.ok()?;
+    node.remap_users(100_000, 200_000)?;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "text\n")?;
+    for kind in ["secret", "config"] {
+        node.docker_ok(&[kind, "create", "key", &file.path().display().to_string()])?;
+    }
+    let create = "service create --quiet --detach --name reader --network app --secret source=key,mode=0400 \
+                  --config source=key,target=/key,uid=7,gid=8,mode=0400 skep-test";
+    node.docker_ok(&create.split_whitespace().collect::<Vec<_>>())?;
+    swarm::wait_for_replicas(node, "reader", "1/1", PATIENCE)?;
+    let id = node.docker_ok(&["ps", "--quiet", "--filter", "name=reader"])?;
+    let stat = "stat -c %u:%g /run/secrets/key /key /etc/resolv.conf";
+    let script = format!("set -e; grep -q 100000 /proc/self/uid_map; cat /run/secrets/key; {stat}");
+    let seen = node.docker_ok(&["exec", &id, "sh", "-c", &script])?;
+    ensure!(seen == "text\n0:0\n7:8\n0:0", "{seen}");
+    let seen = node.docker_ok(&["exec", "--user", "7", &id, "cat", "/key"])?;
+    ensure!(seen == "text", "{seen}");
+    node.docker_ok(&["exec", &id, "skep-testbox", "resolve", "reader"])?;
     Ok(())
 }
 

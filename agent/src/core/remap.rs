@@ -1,0 +1,46 @@
+//! Finds which user and group of the host a container's root is. With Docker's `userns-remap`, that is not the host's root, and the files
+//! that the agent makes for a task need other owners.
+
+use std::path::Path;
+
+/// The host's ids of a container's user 0 and group 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Remap {
+    uid: u32,
+    gid: u32,
+}
+
+impl Remap {
+    /// Reads two fields of the Engine's `/info`. An Engine that remaps users keeps its data in a directory named `UID.GID`.
+    pub fn of(security_options: &[String], data_root: &Path) -> Remap {
+        let is_on = security_options.iter().any(|option| option == "name=userns");
+        let ids = || {
+            let (uid, gid) = data_root.file_name()?.to_str()?.split_once('.')?;
+            Some(Remap {
+                uid: uid.parse().ok()?,
+                gid: gid.parse().ok()?,
+            })
+        };
+        ids().filter(|_| is_on).unwrap_or_default()
+    }
+
+    /// The host's ids of a user and a group of the container. As in Swarm, the ids are taken to be one range. `None`: the ids are too
+    /// large.
+    pub fn on_host(self, uid: u32, gid: u32) -> Option<(u32, u32)> {
+        Some((self.uid.checked_add(uid)?, self.gid.checked_add(gid)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owners_move_only_where_the_engine_remaps() {
+        let of = |option: &str, root: &str| Remap::of(&[option.to_string()], Path::new(root));
+        let remapped = of("name=userns", "/var/lib/docker/100000.200000");
+        assert_eq!(remapped.on_host(7, 8), Some((100_007, 200_008)));
+        assert_eq!(remapped.on_host(u32::MAX, 0), None);
+        assert_eq!(of("name=cgroupns", "/data/20.10").on_host(7, 8), Some((7, 8)));
+    }
+}
