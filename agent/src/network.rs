@@ -258,6 +258,20 @@ impl Network {
         self.probe.alive.clone()
     }
 
+    /// Whether every other node is marked or silent. Marks alone do not tell: a node that is cut off marks nobody.
+    pub fn hears_nobody(&self) -> bool {
+        let (alive, troubles) = (
+            self.probe.alive.borrow().clone(),
+            self.probe.troubles.borrow().clone(),
+        );
+        let is_silent = |node| {
+            troubles
+                .get(node)
+                .is_some_and(|trouble| trouble.silence.is_some())
+        };
+        alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
+    }
+
     /// By index of the ingress address: who holds it.
     pub fn held(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()

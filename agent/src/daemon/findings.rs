@@ -17,7 +17,7 @@ use crate::ui;
 
 const RECOVERY: &str = "docs/recovery.md says what to do";
 /// A manager that goes on alone while the others work makes a second swarm.
-const CUT_OFF: &str = "mend the network of this node first: it reaches no other node. Only if the others are lost for good, see docs/recovery.md";
+const CUT_OFF: &str = "mend the network of this node first: it reaches no other node. If its network works, start the managers that are down. Only if they are lost for good, see docs/recovery.md";
 const RECOVER: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/recovery.md";
 const LOG: &str = "the agent tries again by itself; see journalctl -u skep";
 
@@ -103,7 +103,12 @@ fn member(view: &View) -> Vec<Finding> {
     }
     let link = view.link.borrow().clone();
     if link.manager.is_none() && !link.last_error.is_empty() {
-        let remedy = "start the managers, and open TCP 2377 to them. The tasks of this node go on meanwhile";
+        let remedy = match reaches_nobody(view) {
+            true => {
+                "check the network of this node first: it reaches no other node. If its network works, start the managers. The tasks of this node go on meanwhile"
+            }
+            false => "start the managers, and open TCP 2377 to them. The tasks of this node go on meanwhile",
+        };
         error(
             "session",
             format!("no manager answers this node: {}", link.last_error),
@@ -117,11 +122,8 @@ fn member(view: &View) -> Vec<Finding> {
 
 /// The fault may be this node's own.
 fn reaches_nobody(view: &View) -> bool {
-    let Some(network) = view.network.borrow().clone() else {
-        return true;
-    };
-    let alive = network.alive().borrow().clone();
-    !alive.values().any(|is_alive| *is_alive)
+    let network = view.network.borrow().clone();
+    network.is_none_or(|network| network.hears_nobody())
 }
 
 fn manager(view: &View) -> Vec<Finding> {

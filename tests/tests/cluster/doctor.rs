@@ -175,6 +175,7 @@ fn the_doctor_finds_what_is_broken(_: &Cluster) -> Result<()> {
     rules_that_nft_refuses(node)?;
     a_network_that_does_not_come_up(node)?;
     a_port_that_somebody_has(node)?;
+    forwarding_that_stays_off(node)?;
     the_agents_faults(node)?;
     dockers_faults(node)
 }
@@ -290,6 +291,22 @@ fn a_port_that_somebody_has(node: &Node) -> Result<()> {
     found?;
     finds(&[])?;
     Ok(())
+}
+
+/// The agent cannot switch it on, so the user is told how to.
+fn forwarding_that_stays_off(node: &Node) -> Result<()> {
+    let setting = "/proc/sys/net/ipv4/ip_forward";
+    sh(
+        node,
+        &format!("echo 0 >/run/off; mount --bind -o ro /run/off {setting}"),
+    )?;
+    let told = until("a remedy for ip_forward", PATIENCE, || {
+        let status = node.skep(&["status", "--all"])?;
+        ensure!(status.contains("sysctl -w net.ipv4.ip_forward=1"), "{status}");
+        Ok(Some(()))
+    });
+    sh(node, &format!("umount {setting}"))?;
+    told.map(drop)
 }
 
 fn the_agents_faults(node: &Node) -> Result<()> {

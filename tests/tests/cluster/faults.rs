@@ -134,8 +134,14 @@ fn a_manager_that_was_cut_off_does_not_topple_the_leader(cluster: &Cluster) -> R
     victim.cut()?;
     std::thread::sleep(Duration::from_secs(6));
     let is_said = swarm::wait_for_finding(victim, "session", PATIENCE);
+    let is_advised = until("a remedy for its own network", PATIENCE, || {
+        let status = victim.skep(&["status", "--all"])?;
+        ensure!(status.contains("mend the network of this node first"), "{status}");
+        Ok(Some(()))
+    });
     victim.heal()?;
     is_said?;
+    is_advised?;
     for _ in 0..20 {
         ensure!(leader(cluster, witness.number())? == before, "the leader changed");
         std::thread::sleep(Duration::from_millis(200));

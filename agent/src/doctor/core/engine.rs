@@ -158,6 +158,17 @@ mod tests {
     }
 
     #[test]
+    fn clients_by_tcp_are_told_that_they_miss_the_swarm() {
+        let listening = Listening {
+            tcp: vec!["tcp://0.0.0.0:2375".to_string()],
+            ..Listening::default()
+        };
+        let found = reached(&listening, false);
+        assert!(found[0].text.contains("tcp://0.0.0.0:2375") && found[0].remedy.contains("ssh://"));
+        assert!(reached(&Listening::default(), true).is_empty());
+    }
+
+    #[test]
     fn a_kernel_without_memory_groups_is_told() {
         let without = EngineInfo {
             limits_memory: false,

@@ -126,21 +126,39 @@ async fn finish(operation: &'static str, mut command: Command, input: &str) -> R
         .spawn()
         .map_err(run_error)?;
     let stdin = child.stdin.take();
-    let work = async {
-        if let Some(mut stdin) = stdin {
-            stdin.write_all(input.as_bytes()).await?;
+    let writing = async {
+        match stdin {
+            Some(mut stdin) => stdin.write_all(input.as_bytes()).await,
+            None => Ok(()),
         }
-        child.wait_with_output().await
     };
-    let output = timeout(DEADLINE, work)
+    let work = async { tokio::join!(writing, child.wait_with_output()) };
+    let (written, output) = timeout(DEADLINE, work)
         .await
-        .map_err(|_| NftError::TimedOut { operation })?
-        .map_err(run_error)?;
+        .map_err(|_| NftError::TimedOut { operation })?;
+    let output = output.map_err(run_error)?;
+    // An nft that refuses may end before it has read everything. Its reason says more than the broken pipe.
     if output.status.success() {
-        return Ok(());
+        return written.map_err(run_error);
     }
     let printed = String::from_utf8_lossy(&output.stderr);
     tracing::debug!(operation, %printed, "nft refused");
     let message = reason(&printed);
     Err(NftError::Refused { operation, message })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refusal_is_told_although_the_rules_were_not_read() {
+        let mut refuses = Command::new("sh");
+        refuses.args(["-c", "echo 'Error: no such word' >&2; exit 1"]);
+        let more_than_a_pipe_holds = "#".repeat(2 << 20);
+        let error = finish("check", refuses, &more_than_a_pipe_holds)
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("no such word"), "{error}");
+    }
 }
