@@ -19,7 +19,12 @@ fn the_live_page_follows_the_swarm(stage: &Stage) -> Result<()> {
     let refused = stage.node(1).skep_output(&["ui"])?.refused()?;
     ensure!(refused.contains("skep ui on"), "{refused}");
     stage.node(1).skep(&["ui", "on", "--allow-changes"])?;
-    stage.create("seen", 1, &[], &["--env", "PASSWORD=hunter2"])?;
+    stage.create(
+        "seen",
+        1,
+        &[],
+        &["--env", "PASSWORD=hunter2", "--label", "dsn=db://me:hunter2@db"],
+    )?;
 
     let reader = Browser::open(stage.node(3), &stage.node(1).skep(&["ui"])?)?;
     let stranger = Browser {
@@ -76,6 +81,35 @@ fn scaled(stage: &Stage, service: &Value, seen: &std::path::Path) -> Result<()> 
         "{{.Spec.TaskTemplate.ContainerSpec.Env}}",
     ])?;
     ensure!(environment.contains("hunter2"), "{environment}");
+    changes_have_limits(stage, &writer)
+}
+
+fn changes_have_limits(stage: &Stage, writer: &Browser<'_>) -> Result<()> {
+    let change = |image: Option<&str>, option: &str| {
+        let service: Value = serde_json::from_str(&writer.get("/api/services/seen")?.1)?;
+        let mut spec = service["Spec"].clone();
+        if let Some(image) = image {
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.into();
+        }
+        let path = format!(
+            "/api/services/seen/update?version={}{option}",
+            service["Version"]["Index"]
+        );
+        writer.curl(&path, &["--data", &spec.to_string()])
+    };
+    let (status, text) = change(Some("busybox"), "")?;
+    ensure!(status == 403, "another image is taken: {status} {text}");
+    let (status, text) = change(None, "&rollback=previous")?;
+    ensure!(
+        status == 200,
+        "the page cannot undo its own change: {status} {text}"
+    );
+    stage.docker(&["service", "update", "--detach", "--label-rm", "dsn", "seen"])?;
+    until("the refusal of a rollback", PATIENCE, || {
+        let (status, text) = change(None, "&rollback=previous")?;
+        ensure!(status == 403, "more is rolled back: {status} {text}");
+        Ok(Some(()))
+    })?;
     Ok(())
 }
 
