@@ -1,25 +1,17 @@
 //! Who gives way when the gateway is full: whatever has waited longest, unless its client has no more than its share.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
+
+use skep_share::Source;
 
 /// A connection or a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Holder {
-    /// See [`client`].
-    pub client: IpAddr,
+    pub client: Source,
     pub bytes: u64,
     /// Since it last made progress.
     pub waited: Duration,
-}
-
-/// What counts as one client: an IPv4 address, or a /64 of IPv6, because whoever has one address of it has them all.
-pub fn client(address: IpAddr) -> IpAddr {
-    match address {
-        IpAddr::V4(_) => address,
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
-    }
 }
 
 /// The positions of the holders that must go, so that the others have at most `limit` bytes.
@@ -27,7 +19,7 @@ pub fn client(address: IpAddr) -> IpAddr {
 /// A client's share is half of what each would get in equal parts. With full parts, a browser that loads a page would be the only
 /// client above its share among a thousand addresses that each hold one idle connection.
 pub fn evict(holders: &[Holder], limit: u64) -> Vec<usize> {
-    let mut used = HashMap::<IpAddr, u64>::new();
+    let mut used = HashMap::<Source, u64>::new();
     for holder in holders {
         *used.entry(holder.client).or_default() += holder.bytes;
     }
@@ -56,7 +48,7 @@ mod tests {
 
     fn holder(client: u8, bytes: u64, waited: u64) -> Holder {
         Holder {
-            client: IpAddr::from([192, 0, 2, client]),
+            client: Source::from(std::net::IpAddr::from([192, 0, 2, client])),
             bytes,
             waited: Duration::from_secs(waited),
         }

@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use skep_share::Source;
 use tokio::sync::{Notify, Semaphore};
 
 use super::room::{Load, Place, Room};
-use crate::core::share;
 
 /// A client that is slow to read takes at least so much within [`Times::stall`].
 pub const LEAST_TAKEN: usize = 16 * 1024;
@@ -82,7 +82,7 @@ pub struct Limits {
     open: AtomicUsize,
     /// Tells that `open` became 0.
     empty: Notify,
-    clients: [Mutex<HashMap<IpAddr, Arc<Client>>>; SHARDS],
+    clients: [Mutex<HashMap<Source, Arc<Client>>>; SHARDS],
     hasher: RandomState,
 }
 
@@ -97,7 +97,7 @@ struct Client {
 /// The right to a connection, until it is dropped.
 pub struct Ticket {
     limits: Arc<Limits>,
-    key: IpAddr,
+    key: Source,
     client: Arc<Client>,
     is_trusted: bool,
     pub place: Arc<Place>,
@@ -128,7 +128,7 @@ impl Limits {
     /// None: the connection must be closed. The limit of one address is not for proxies in front of the gateway (`is_trusted`),
     /// since many clients come from each.
     pub fn admit(self: &Arc<Self>, peer: IpAddr, is_trusted: bool) -> Option<Ticket> {
-        let key = share::client(peer);
+        let key = Source::from(peer);
         let client = {
             let mut clients = self.shard(key).lock().unwrap_or_else(PoisonError::into_inner);
             let client = clients.entry(key).or_default();
@@ -174,7 +174,7 @@ impl Limits {
         }
     }
 
-    fn shard(&self, key: IpAddr) -> &Mutex<HashMap<IpAddr, Arc<Client>>> {
+    fn shard(&self, key: Source) -> &Mutex<HashMap<Source, Arc<Client>>> {
         let hash = self.hasher.hash_one(key) % SHARDS as u64;
         &self.clients[hash as usize]
     }

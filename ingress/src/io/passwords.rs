@@ -8,10 +8,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use skep_share::Source;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-
-use crate::core::share;
 
 /// How long a check waits behind other checks of its own client.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -24,7 +23,7 @@ pub struct Passwords {
     cores: Arc<Semaphore>,
     /// A client that was wrong needs one of these before it waits for a core.
     guessing: Arc<Semaphore>,
-    clients: Mutex<HashMap<IpAddr, Client>>,
+    clients: Mutex<HashMap<Source, Client>>,
 }
 
 struct Client {
@@ -35,13 +34,13 @@ struct Client {
 
 /// It is the turn of this check among those of its client.
 pub struct First {
-    client: IpAddr,
+    client: Source,
     permit: OwnedSemaphorePermit,
 }
 
 /// The right to check a password, until it is dropped.
 pub struct Check {
-    client: IpAddr,
+    client: Source,
     _permits: [Option<OwnedSemaphorePermit>; 3],
 }
 
@@ -56,7 +55,7 @@ impl Passwords {
 
     /// Waits for the earlier checks of the same client. None: they take too long.
     pub async fn line_up(&self, address: IpAddr) -> Option<First> {
-        let client = share::client(address);
+        let client = Source::from(address);
         let permit = self.turn(client).acquire_owned();
         let permit = tokio::time::timeout(PATIENCE, permit).await.ok()?.ok()?;
         Some(First { client, permit })
@@ -84,7 +83,7 @@ impl Passwords {
         }
     }
 
-    fn turn(&self, client: IpAddr) -> Arc<Semaphore> {
+    fn turn(&self, client: Source) -> Arc<Semaphore> {
         let mut clients = self.clients();
         if clients.len() >= CLIENTS && !clients.contains_key(&client) {
             let mut seen: Vec<Instant> = clients.values().map(|client| client.seen).collect();
@@ -100,7 +99,7 @@ impl Passwords {
         client.turn.clone()
     }
 
-    fn clients(&self) -> MutexGuard<'_, HashMap<IpAddr, Client>> {
+    fn clients(&self) -> MutexGuard<'_, HashMap<Source, Client>> {
         self.clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -159,7 +158,7 @@ mod tests {
         let waiting = IpAddr::from([192, 0, 2, 1]);
         let _first = passwords.line_up(waiting).await.unwrap();
         for number in 0..2 * CLIENTS as u32 {
-            passwords.turn(number.to_be_bytes().into());
+            passwords.turn(IpAddr::from(number.to_be_bytes()).into());
         }
         assert!(passwords.clients().len() <= CLIENTS);
         assert!(passwords.line_up(waiting).await.is_none());

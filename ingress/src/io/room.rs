@@ -2,11 +2,11 @@
 //! ([`Load`]). Nobody is refused or kept waiting: when the sum is too large, others lose their places ([`share::evict`]).
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use skep_share::Source;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
@@ -36,7 +36,7 @@ pub struct Room {
 pub struct Place {
     room: Arc<Room>,
     id: u64,
-    client: IpAddr,
+    client: Source,
     /// The sum of its loads. None: the place is lost, and counts no more.
     bytes: Mutex<Option<u64>>,
     /// The last progress, in microseconds after [`Room::began`].
@@ -71,11 +71,11 @@ impl Room {
     }
 
     /// For a connection.
-    pub fn place(self: &Arc<Self>, client: IpAddr) -> Arc<Place> {
+    pub fn place(self: &Arc<Self>, client: Source) -> Arc<Place> {
         self.add(client, None)
     }
 
-    fn add(self: &Arc<Self>, client: IpAddr, connection: Option<Arc<Place>>) -> Arc<Place> {
+    fn add(self: &Arc<Self>, client: Source, connection: Option<Arc<Place>>) -> Arc<Place> {
         let place = Arc::new(Place {
             room: self.clone(),
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
@@ -212,6 +212,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use super::*;
 
     const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -226,12 +228,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_waited_longest_gives_way_and_nothing_is_left_behind() {
         let room = Room::new(100);
-        let connection = later(room.place(CLIENT)).await;
+        let connection = later(room.place(CLIENT.into())).await;
         let busy = later(connection.0.request()).await;
         let stuck = later(connection.0.request()).await;
         tokio::time::advance(Duration::from_secs(1)).await;
         busy.0.touch();
-        let newcomer = later(room.place(CLIENT)).await;
+        let newcomer = later(room.place(CLIENT.into())).await;
         stuck.0.lost().await;
         assert!(!connection.0.is_lost() && !busy.0.is_lost() && !newcomer.0.is_lost());
         drop(stuck.0.load(1000));

@@ -156,7 +156,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn memory_is_planned_only_while_a_part_is_stuck() {
         let room = Room::new(10 * BACKLOG);
-        let transit = Transit::new(room.place([192, 0, 2, 1].into()));
+        let transit = Transit::new(room.place(std::net::IpAddr::from([192, 0, 2, 1]).into()));
         let settled = async || {
             tokio::time::sleep(Duration::from_secs(1)).await;
             room.used()

@@ -1,5 +1,6 @@
 //! Which addresses count as one client, and which clients count as one network.
 
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// A client: an IPv4 address, or an IPv6 /64, because a host can use every address of its /64.
@@ -12,6 +13,13 @@ impl From<IpAddr> for Source {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
             v4 @ IpAddr::V4(_) => v4,
         })
+    }
+}
+
+impl fmt::Display for Source {
+    /// Writes the first address.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
     }
 }
 

@@ -27,7 +27,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("skep-control", &["skep-share"]),
     ("skep-dns", &["skep-share"]),
-    ("skep-ingress", &[]),
+    ("skep-ingress", &["skep-share"]),
     ("skep-probe", &[]),
     ("skep-share", &[]),
     ("skep-tunnel", &[]),
