@@ -47,16 +47,17 @@ use std::time::Duration;
 use hyper::header::{HeaderValue, SERVER};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response, body::Incoming};
+use hyper::{Request, Response, StatusCode, body::Incoming};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::daemon::NodeDaemon;
-use answer::{Answer, Body, error_answer};
+use answer::{Answer, Body, error_answer, fail};
 use events::EventLog;
 use io::engine::Engine;
 use io::linger::{Lingering, Refused};
@@ -72,6 +73,8 @@ pub use visits::Visit;
 
 /// How long open requests may take to end at shutdown. Streams that follow something never end by themselves.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+/// The answer to a request that is still open after [`SHUTDOWN_GRACE`].
+const CUT_OFF: &str = "Skep was stopped or restarted on this node before the request was finished";
 /// Pause after a failed accept (no file descriptors left, most likely).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -86,7 +89,7 @@ pub(crate) struct Api {
     shutdown: CancellationToken,
 }
 
-/// Serves the API on `listener` until `shutdown`; requests that are open then get a second to end.
+/// Serves the API on `listener` until `shutdown`; requests that are open then get a second to end, or else an error.
 /// `relay`: the socket where only `skep relay` connects, which tells whose connection it passes on. `engine_socket` is the Docker
 /// Engine's Unix socket: it need not answer, now or later. `visits` are connections from managers whose clients name a container of
 /// this node.
@@ -109,6 +112,14 @@ pub async fn serve(
     });
     let tasks = TaskTracker::new();
     tasks.spawn(events::watch(Arc::clone(&api)));
+    let take = |stream: UnixStream, is_relayed: bool| {
+        if is_relayed {
+            tasks.spawn(serve_relayed(Arc::clone(&api), stream));
+        } else {
+            let caller = Caller::Client(stream.peer_cred().ok());
+            tasks.spawn(serve_connection(Arc::clone(&api), stream, caller));
+        }
+    };
     loop {
         let (accepted, is_relayed) = tokio::select! {
             () = shutdown.cancelled() => break,
@@ -120,21 +131,22 @@ pub async fn serve(
             accepted = relay.accept() => (accepted, true),
         };
         match accepted {
-            Ok((stream, _)) if is_relayed => {
-                tasks.spawn(serve_relayed(Arc::clone(&api), stream));
-            }
-            Ok((stream, _)) => {
-                let caller = Caller::Client(stream.peer_cred().ok());
-                tasks.spawn(serve_connection(Arc::clone(&api), stream, caller));
-            }
+            Ok((stream, _)) => take(stream, is_relayed),
             Err(error) => {
                 tracing::warn!(%error, "accepting a connection on the API socket");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
     }
+    // New clients are refused from now on, and the relay holds their requests for the next agent.
+    for (listener, is_relayed) in [(listener, false), (relay, true)] {
+        match io::backlog::close(listener) {
+            Ok(waiting) => waiting.into_iter().for_each(|stream| take(stream, is_relayed)),
+            Err(error) => tracing::warn!(%error, "closing the API socket"),
+        }
+    }
     tasks.close();
-    if tokio::time::timeout(SHUTDOWN_GRACE, tasks.wait()).await.is_err() {
+    if timeout(2 * SHUTDOWN_GRACE, tasks.wait()).await.is_err() {
         tracing::debug!("API requests were cut off at shutdown");
     }
 }
@@ -147,6 +159,16 @@ async fn serve_relayed(api: Arc<Api>, mut stream: UnixStream) {
     }
 }
 
+/// How far a connection is with its latest request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The first request has not been read yet.
+    New,
+    Asked,
+    /// The head of the answer is known. Its body may still be streaming.
+    Answered,
+}
+
 async fn serve_connection<S>(api: Arc<Api>, stream: S, caller: Caller)
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -154,11 +176,17 @@ where
     let shutdown = api.shutdown.clone();
     let refused = Refused::default();
     let stream = Lingering::new(stream, Arc::clone(&refused));
-    let service = service_fn(move |mut request: Request<Incoming>| {
+    let (stages, mut stage) = tokio::sync::watch::channel(Stage::New);
+    let cut_off = CancellationToken::new();
+    let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(caller.clone());
-        let (api, refused) = (Arc::clone(&api), Arc::clone(&refused));
+        stages.send_replace(Stage::Asked);
+        let (api, refused, stages, cut_off) = (Arc::clone(&api), &refused, &stages, &cut_off);
         async move {
-            let response = handle(api, request).await;
+            let response = cut_off.run_until_cancelled(handle(api, request)).await;
+            let response =
+                response.unwrap_or_else(|| error_answer(&fail(StatusCode::SERVICE_UNAVAILABLE, CUT_OFF)));
+            stages.send_replace(Stage::Answered);
             let is_refusal = response.status().is_client_error() || response.status().is_server_error();
             refused.store(is_refusal, Ordering::Relaxed);
             Ok::<_, Infallible>(response)
@@ -170,16 +198,29 @@ where
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     let mut connection = std::pin::pin!(connection);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        () = shutdown.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            match tokio::time::timeout(SHUTDOWN_GRACE, connection).await {
-                Ok(ended) => ended,
-                Err(_) => return,
-            }
-        }
+    let stopping = async {
+        shutdown.cancelled().await;
+        let deadline = Instant::now() + SHUTDOWN_GRACE;
+        // hyper would close a new connection without an answer, though its request is on the way.
+        drop(timeout_at(deadline, stage.wait_for(|stage| *stage != Stage::New)).await);
+        deadline
     };
+    let deadline = tokio::select! {
+        ended = connection.as_mut() => return log_end(ended),
+        deadline = stopping => deadline,
+    };
+    connection.as_mut().graceful_shutdown();
+    let mut ended = timeout_at(deadline, connection.as_mut()).await;
+    if ended.is_err() && *stage.borrow() == Stage::Asked {
+        cut_off.cancel();
+        ended = timeout(SHUTDOWN_GRACE, connection).await;
+    }
+    if let Ok(ended) = ended {
+        log_end(ended);
+    }
+}
+
+fn log_end(ended: Result<(), hyper::Error>) {
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection to the API ended");
     }

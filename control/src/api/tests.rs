@@ -10,6 +10,7 @@ mod ingress;
 mod join_tokens;
 mod passing;
 mod payloads;
+mod stopping;
 mod swarm_stub;
 mod visits;
 
@@ -37,6 +38,8 @@ pub struct Served {
     pub engine: EngineStub,
     /// Connections from other managers.
     pub visits: mpsc::Sender<Visit>,
+    /// Stops the API.
+    pub stop: CancellationToken,
     _stop: DropGuard,
 }
 
@@ -74,6 +77,7 @@ pub async fn inactive() -> Served {
         swarm,
         engine,
         visits,
+        stop: stop.clone(),
         _stop: stop.drop_guard(),
     }
 }

@@ -1,0 +1,27 @@
+//! Closes a listening socket without losing the clients that have connected to it already. A plain close would reset their
+//! connections, and they would get an empty answer.
+
+use std::io;
+use std::net::Shutdown;
+use std::os::fd::AsFd;
+
+use tokio::net::{UnixListener, UnixStream};
+
+/// Refuses new connections, and returns those that were waiting to be accepted.
+pub fn close(listener: UnixListener) -> io::Result<Vec<UnixStream>> {
+    let listener = listener.into_std()?;
+    // After shutdown(2), Linux refuses to connect to a Unix socket but keeps its queue. Only a stream has a method for that call.
+    let socket = std::os::unix::net::UnixStream::from(listener.as_fd().try_clone_to_owned()?);
+    socket.shutdown(Shutdown::Read)?;
+    let mut waiting = Vec::new();
+    loop {
+        match listener.accept() {
+            Ok((stream, _)) => {
+                stream.set_nonblocking(true)?;
+                waiting.push(UnixStream::from_std(stream)?);
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(waiting),
+            Err(error) => return Err(error),
+        }
+    }
+}
