@@ -1,14 +1,16 @@
 //! `docker network ls`, `create` and `rm`. Decides which networks are the swarm's and which the Docker Engine's, and refuses
-//! wrong drivers and names ("network with name ... already exists"). Subnets, gateways and the error "in use by":
-//! `core/apply/network.rs`.
+//! wrong drivers and names ("network with name ... already exists"). Drivers of plugins: `networks/plugin.rs`. Subnets, gateways
+//! and the error "in use by": `core/apply/network.rs`.
 //!
 //! The Engine's twins of the swarm's networks are hidden.
 
 mod connect;
 mod inspect;
+mod plugin;
 mod prune;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -34,12 +36,15 @@ use super::pass::{Call, pass, pass_with, stream};
 use crate::core::assign::network_item;
 use crate::core::state::ClusterState;
 use crate::daemon::{ApiError, Membership, NodeDaemon};
+use crate::manager::Manager;
 use crate::model::id::object_id;
 use crate::model::{
     Change, Code, CreateNetwork, NetworkItem, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
 };
 
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
+/// Docker's answer to the scope `swarm` on a node that is in no swarm.
+const NO_SWARM: &str = "cannot create a swarm scoped network when swarm is not active";
 
 /// The overlays this node knows and their twins: all of the swarm's on a manager, those it hosts on a worker.
 pub fn twins(daemon: &dyn NodeDaemon) -> Twins {
@@ -182,12 +187,15 @@ async fn create(api: &Api, call: Call) -> Answer {
         if overlays.overlays().any(|overlay| overlay.name == request.name) {
             return Err(taken());
         }
-        return create_local(api, call, &bytes, &request.driver).await;
+        return create_local(api, call, &bytes, &request).await;
     }
-    let manager = manager(api.daemon.membership())?;
-    if has_unknown_driver(&request) && has_plugin(api, &request.driver).await {
-        return Err(legacy_driver(&request.driver));
+    if plugin::is_asked_for(&request) {
+        return plugin::create(api, call, bytes.to_vec(), &request).await;
     }
+    let manager = match request.driver.as_str() {
+        OVERLAY => manager(api.daemon.membership())?,
+        _ => manager_for_scope(api)?,
+    };
     check_drivers(&request)?;
     if let Some(feature) = unbuilt::of_network(&request) {
         return Err(not_built(feature));
@@ -201,9 +209,7 @@ async fn create(api: &Api, call: Call) -> Answer {
             ),
         ));
     }
-    if overlays.overlays().any(|overlay| overlay.name == request.name)
-        || engine_has(api, &overlays, &request.name).await
-    {
+    if swarm_has(&manager, &request.name).await? || engine_has(api, &overlays, &request.name).await {
         return Err(taken());
     }
     if request.driver.is_empty() {
@@ -220,48 +226,29 @@ async fn create(api: &Api, call: Call) -> Answer {
     json_answer(StatusCode::CREATED, &json!({"Id": id, "Warning": ""}))
 }
 
-/// Whether the driver is not one of the Engine's own. It may come from a plugin.
-fn has_unknown_driver(request: &NetworkSpec) -> bool {
-    !["bridge", "host", "ipvlan", "macvlan", OVERLAY, ""].contains(&request.driver.as_str())
-}
-
 /// A network of this node's Engine.
-async fn create_local(api: &Api, call: Call, bytes: &Bytes, driver: &str) -> Answer {
+async fn create_local(api: &Api, call: Call, bytes: &Bytes, request: &NetworkSpec) -> Answer {
     let engine = api.engine.range().await?.newest;
     let checked = older::is_left_to_us(call.version, engine, older::ONE_NAME)
         .then(|| older::with_one_name(bytes))
         .flatten();
     let body = checked.unwrap_or_else(|| bytes.to_vec());
-    let response = pass_with(api, call, body).await?;
-    if response.status() != StatusCode::INTERNAL_SERVER_ERROR {
-        return Ok(stream(response));
+    if plugin::is_asked_for(request) {
+        return plugin::create(api, call, body, request).await;
     }
-    // So ends a network of a driver that wants to have it on all nodes.
-    let answer: Value = json_of(response.into_body()).await?;
-    let is_global = answer["message"]
-        .as_str()
-        .is_some_and(|text| text.starts_with("datastore for scope \"global\""));
-    match api.daemon.membership() {
-        Membership::Manager(..) if is_global => Err(legacy_driver(driver)),
-        _ => json_answer(StatusCode::INTERNAL_SERVER_ERROR, &answer),
-    }
+    Ok(stream(pass_with(api, call, body).await?))
 }
 
-/// Whether the Engine has a network driver of that name from somebody else.
-async fn has_plugin(api: &Api, driver: &str) -> bool {
-    let info = api.engine.get("/info").await;
-    let drivers = info.map(|(_, info)| info["Plugins"]["Network"].clone());
-    drivers.is_ok_and(|drivers| {
-        drivers
-            .as_array()
-            .is_some_and(|all| all.iter().any(|d| d == driver))
-    })
-}
-
-/// swarmkit manager/controlapi/network.go `validateDriver`.
-fn legacy_driver(driver: &str) -> ApiError {
-    let message = format!("legacy plugin {driver} of type NetworkDriver is not supported in swarm mode");
-    rpc_error(Code::InvalidArgument, &message)
+/// The manager that creates a network of the scope `swarm`, or Docker's error on other nodes (moby daemon/libnetwork/controller.go).
+fn manager_for_scope(api: &Api) -> Result<Arc<Manager>, ApiError> {
+    let message = match api.daemon.membership() {
+        Membership::Inactive => NO_SWARM,
+        Membership::Worker(_) => {
+            "Cannot create a multi-host network from a worker node. Please create the network from a manager node."
+        }
+        other => return manager(other),
+    };
+    Err(fail(StatusCode::FORBIDDEN, message))
 }
 
 /// Texts of moby daemon/network.go and, in daemon/libnetwork, of controller.go and cnmallocator/provider.go.
@@ -269,10 +256,6 @@ fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
     if request.scope == "local" {
         let message = "cannot downgrade network scope for overlay networks";
         return Err(fail(StatusCode::FORBIDDEN, message));
-    }
-    if has_unknown_driver(request) {
-        let message = format!("plugin {:?} not found", request.driver);
-        return Err(fail(StatusCode::NOT_FOUND, message));
     }
     let Some(ipam) = &request.ipam else { return Ok(()) };
     if !matches!(ipam.driver.as_str(), "" | "default") {
@@ -286,6 +269,13 @@ fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
         )));
     }
     Ok(())
+}
+
+/// Whether the swarm has a network of that name. Another manager may have removed the network a moment ago, or created it.
+async fn swarm_has(manager: &Manager, name: &str) -> Result<bool, ApiError> {
+    manager.barrier().await?;
+    let state = manager.state().borrow().clone();
+    Ok(state.networks.values().any(|network| network.spec.name == name))
 }
 
 /// Whether the Engine has a network of that name that is no twin. While it is down nothing is known to clash.

@@ -209,6 +209,16 @@ impl<'de> SeqAccess<'de> for Elements {
     }
 }
 
+/// The JSON object `body` with the member `name` set, in whatever case the client spelled it. `None` if `body` is no object.
+pub fn with_member(body: &[u8], name: &str, value: Value) -> Option<Vec<u8>> {
+    let Ok(Value::Object(mut members)) = serde_json::from_slice(body) else {
+        return None;
+    };
+    members.retain(|given, _| !given.eq_ignore_ascii_case(name));
+    members.insert(name.to_string(), value);
+    Some(Value::Object(members).to_string().into_bytes())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

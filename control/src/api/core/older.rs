@@ -6,6 +6,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::json::with_member;
 use super::version::ApiVersion;
 
 /// From here on a name is given to one network only, and a MAC address belongs to an endpoint.
@@ -61,12 +62,7 @@ pub fn is_left_to_us(client: Option<ApiVersion>, engine: ApiVersion, since: ApiV
 
 /// A body of `/networks/create` by which the Engine looks whether the name is taken.
 pub fn with_one_name(body: &[u8]) -> Option<Vec<u8>> {
-    let Ok(Value::Object(mut members)) = serde_json::from_slice(body) else {
-        return None;
-    };
-    members.retain(|name, _| !name.eq_ignore_ascii_case("CheckDuplicate"));
-    members.insert("CheckDuplicate".to_string(), Value::Bool(true));
-    Some(Value::Object(members).to_string().into_bytes())
+    with_member(body, "CheckDuplicate", Value::Bool(true))
 }
 
 /// Makes the MAC address of the endpoint that a new container starts with the container's own, where it was before.

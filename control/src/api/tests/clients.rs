@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use super::super::core::query::encode;
-use super::manager;
+use super::swarm_stub::DaemonStub;
+use super::{inactive, manager};
+use crate::daemon::Membership;
 
 fn filters(value: &Value) -> String {
     encode(&value.to_string())
@@ -24,24 +26,46 @@ async fn one_name_is_one_network() {
     }
 }
 
+/// With a real Engine and real drivers: `tests/tests/cluster/life/plugins.rs`.
 #[tokio::test]
-async fn a_driver_for_all_nodes_is_not_for_a_swarm() {
+async fn an_installed_plugin_is_not_called_legacy() {
     let served = manager().await;
-    let text = "rpc error: code = InvalidArgument desc = legacy plugin weave of type NetworkDriver is not supported in swarm mode";
-    let wrong = json!({"message": "datastore for scope \"global\" is not initialized "});
-    served.engine.answer_with("POST /networks/create", 500, wrong);
-    served.engine.answer_with(
-        "GET /info",
-        200,
-        json!({"Plugins": {"Network": ["bridge", "weave"]}}),
-    );
+    let global = json!({"message": "cannot downgrade network scope for weave networks"});
+    served.engine.answer_with("POST /networks/create", 403, global);
+    served
+        .engine
+        .answer_with("GET /plugins/weave/json", 200, json!({}));
+    let body = json!({"Name": "x", "Driver": "weave", "scope": ""});
+    let (status, answer) = served.call("POST", "/networks/create", Some(body)).await;
+    let text = "a network of the swarm with the driver of a plugin is not supported by Skep yet";
+    assert_eq!((status, &answer["message"]), (501, &json!(text)));
+    let sent = served.engine.body_of("/networks/create");
+    assert_eq!((&sent["Scope"], &sent["scope"]), (&json!("local"), &Value::Null));
+}
+
+#[tokio::test]
+async fn a_worker_creates_no_network_for_all_nodes() {
+    let served = inactive().await;
+    served.daemon.set(Membership::Worker(DaemonStub::member()));
+    let global = json!({"message": "cannot downgrade network scope for weave networks"});
+    served.engine.answer_with("POST /networks/create", 403, global);
+    let text = "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";
     for body in [
         json!({"Name": "x", "Driver": "weave"}),
-        json!({"Name": "x", "Driver": "weave", "Scope": "swarm"}),
+        json!({"Name": "x", "Driver": "macvlan", "Scope": "swarm"}),
     ] {
         let (status, answer) = served.call("POST", "/networks/create", Some(body)).await;
-        assert_eq!((status, &answer["message"]), (400, &json!(text)));
+        assert_eq!((status, &answer["message"]), (403, &json!(text)));
     }
+}
+
+#[tokio::test]
+async fn the_scope_swarm_needs_a_swarm() {
+    let served = inactive().await;
+    let body = json!({"Name": "x", "Driver": "macvlan", "Scope": "swarm"});
+    let (status, answer) = served.call("POST", "/networks/create", Some(body)).await;
+    let text = "cannot create a swarm scoped network when swarm is not active";
+    assert_eq!((status, &answer["message"]), (403, &json!(text)));
 }
 
 #[tokio::test]

@@ -132,7 +132,6 @@ async fn bad_requests_are_refused_in_swarms_words() {
         ("POST", "/services/web/update?version=1", service("web"), 500, "rpc error: code = Unknown desc = update out of sequence".to_string()),
         ("POST", "/networks/create", json!({"Name": "app", "Driver": "overlay"}), 409, "network with name app already exists".to_string()),
         ("POST", "/networks/create", json!({"Name": "app", "Driver": "bridge"}), 409, "network with name app already exists".to_string()),
-        ("POST", "/networks/create", json!({"Name": "e", "Driver": "nothing", "Scope": "swarm"}), 404, "plugin \"nothing\" not found".to_string()),
         ("POST", "/networks/create", json!({"Name": "e", "Driver": "overlay", "IPAM": {"Driver": "nothing"}}), 400, format!("{invalid}error during lookup of plugin nothing")),
         ("POST", "/networks/create", json!({"Name": "e", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.0.0.0/33"}]}}), 400, "Invalid subnet 10.0.0.0/33 : invalid CIDR address: 10.0.0.0/33".to_string()),
         ("GET", "/networks/app?scope=local", Value::Null, 404, "network app not found".to_string()),
