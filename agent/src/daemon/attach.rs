@@ -137,13 +137,14 @@ pub async fn detach(view: &View, id: &str) -> Result<(), ApiError> {
     update(view, id, None).await
 }
 
-/// Without a container the reservation goes.
+/// Without a container the reservation goes. Returns when this node's items show the change, because the client's next request
+/// finds the container's attachments there.
 async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(), ApiError> {
     let request = UpdateAttachment {
         id: id.to_string(),
         node_id: view.node_id.clone(),
         remove: container_id.is_none(),
-        container_id,
+        container_id: container_id.clone(),
     };
     match view.manager() {
         Some(manager) => {
@@ -158,6 +159,18 @@ async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(
                 .await
                 .map_err(|e| client(&e))?;
         }
+    }
+    let mut desired = view.desired.clone();
+    let is_shown = desired.wait_for(|desired| {
+        let attachment = desired.items.attachments.get(id);
+        attachment.is_none_or(|attachment| Some(&attachment.container_id) == container_id.as_ref())
+    });
+    if tokio::time::timeout(FOLLOW, is_shown).await.is_err() {
+        // The change is stored, so the request has not failed.
+        tracing::warn!(
+            attachment = id,
+            "the managers did not tell this node of a changed attachment in time"
+        );
     }
     Ok(())
 }

@@ -53,6 +53,7 @@ fn main() -> ExitCode {
         encryption::TESTS,
         clients::logs::TESTS,
         clients::api::TESTS,
+        clients::attachments::TESTS,
         clients::sockets::TESTS,
         clients::elsewhere::TESTS,
         clients::forward::TESTS,

@@ -40,16 +40,24 @@ pub async fn connect(api: &Api, reference: &str, call: Call) -> Answer {
         .trim_start_matches('/')
         .to_string();
     wish.aliases.retain(|alias| *alias != own);
-    if containers::is_attached(api, &container_id, &target) {
-        if container["State"]["Running"] == true {
-            let known = twins(api.daemon.as_ref());
-            let network = known.exact(&target).map_or(&target, |overlay| &overlay.name);
-            let message = format!("{own} is already attached to network {network}");
-            return Err(fail(StatusCode::CONFLICT, message));
-        }
-        leave(api, &target, &container_id).await?;
+    let is_attached = containers::is_attached(api, &container_id, &target);
+    if is_attached && container["State"]["Running"] == true {
+        let known = twins(api.daemon.as_ref());
+        let network = known.exact(&target).map_or(&target, |overlay| &overlay.name);
+        let message = format!("{own} is already attached to network {network}");
+        return Err(fail(StatusCode::CONFLICT, message));
     }
-    let Some(attachment) = containers::attach(api, wish, &[own]).await? else {
+    // The new attachment comes first: without any, the node would remove the twin that the container's `NetworkMode` names.
+    let names = [own];
+    let mut granted = containers::attach(api, wish.clone(), &names).await;
+    if is_attached {
+        leave(api, &target, &container_id).await?;
+        if granted.is_err() {
+            // The old attachment may have had the wished address, or the last free one.
+            granted = containers::attach(api, wish, &names).await;
+        }
+    }
+    let Some(attachment) = granted? else {
         return Ok(stream(pass_with(api, call, bytes.to_vec()).await?));
     };
     container::set_addresses(&mut body["EndpointConfig"], &attachment.addresses);

@@ -1,0 +1,67 @@
+//! Tests clients that send their requests about a plain container faster than the docker CLI can. Each request must see what the
+//! one before did to the container's overlay networks.
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use skep_tests::suite::Test;
+use skep_tests::{http, swarm};
+
+use crate::stage::Stage;
+
+pub const TESTS: &[Test<Stage>] = &[("quick_requests_see_the_attachments_of_earlier_ones", quick)];
+
+fn quick(stage: &Stage) -> Result<()> {
+    for node in &stage.cluster.nodes {
+        let call = |method: &str, path: &str, body: Value| {
+            let answer = http::request(node, method, path, Some(&body).filter(|body| !body.is_null()))?;
+            let said = String::from_utf8_lossy(&answer.body);
+            ensure!(answer.status < 300, "{}: {method} {path}: {said}", node.name());
+            Ok(answer)
+        };
+        let create = || {
+            let body = json!({"Image": "skep-test", "HostConfig": {"NetworkMode": "hasty"}});
+            call("POST", "/containers/create?name=hasty", body)
+        };
+        let connect = |endpoint: Value| {
+            let body = json!({"Container": "hasty", "EndpointConfig": endpoint});
+            call("POST", "/networks/hasty/connect", body)
+        };
+        let remove = || call("DELETE", "/containers/hasty?force=1", Value::Null);
+        let network = json!({"Name": "hasty", "Driver": "overlay", "Attachable": true, "IPAM": {"Config": [{"Subnet": "10.68.0.0/24"}]}});
+        call("POST", "/networks/create", network)?;
+
+        let fixed = json!({"Aliases": ["early"], "IPAMConfig": {"IPv4Address": "10.68.0.9"}});
+        for endpoint in [json!({"Aliases": ["early"]}), fixed] {
+            create()?;
+            connect(endpoint)?;
+            call("POST", "/containers/hasty/start", Value::Null)?;
+            let shown = call("GET", "/containers/hasty/json", Value::Null)?.json()?;
+            let endpoint = &shown["NetworkSettings"]["Networks"]["hasty"];
+            ensure!(endpoint["Aliases"][0] == "early", "{endpoint}");
+            ensure!(
+                shown["HostConfig"]["NetworkMode"] == "hasty",
+                "{}",
+                shown["HostConfig"]["NetworkMode"]
+            );
+            let found = swarm::resolve(node, "hasty", "early")?;
+            let address = found.first().map(ToString::to_string);
+            ensure!(
+                found.len() == 1 && endpoint["IPAddress"] == json!(address),
+                "{found:?}: {endpoint}"
+            );
+
+            call(
+                "POST",
+                "/networks/hasty/disconnect",
+                json!({"Container": "hasty"}),
+            )?;
+            connect(json!({}))?;
+            remove()?;
+        }
+
+        create()?;
+        remove()?;
+        call("DELETE", "/networks/hasty", Value::Null)?;
+    }
+    Ok(())
+}
