@@ -29,10 +29,10 @@ use crate::docker_socket::{self, relay::relay_socket};
 use crate::gateway::GatewayFiles;
 use crate::io::docker::Engine;
 use crate::io::task_files::TaskFiles;
-use crate::io::{memory, system};
+use crate::io::{memory, system, systemd};
 use crate::network::{serve_driver, withdraw_driver};
 
-/// READY does not wait longer for the ledger's tables: Docker waits for this node in turn.
+/// How long `systemctl restart skep` waits for the node's network while Docker runs.
 const SETTLE: Duration = Duration::from_secs(20);
 /// Other nodes take this node's ingress addresses in less; without them, the leases end by themselves.
 const HAND_OVER: Duration = Duration::from_secs(1);
@@ -175,7 +175,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 async fn work(daemon: Arc<Daemon>) -> anyhow::Result<()> {
     resume(&daemon).await;
     tokio::spawn(watch_address(daemon.clone()));
-    daemon.settled(SETTLE).await;
+    // A Docker that has yet to start waits for READY, and it needs only the driver's socket.
+    if is_docker_running().await {
+        daemon.settled(SETTLE).await;
+    }
     notify(&[NotifyState::Ready]);
     tracing::info!("ready");
     tokio::spawn(memory::keep_trim());
@@ -187,6 +190,17 @@ async fn work(daemon: Arc<Daemon>) -> anyhow::Result<()> {
             line = now;
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
+    }
+}
+
+/// Asks systemd, because the Engine's socket takes connections before the Engine is started.
+async fn is_docker_running() -> bool {
+    match systemd::property("docker.service", "ActiveState").await {
+        Ok(state) => state == "active",
+        Err(error) => {
+            tracing::debug!(error = format!("{error:#}"), "ask systemd whether Docker runs");
+            false
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 //! - [`finding`]: what is wrong with this node.
 //! - [`faults`]: what is wrong in the swarm.
 //! - [`leftover`]: what was made for tasks and is no longer needed.
+//! - [`autostart`]: which plain containers are started once the network is up.
 //! - [`names`]: what the node's DNS answers.
 //! - [`overview`]: how the whole swarm is.
 //! - [`payloads`], [`resolv`]: files of a task.
@@ -21,6 +22,7 @@
 //! - [`local_networks`]: which networks a node has besides the swarm's.
 
 pub mod address;
+pub mod autostart;
 pub mod backoff;
 pub mod card;
 pub mod causes;

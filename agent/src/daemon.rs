@@ -283,10 +283,9 @@ impl NodeDaemon for Daemon {
     }
 
     fn twins(&self) -> Arc<BTreeMap<String, String>> {
-        let network = self.view().and_then(|view| view.network.borrow().clone());
-        network
-            .map(|network| network.twins().borrow().clone())
-            .unwrap_or_default()
+        // The driver knows the twins before the network is up.
+        let twins = self.view().map(|_| self.common.driver.twins().borrow().clone());
+        twins.unwrap_or_default()
     }
 
     async fn attach(

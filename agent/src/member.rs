@@ -11,6 +11,7 @@
 //! | local networks | the kernel's routes | the list that the session reports |
 //! | network bring-up | `Desired`, `Statuses` | network |
 //! | attachments | `Desired`, Docker's events | (asks the managers) |
+//! | autostart | `Desired`, network | (starts containers) |
 //! | metrics | `Desired`, and whatever they are about | why nobody can read them |
 //! | certificates, alerts | the manager's state and leader | (asks the managers) |
 //! | live page | the manager's state | whether it is served |
@@ -50,6 +51,7 @@ use crate::ui;
 use crate::visits::Visits;
 
 mod attachments;
+mod autostart;
 mod description;
 mod role;
 
@@ -280,6 +282,8 @@ fn spawn(
     }));
     let attachments = attachments::run(common.engine.clone(), view.client.clone(), view.desired.clone());
     tasks.spawn(until(shutdown.clone(), attachments));
+    let autostart = autostart::run(common.engine.clone(), view.desired.clone(), view.network.clone());
+    tasks.spawn(until(shutdown.clone(), autostart));
     let certificates = certificates::run(
         view.node_id.clone(),
         channels.manager.subscribe(),
@@ -353,6 +357,7 @@ async fn network_up(
     let feed = watch::Sender::new(network::Feed::default());
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
     let mut started = false;
+    common.driver.set_obstacle(None);
     let mut going_down = common.is_going_down.subscribe();
     loop {
         let is_going_down = *going_down.borrow_and_update();
@@ -376,12 +381,14 @@ async fn network_up(
             match network::start(config, common.driver.clone(), feed.subscribe()).await {
                 Ok(up) => {
                     started = true;
+                    common.driver.set_obstacle(None);
                     error.send_replace(String::new());
                     network.send_replace(Some(Arc::new(up)));
                 }
                 Err(failure) => {
                     let text = chain(&failure);
                     tracing::error!(error = %text, "the network of this node does not come up");
+                    common.driver.set_obstacle(Some(text.clone()));
                     error.send_replace(text);
                     pause = Some(backoff.next(rand::random()));
                 }

@@ -238,11 +238,6 @@ impl Network {
         self.told.applied.clone()
     }
 
-    /// Engine network id -> swarm network id of every twin network of this node.
-    pub fn twins(&self) -> watch::Receiver<Arc<BTreeMap<String, String>>> {
-        self.driver.twins()
-    }
-
     /// What this node could not do, in words for its status message.
     pub fn problems(&self) -> watch::Receiver<Vec<Problem>> {
         self.told.problems.clone()

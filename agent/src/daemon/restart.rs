@@ -31,6 +31,8 @@ pub(super) async fn take_up(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &m
     match (error, run::stored_node_id(&daemon.common.state_dir)) {
         (RunError::Locked, Ok(Some(node_id))) => {
             tracing::info!(node = %node_id, "this manager is locked");
+            let why = "this manager is locked; run `docker swarm unlock`";
+            daemon.common.driver.set_obstacle(Some(why.to_string()));
             daemon.state.send_replace(State::Locked(node_id));
         }
         (error, _) => broken::take_up(daemon, &error, slot),

@@ -21,6 +21,7 @@ use skep_control::model::{GenericResource, NetworkAttachment, NodeDescription, P
 use crate::core::plan::{Container, Health, Phase};
 
 pub mod create;
+mod exited;
 pub mod image;
 pub mod networks;
 pub mod own_image;

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::core::autostart::{NOT_APPLIED, NOT_UP};
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::links::{Snapshot, network_mtu};
 use crate::network::core::ports::{Port, published_ports};
@@ -48,9 +49,9 @@ pub enum DriverError {
     },
     #[error("{0} is no call of a network driver")]
     UnknownCall(String),
-    #[error("this node is in no swarm, so its overlay networks do not work")]
-    NoSwarm,
-    #[error("the data plane did not take the endpoint: {0}")]
+    #[error("{NOT_UP}: {0}")]
+    NotUp(String),
+    #[error("{NOT_APPLIED}: {0}")]
     NotApplied(String),
     #[error("port {0} of this node cannot be published: {1}")]
     Port(String, &'static str),
@@ -95,6 +96,8 @@ struct Shared {
     locals: watch::Sender<Arc<BTreeMap<String, Local>>>,
     twins: watch::Sender<Arc<BTreeMap<String, String>>>,
     plane: watch::Sender<Option<Plane>>,
+    /// Why no data plane is to be expected soon.
+    obstacle: watch::Sender<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -146,6 +149,7 @@ impl Driver {
             locals,
             twins,
             plane,
+            obstacle: watch::Sender::new(None),
         };
         let driver = Self {
             shared: Arc::new(shared),
@@ -172,6 +176,12 @@ impl Driver {
     /// From now on endpoints go into this data plane; `None`: there is none.
     pub fn set_plane(&self, plane: Option<Plane>) {
         self.shared.plane.send_replace(plane);
+    }
+
+    /// While there is an obstacle and no data plane, calls fail at once with this reason. Docker answers no client until it has tried
+    /// to start its containers, so it must not wait in vain.
+    pub fn set_obstacle(&self, obstacle: Option<String>) {
+        self.shared.obstacle.send_replace(obstacle);
     }
 
     /// Unplugs endpoints whose veth is gone; answers the interfaces it saw.
@@ -446,11 +456,16 @@ impl Driver {
 
     async fn plane(&self) -> Result<Plane, DriverError> {
         let mut plane = self.shared.plane.subscribe();
-        let waited = timeout(PLANE_DEADLINE, plane.wait_for(Option::is_some)).await;
-        let Ok(Ok(plane)) = waited else {
-            return Err(DriverError::NoSwarm);
+        let mut obstacle = self.shared.obstacle.subscribe();
+        let why = tokio::select! {
+            biased;
+            Ok(Some(plane)) = async { plane.wait_for(Option::is_some).await.map(|plane| plane.clone()) } => return Ok(plane),
+            Ok(why) = obstacle.wait_for(Option::is_some) => why.clone(),
+            () = sleep(PLANE_DEADLINE) => None,
         };
-        plane.clone().ok_or(DriverError::NoSwarm)
+        Err(DriverError::NotUp(
+            why.unwrap_or_else(|| "see `skep status`".to_string()),
+        ))
     }
 
     fn publish(&self, state: &State) {

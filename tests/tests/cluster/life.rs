@@ -1,6 +1,9 @@
 //! Tests one node from `swarm init` to `swarm leave`, on a cluster of its own: its address changes, its agent dies, a volume
 //! driver is added, a client hangs up in the middle of a leave. Nothing is left afterwards.
 
+mod boot;
+mod plugins;
+
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
@@ -26,8 +29,12 @@ const AT_ONCE: Duration = Duration::from_secs(8);
 fn a_node_lives_through_changes_and_leaves_nothing(_: &Cluster) -> Result<()> {
     let cluster = Cluster::builder("life").build()?;
     let node = cluster.node(1);
+    plugins::start(node)?;
+    plugins::without_a_swarm(node)?;
     node.docker_ok(&["swarm", "init"])?;
     runs_on_an_overlay(node, "first")?;
+    plugins::on_a_manager(node)?;
+    boot::docker_starts_before_the_network(node)?;
     // It does not end at the signal that it gets.
     let stubborn = [
         "service",

@@ -1,0 +1,55 @@
+//! Which plain containers (`docker run --restart`) the agent starts, because Docker could not start them without Skep's network.
+//! When it looks for them: `member/autostart.rs`.
+//!
+//! Docker tries only once to restart a container. All that it keeps of a failure is the text of the error.
+
+/// The driver's error when the node has no data plane.
+pub const NOT_UP: &str = "the network of this node is not up";
+/// The driver's error when the data plane is there but does not work yet.
+pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";
+/// Parts of Docker's errors when the agent was away: Docker did not find the driver, or could not connect to its socket.
+const AGENT_AWAY: [&str; 2] = ["plugin \"skep\" not found", "/skep.sock"];
+
+/// A container that has run before and does not run now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exited {
+    pub has_restart_policy: bool,
+    /// Why its latest start failed; empty if it did not fail.
+    pub error: String,
+}
+
+/// Whether the container would run if Skep's network had been up when Docker started it.
+pub fn is_due(container: &Exited) -> bool {
+    let mut causes = [NOT_UP, NOT_APPLIED].into_iter().chain(AGENT_AWAY);
+    container.has_restart_policy && causes.any(|cause| container.error.contains(cause))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_failed_for_lack_of_the_network_is_started() {
+        let due = |has_restart_policy, error: &str| {
+            let error = error.to_string();
+            is_due(&Exited {
+                has_restart_policy,
+                error,
+            })
+        };
+        // As Docker 20.10 words them.
+        for error in [
+            r#"failed to add endpoint: plugin "skep" not found"#,
+            "failed to create endpoint a on network b: remote: the network of this node is not up: see `skep status`",
+            "failed to create endpoint a on network b: dial unix /run/docker/plugins/skep.sock: connect: no such file or directory",
+        ] {
+            assert!(due(true, error) && !due(false, error), "{error}");
+        }
+        for error in [
+            "",
+            "remote: port 80 of this node cannot be published: another container publishes it",
+        ] {
+            assert!(!due(true, error), "{error}");
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Asks the Docker Engine which containers have exited, and why it could not start them again.
+
+use std::collections::HashMap;
+
+use bollard::models::{ContainerStateStatusEnum, RestartPolicyNameEnum};
+use bollard::query_parameters::ListContainersOptionsBuilder;
+
+use super::{Engine, EngineError, READ, within};
+use crate::core::autostart::Exited;
+
+impl Engine {
+    /// Ids of the containers that have run before and do not run now.
+    ///
+    /// # Errors
+    /// When the Engine does not answer.
+    pub async fn exited_ids(&self) -> Result<Vec<String>, EngineError> {
+        let docker = self.client("list", "containers")?;
+        let filters = HashMap::from([("status", vec!["exited"])]);
+        let options = ListContainersOptionsBuilder::default()
+            .all(true)
+            .filters(&filters);
+        let list = within(
+            "list",
+            "containers",
+            READ,
+            docker.list_containers(Some(options.build())),
+        )
+        .await?;
+        Ok(list.into_iter().filter_map(|container| container.id).collect())
+    }
+
+    /// `None` if the container runs or is gone.
+    ///
+    /// # Errors
+    /// When the Engine does not answer.
+    pub async fn exited(&self, id: &str) -> Result<Option<Exited>, EngineError> {
+        use RestartPolicyNameEnum as Policy;
+        let docker = self.client("inspect", id)?;
+        let answer = match within("inspect", id, READ, docker.inspect_container(id, None)).await {
+            Err(error) if error.status() == Some(404) => return Ok(None),
+            answer => answer?,
+        };
+        let policy = answer.host_config.and_then(|host| host.restart_policy?.name);
+        let state = answer
+            .state
+            .filter(|state| state.status == Some(ContainerStateStatusEnum::EXITED));
+        Ok(state.map(|state| Exited {
+            has_restart_policy: !matches!(policy, None | Some(Policy::EMPTY | Policy::NO)),
+            error: state.error.unwrap_or_default(),
+        }))
+    }
+}

@@ -1,0 +1,70 @@
+//! Starts plain containers (`docker run --restart=always`) that Docker could not restart while this node's network was not up: after
+//! a boot, while the manager was locked, or while the agent was away. How often it looks. Which containers: `core/autostart.rs`.
+//!
+//! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go, RestartSwarmContainers).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::core::autostart::is_due;
+use crate::core::backoff::Backoff;
+use crate::core::causes::chain;
+use crate::core::desired::Desired;
+use crate::io::docker::{Engine, EngineError};
+use crate::network::Network;
+
+/// The first look after the network has come up finds nearly all. Later looks find what failed on an overloaded node.
+const LOOK: Duration = Duration::from_secs(60);
+
+pub async fn run(
+    engine: Engine,
+    desired: watch::Receiver<Desired>,
+    mut network: watch::Receiver<Option<Arc<Network>>>,
+) {
+    if network.wait_for(Option::is_some).await.is_err() {
+        return;
+    }
+    let mut backoff = Backoff::new(Duration::from_secs(1), LOOK);
+    loop {
+        let items = desired.borrow().items.clone();
+        let attached = items.attachments.values().map(|item| item.container_id.as_str());
+        let pause = match start_due(&engine, &attached.collect()).await {
+            Ok(()) => {
+                backoff.reset();
+                LOOK
+            }
+            Err(error) => {
+                tracing::info!(error = %chain(&error), "containers on overlay networks may still wait for their restart");
+                backoff.next(rand::random())
+            }
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Tries all containers, and returns the first error.
+async fn start_due(engine: &Engine, attached: &BTreeSet<&str>) -> Result<(), EngineError> {
+    if attached.is_empty() {
+        return Ok(());
+    }
+    let exited = engine.exited_ids().await?;
+    let mut result = Ok(());
+    for id in exited.iter().filter(|id| attached.contains(id.as_str())) {
+        result = result.and(start_if_due(engine, id).await);
+    }
+    result
+}
+
+async fn start_if_due(engine: &Engine, id: &str) -> Result<(), EngineError> {
+    if engine.exited(id).await?.as_ref().is_some_and(is_due) {
+        engine.start(id).await?;
+        tracing::info!(
+            container = id,
+            "started a container that had waited for the network"
+        );
+    }
+    Ok(())
+}
