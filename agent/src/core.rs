@@ -9,6 +9,7 @@
 //! - [`finding`]: what is wrong with this node.
 //! - [`faults`]: what is wrong in the swarm.
 //! - [`leftover`]: what was made for tasks and is no longer needed.
+//! - [`autostart`]: which plain containers are started once the network is up.
 //! - [`names`]: what the node's DNS answers.
 //! - [`overview`]: how the whole swarm is.
 //! - [`payloads`], [`resolv`], [`remap`]: files of a task, and their owners.
@@ -23,6 +24,7 @@
 //! - [`local_networks`]: which networks a node has besides the swarm's.
 
 pub mod address;
+pub mod autostart;
 pub mod backoff;
 pub mod card;
 pub mod causes;

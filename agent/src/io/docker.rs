@@ -23,6 +23,7 @@ use crate::core::plan::Container;
 use crate::core::remap::Remap;
 
 pub mod create;
+mod exited;
 pub mod image;
 pub mod networks;
 pub mod own_image;
