@@ -39,6 +39,10 @@ pub fn table(items: &Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
 struct Known<'a> {
     items: &'a Items,
     containers: BTreeMap<String, Container<'a>>,
+    /// By network id.
+    services: BTreeMap<&'a str, Vec<&'a ServiceItem>>,
+    /// By network id, except those that drain: names do not resolve to them.
+    endpoints: BTreeMap<&'a str, Vec<&'a EndpointItem>>,
 }
 
 /// A local container.
@@ -73,13 +77,20 @@ impl<'a> Known<'a> {
             container.attachments.push(&attachment.network);
             container.asks_docker = true;
         }
-        Self { items, containers }
-    }
-
-    /// The network's endpoints, except those that drain: names do not resolve to them.
-    fn endpoints(&self, network_id: &str) -> impl Iterator<Item = &EndpointItem> {
-        let endpoints = self.items.endpoints.values();
-        endpoints.filter(move |endpoint| !endpoint.draining && endpoint.network_id == network_id)
+        let mut services: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for service in items.services.values() {
+            services.entry(&service.network_id).or_default().push(service);
+        }
+        let mut endpoints: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for endpoint in items.endpoints.values().filter(|endpoint| !endpoint.draining) {
+            endpoints.entry(&endpoint.network_id).or_default().push(endpoint);
+        }
+        Self {
+            items,
+            containers,
+            services,
+            endpoints,
+        }
     }
 
     fn zone(&self, network: &NetworkItem) -> Zone {
@@ -88,11 +99,20 @@ impl<'a> Known<'a> {
             names: BTreeMap::new(),
             reverse: BTreeMap::new(),
         };
-        let services = self.items.services.values();
-        for service in services.filter(|service| service.network_id == network.network_id) {
-            self.add_service(&mut zone, service);
+        let id = network.network_id.as_str();
+        let endpoints = self.endpoints.get(id).map_or(&[][..], Vec::as_slice);
+        let mut tasks: BTreeMap<&str, Vec<IpAddr>> = BTreeMap::new();
+        for endpoint in endpoints {
+            tasks
+                .entry(&endpoint.service_id)
+                .or_default()
+                .extend(ips(&endpoint.addresses));
         }
-        for endpoint in self.endpoints(&network.network_id) {
+        for service in self.services.get(id).into_iter().flatten() {
+            let own = tasks.remove(service.service_id.as_str()).unwrap_or_default();
+            add_service(&mut zone, service, &own);
+        }
+        for endpoint in endpoints {
             let addresses = ips(&endpoint.addresses);
             for name in &endpoint.names {
                 add_all(&mut zone, name, &addresses);
@@ -103,22 +123,6 @@ impl<'a> Known<'a> {
             }
         }
         zone
-    }
-
-    fn add_service(&self, zone: &mut Zone, service: &ServiceItem) {
-        let tasks: Vec<IpAddr> = self
-            .endpoints(&service.network_id)
-            .filter(|endpoint| endpoint.service_id == service.service_id)
-            .flat_map(|endpoint| ips(&endpoint.addresses))
-            .collect();
-        let vips = ips(&service.vips);
-        let itself = if vips.is_empty() { &tasks } else { &vips };
-        for name in std::iter::once(&service.name).chain(&service.aliases) {
-            add_all(zone, name, itself);
-            add_all(zone, &format!("tasks.{name}"), &tasks);
-        }
-        zone.reverse
-            .extend(vips.into_iter().map(|vip| (vip, service.name.clone())));
     }
 
     fn clients(&self, namespaces: &BTreeMap<IpAddr, PathBuf>) -> BTreeMap<IpAddr, Client> {
@@ -154,6 +158,17 @@ impl<'a> Known<'a> {
         }
         clients
     }
+}
+
+fn add_service(zone: &mut Zone, service: &ServiceItem, tasks: &[IpAddr]) {
+    let vips = ips(&service.vips);
+    let itself = if vips.is_empty() { tasks } else { &vips };
+    for name in std::iter::once(&service.name).chain(&service.aliases) {
+        add_all(zone, name, itself);
+        add_all(zone, &format!("tasks.{name}"), tasks);
+    }
+    zone.reverse
+        .extend(vips.into_iter().map(|vip| (vip, service.name.clone())));
 }
 
 fn has_servers(task: &TaskItem) -> bool {
