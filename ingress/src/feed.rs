@@ -9,6 +9,8 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub type Labels = BTreeMap<String, String>;
+/// By the name as a label has it, in lower case. A name that is absent is left to DNS.
+pub type Hosts = BTreeMap<String, Host>;
 
 /// All that a gateway works by.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -16,6 +18,8 @@ pub type Labels = BTreeMap<String, String>;
 pub struct Feed {
     /// Labels of the gateway's own service: settings (`skep.gateway.*`), and middlewares that routers of all services may name.
     pub settings: Labels,
+    /// What the host names in `settings` mean.
+    pub hosts: Hosts,
     pub services: Vec<Exposed>,
     pub certificates: Vec<Certificate>,
     pub challenges: Vec<Challenge>,
@@ -27,12 +31,27 @@ pub struct Feed {
 pub struct Exposed {
     pub id: String,
     pub name: String,
+    /// Empty: the service is in no stack.
+    pub stack: String,
     pub labels: Labels,
+    /// What the host names in `labels` mean on this service's networks.
+    pub hosts: Hosts,
     /// Tasks that take new requests.
     pub tasks: Vec<Backend>,
     /// Virtual IP of the service on the network that the gateway shares with it.
     pub vip: Option<IpAddr>,
     /// Why the gateway cannot reach it, for users; empty: it can.
+    pub obstacle: String,
+}
+
+/// What a host name in a label stands for. The gateway must not ask its own resolver, which sees the networks of all stacks at once.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Host {
+    /// The names of the services or containers that are meant.
+    pub meant: String,
+    pub addresses: Vec<IpAddr>,
+    /// Why the name cannot be used, for users; empty: it can.
     pub obstacle: String,
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use skep_control::core::gateway::IMAGE;
+use skep_control::core::gateway::{IMAGE, STRICT};
 use skep_ingress::io::{supervisor, worker};
 use tokio::time::{Instant, sleep};
 
@@ -17,16 +17,17 @@ use super::show::{list, text};
 use super::{Log, Output};
 use crate::gateway::io::files::{PROGRAM, SOCKET};
 use certificate::CertificateCommand;
+use preview::CONSTRAINT;
 use routes::{MiddlewareCommand, Try};
 
 mod certificate;
+mod preview;
 mod routes;
 mod stats;
 
 const NAME: &str = "skep-gateway";
 /// Its tasks that are to run.
 const TASKS: &str = "/tasks?filters=%7B%22service%22%3A%5B%22skep-gateway%22%5D%2C%22desired-state%22%3A%5B%22running%22%5D%7D";
-const CONSTRAINT: &str = "skep.gateway.constraint";
 const EMAIL: &str = "skep.gateway.email";
 const ACME: &str = "skep.gateway.acme";
 /// Ports in the container: a process that is not root opens them.
@@ -91,6 +92,10 @@ pub struct On {
     /// Serve only services whose label traefik.constraint-label has this value
     #[arg(long, value_name = "VALUE")]
     constraint: Option<String>,
+    /// Serve only services with the label traefik.enable=true or skep.http.*. With --strict=false, which a new gateway has, a label
+    /// that names a router is enough
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    strict: Option<bool>,
     /// Change nothing, and show what would be served
     #[arg(long)]
     dry_run: bool,
@@ -135,12 +140,20 @@ async fn on(options: &On) -> anyhow::Result<()> {
         (CONSTRAINT, &options.constraint),
         (EMAIL, &options.email),
         (ACME, &options.acme),
+        (STRICT, &options.strict.map(|strict| strict.to_string())),
     ];
     let given = given.into_iter();
     settings.extend(given.filter_map(|(name, value)| Some((name.to_string(), value.clone()?))));
-    routes::check_constraint(&settings).await?;
+    let page = routes::page().await?;
+    preview::complete(&mut settings, &page)?;
+    preview::check_constraint(&settings, &page)?;
+    let (before, after) = preview::reports(page, &settings);
     if options.dry_run {
-        return routes::preview(&settings).await;
+        say!("{}", routes::shown(&after));
+        for remark in preview::remarks(&after) {
+            say!("\n{remark}");
+        }
+        return Ok(());
     }
     let known = known().await?;
     let orders = known
@@ -158,6 +171,9 @@ async fn on(options: &On) -> anyhow::Result<()> {
         None => {
             request(Method::POST, "/services/create", Some(&spec)).await?;
         }
+    }
+    if let Some(opened) = preview::opened(&before, &after) {
+        eprintln!("{opened}");
     }
     wait().await
 }
@@ -287,6 +303,7 @@ mod tests {
             email: None,
             acme: None,
             constraint: None,
+            strict: None,
             dry_run: false,
             settings: Vec::new(),
         }
@@ -306,6 +323,7 @@ mod tests {
             email: None,
             acme: None,
             constraint: None,
+            strict: None,
             dry_run: false,
             settings: Vec::new(),
         };

@@ -1,14 +1,15 @@
 //! `/skep/gateway`: what `skep gateway ls` and `skep gateway test` read, whether the gateway is on or not: services with labels
 //! for it, and their tasks. What the labels mean, the command finds out by itself.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::Api;
 use super::answer::{Answer, manager, ok};
-use crate::core::assign::serves;
-use crate::core::gateway::{gateway, is_exposed, items, no_network};
-use crate::core::state::ClusterState;
-use crate::model::{ExposedItem, Items, v4};
+use crate::core::gateway::{STRICT_LEVEL, no_network, routes};
+use crate::core::state::{ClusterState, serves};
+use crate::model::{ExposedItem, HostItem, Task, v4};
 
 pub async fn show(api: &Api) -> Answer {
     let manager = manager(api.daemon.membership())?;
@@ -18,30 +19,63 @@ pub async fn show(api: &Api) -> Answer {
 }
 
 fn page(state: &ClusterState) -> Value {
-    let Items { exposed, .. } = items(state);
-    let services: Vec<Value> = exposed.values().map(|service| one(state, service)).collect();
+    let items = routes(state);
+    let mut tasks: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
+    for task in state.tasks.values().filter(|task| serves(state, task)) {
+        tasks.entry(&task.service_id).or_default().push(task);
+    }
+    let services = items.exposed.values();
+    let services = services.map(|service| {
+        one(
+            service,
+            &tasks.remove(service.service_id.as_str()).unwrap_or_default(),
+        )
+    });
+    let services: Vec<Value> = services.collect();
+    let gateway = items.gateways.into_values().next();
+    let is_on = gateway.is_some();
+    let gateway = gateway.unwrap_or_default();
     json!({
-        "is_on": gateway(state).is_some(),
-        "settings": gateway(state).map(|service| service.spec.labels.clone()).unwrap_or_default(),
+        "is_on": is_on,
+        "may_be_lenient": state.level() >= STRICT_LEVEL,
+        "settings": gateway.labels,
+        "hosts": hosts(&gateway.hosts),
         "services": services,
     })
 }
 
 /// As the gateways of the nodes are told: see `ingress/src/feed.rs`.
-fn one(state: &ClusterState, service: &ExposedItem) -> Value {
-    let tasks = state.tasks.values();
-    let tasks = tasks.filter(|task| task.service_id == service.service_id && serves(state, task));
-    let tasks = tasks.filter_map(|task| {
+fn one(service: &ExposedItem, tasks: &[&Task]) -> Value {
+    let on_overlay = tasks.iter().filter_map(|task| {
         let mut networks = task.networks.iter();
         let network = networks.find(|network| network.network_id == service.network_id)?;
         Some(json!({"task_id": task.id, "address": v4(&network.addresses)?.to_string()}))
     });
-    let is_lost = service.network_id.is_empty() && is_exposed(&service.labels);
+    let on_host = service.on_host.iter().flat_map(|on_host| &on_host.tasks);
+    let on_host =
+        on_host.map(|task| json!({"task_id": task.task_id, "address": task.address.ip().to_string()}));
+    let obstacle = match &service.on_host {
+        Some(on_host) => on_host.obstacle.clone(),
+        None if service.network_id.is_empty() => no_network(&service.name),
+        None => String::new(),
+    };
     json!({
         "id": service.service_id,
         "name": service.name,
+        "stack": service.stack,
         "labels": service.labels,
-        "tasks": tasks.collect::<Vec<_>>(),
-        "obstacle": if is_lost { no_network(&service.name) } else { String::new() },
+        "hosts": hosts(&service.hosts),
+        "tasks": on_overlay.chain(on_host).collect::<Vec<_>>(),
+        "obstacle": obstacle,
     })
+}
+
+fn hosts(hosts: &BTreeMap<String, HostItem>) -> Value {
+    let one = |host: &HostItem| json!({"meant": host.meant, "obstacle": host.obstacle});
+    Value::Object(
+        hosts
+            .iter()
+            .map(|(name, host)| (name.clone(), one(host)))
+            .collect(),
+    )
 }

@@ -159,21 +159,6 @@ fn peer(node: &Node, keys_are_shown: bool) -> PeerItem {
     }
 }
 
-/// Whether the task is in the tables, and if so whether it drains. Only tasks that run are, on nodes that are not down.
-/// One that was no longer wanted before it ran never enters them.
-fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
-    let runs = observed(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
-    let draining = !is_wanted(task) || is_evicted(task);
-    let shown = runs && (!draining || task.withdrawn_at != 0);
-    // An unhealthy task is on its way to its end, too.
-    shown.then_some(draining || task.status.unhealthy)
-}
-
-/// Whether new connections go to the task.
-pub fn serves(state: &ClusterState, task: &Task) -> bool {
-    in_tables(state, task) == Some(false)
-}
-
 /// A task on its way to run is in no name and no VIP, but its address has to be known: other nodes would take the first
 /// packets of its process for forged ones.
 fn starts(state: &ClusterState, task: &Task) -> bool {

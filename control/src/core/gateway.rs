@@ -1,18 +1,28 @@
 //! The gateway as the managers see it: a service with one task on each node, whose image is `skep-own:gateway`. Decides which
-//! services get a route (`traefik.enable=true`, `skep.http.*`), on which network the gateway reaches them, and so on which
-//! networks its tasks are. What the labels mean beyond that: the crate `ingress/`.
+//! services get a route, on which network the gateway reaches them, and so on which networks its tasks are. Host names in labels:
+//! `gateway/hosts.rs`. Services on the network `host`: `gateway/on_host.rs`. What the labels mean beyond that: the crate `ingress/`.
 //!
 //! Its tasks join networks while they run, so a new route starts none of them anew.
 
+mod hosts;
+mod on_host;
+
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::state::*;
 use crate::model::*;
+use hosts::{Directory, stack_of};
 
 /// Makes a service the gateway. Nodes make this image themselves.
 pub const IMAGE: &str = "skep-own:gateway";
 /// The level that a swarm needs for it: nodes of earlier versions do not know the image.
 pub const LEVEL: u32 = 3;
+/// Label of the gateway. Only if it is false are services served whose labels name a router, but lack `traefik.enable=true`. A gateway
+/// that an earlier version switched on has no such label, so an upgrade opens no service.
+pub const STRICT: &str = "skep.gateway.strict";
+/// The level from which [`STRICT`] counts: gateways of earlier versions would answer 404 for those services.
+pub const STRICT_LEVEL: u32 = 4;
 /// Label of a secret: a certificate with its key, for the gateway.
 pub const CERTIFICATE: &str = "skep.gateway.certificate";
 /// Label of a config: the domain of a certificate that is being ordered. The config is the answer for the ACME server, its key
@@ -23,7 +33,6 @@ pub const ACCOUNT: &str = "skep.gateway.account";
 /// Label of a secret: the names of a certificate that is being ordered. The secret is the certificate's key.
 pub const ORDER: &str = "skep.gateway.order";
 
-const STACK: &str = "com.docker.stack.namespace";
 /// Hints of users, the first one that is there counts. Traefik's names: pkg/provider/docker/config.go.
 const NETWORK_LABELS: [&str; 3] = [
     "skep.http.network",
@@ -31,8 +40,10 @@ const NETWORK_LABELS: [&str; 3] = [
     "traefik.docker.network",
 ];
 /// What the gateway reads.
-const READ: [&str; 2] = ["skep.http.", "traefik."];
+const READ: [&str; 2] = [OWN, "traefik."];
+const OWN: &str = "skep.http.";
 const SHARED: &str = "skep.http.middlewares.";
+const ROUTERS: &str = "traefik.http.routers.";
 
 pub fn is_gateway(spec: &ServiceSpec) -> bool {
     spec.task.container.image == IMAGE
@@ -62,13 +73,48 @@ pub fn needed(change: &Change) -> u32 {
     if has_gateway { LEVEL } else { 1 }
 }
 
-/// Whether a service has a route. Nothing is public by itself: a service says so.
-pub fn is_exposed(labels: &Labels) -> bool {
-    labels.iter().any(|(key, value)| {
-        let key = key.to_ascii_lowercase();
-        let asks = key.starts_with("skep.http.") && !key.starts_with(SHARED);
-        asks || (key == "traefik.enable" && value.trim().eq_ignore_ascii_case("true"))
-    })
+/// The gateway's labels that are in effect at the swarm's level.
+pub fn settings(state: &ClusterState, gateway: &ServiceSpec) -> Labels {
+    let mut labels = gateway.labels.clone();
+    labels.retain(|key, _| state.level() >= STRICT_LEVEL || !key.eq_ignore_ascii_case(STRICT));
+    labels
+}
+
+/// See [`STRICT`]. True while the gateway is off.
+pub fn is_strict(state: &ClusterState) -> bool {
+    let value = gateway(state).and_then(|gateway| label(&gateway.spec.labels, STRICT));
+    state.level() < STRICT_LEVEL || !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
+}
+
+/// Whether a service asks for a route. The gateway decides by the same rules: `ingress/src/core/labels.rs`.
+pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
+    let has_own = labels.keys().any(|key| begins(key, OWN) && !begins(key, SHARED));
+    has_own
+        || is_enabled(labels).unwrap_or_else(|| !is_strict && labels.keys().any(|key| begins(key, ROUTERS)))
+}
+
+/// Whether routers may name the middlewares of a service.
+fn lends_middlewares(labels: &Labels, is_strict: bool) -> bool {
+    let has_own = labels.keys().any(|key| begins(key, OWN));
+    has_own || is_enabled(labels).unwrap_or(!is_strict)
+}
+
+/// What `traefik.enable` says, if the label is there.
+fn is_enabled(labels: &Labels) -> Option<bool> {
+    label(labels, "traefik.enable").map(|value| matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True"))
+}
+
+fn begins(key: &str, prefix: &str) -> bool {
+    key.get(..prefix.len())
+        .is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+}
+
+/// The value of a label, whatever the case of its key.
+fn label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
+    let found = labels
+        .iter()
+        .find(|(written, _)| written.eq_ignore_ascii_case(key));
+    found.map(|(_, value)| value.trim())
 }
 
 /// The network on which the gateway reaches a service: the one that its label names, with or without the name of its stack, else
@@ -81,12 +127,10 @@ pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a
         .filter(|network| !network.spec.is_node_local())
         .collect();
     let hint = NETWORK_LABELS.iter().find_map(|label| spec.labels.get(*label));
-    let stack = spec.labels.get(STACK);
+    let stack = stack_of(spec);
     let is_meant = |network: &&&Network| {
         let name = &network.spec.name;
-        hint.is_some_and(|hint| {
-            name == hint || stack.is_some_and(|stack| name.strip_prefix(stack) == Some(&format!("_{hint}")))
-        })
+        hint.is_some_and(|hint| name == hint || *name == format!("{stack}_{hint}"))
     };
     networks.iter().find(is_meant).or(networks.first()).copied()
 }
@@ -96,13 +140,45 @@ pub fn no_network(service: &str) -> String {
     format!("service {service} is on no overlay network: add one with 'docker service update --network-add'")
 }
 
-/// Networks that a new task of the gateway joins.
+/// Networks that a new task of the gateway joins: those of routes, and those of the authentication services that labels name.
 pub fn routed(state: &ClusterState) -> BTreeSet<&str> {
+    let is_strict = is_strict(state);
+    let mut networks = of_routes(state, is_strict);
+    let directory = directory(state, networks.clone());
+    for spec in state.services.values().map(|service| &service.spec) {
+        let hosts = match is_gateway(spec) {
+            true => directory.of_gateway(spec),
+            false if lends_middlewares(&spec.labels, is_strict) => directory.of_service(spec),
+            false => continue,
+        };
+        let theirs = hosts
+            .values()
+            .filter_map(|host| state.networks.get(&host.network_id));
+        networks.extend(theirs.map(|network| network.id.as_str()));
+    }
+    networks
+}
+
+fn of_routes(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
     let exposed = state.services.values().map(|service| &service.spec);
-    let exposed = exposed.filter(|spec| !is_gateway(spec) && is_exposed(&spec.labels));
+    let exposed = exposed.filter(|spec| !is_gateway(spec) && is_exposed(&spec.labels, is_strict));
     exposed
         .filter_map(|spec| Some(network_of(state, spec)?.id.as_str()))
         .collect()
+}
+
+/// `networks`: those of routes. The gateway's resolver also sees the networks that its tasks are still on.
+fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Directory<'a> {
+    let tasks = state
+        .tasks
+        .values()
+        .filter(|task| is_gateway_task(task) && !has_ended(task));
+    networks.extend(
+        tasks
+            .flat_map(|task| &task.networks)
+            .map(|network| network.network_id.as_str()),
+    );
+    Directory::new(state, networks)
 }
 
 /// Networks that something beside the gateway is on. It leaves the others: connections through it may outlive a route, but not the
@@ -117,28 +193,52 @@ pub fn inhabited(state: &ClusterState) -> BTreeSet<&str> {
     asked.chain(joined).chain(attached).map(String::as_str).collect()
 }
 
-/// What a node with a task of the gateway is told for it.
-pub fn items(state: &ClusterState) -> Items {
+/// The gateway, and the services with labels for it. A service is described whether it has a route or not, so that
+/// `skep gateway on --dry-run` can try other settings.
+pub fn routes(state: &ClusterState) -> Items {
     let mut items = Items::default();
+    let directory = directory(state, of_routes(state, is_strict(state)));
     if let Some(gateway) = gateway(state) {
         items.put(GatewayItem {
             service_id: gateway.id.clone(),
-            labels: gateway.spec.labels.clone(),
+            labels: settings(state, &gateway.spec),
+            hosts: directory.of_gateway(&gateway.spec),
         });
     }
+    let mesh_ports = LazyCell::new(|| on_host::mesh_ports(state));
     for service in state.services.values() {
-        let labels = read(&service.spec.labels);
-        if labels.is_empty() || is_gateway(&service.spec) {
+        let (spec, labels) = (&service.spec, read(&service.spec.labels));
+        if labels.is_empty() || is_gateway(spec) {
             continue;
         }
-        let network = network_of(state, &service.spec).filter(|_| is_exposed(&labels));
+        let is_on_host = on_host::is_on_host(state, spec);
+        let network = network_of(state, spec).filter(|_| is_exposed(&labels, false));
+        let obstacle = is_on_host.then(|| on_host::obstacle(spec, &mesh_ports));
         items.put(ExposedItem {
             service_id: service.id.clone(),
-            name: service.spec.name.clone(),
+            name: spec.name.clone(),
             labels,
             network_id: network.map(|network| network.id.clone()).unwrap_or_default(),
+            stack: stack_of(spec).to_string(),
+            hosts: directory.of_service(spec),
+            on_host: obstacle.map(|obstacle| OnHost {
+                tasks: Vec::new(),
+                obstacle: obstacle.unwrap_or_default(),
+            }),
         });
     }
+    for task in state.tasks.values().filter(|task| serves(state, task)) {
+        let service = items.exposed.get_mut(&task.service_id);
+        if let Some(known) = service.and_then(|service| service.on_host.as_mut()) {
+            known.tasks.extend(on_host::task(state, task));
+        }
+    }
+    items
+}
+
+/// What a node with a task of the gateway is told for it.
+pub fn items(state: &ClusterState) -> Items {
+    let mut items = routes(state);
     for secret in state.secrets.values() {
         if secret.spec.labels.contains_key(CERTIFICATE) {
             items.put(CertificateItem {
@@ -173,10 +273,7 @@ pub fn kept_back<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'
 
 /// Labels that the gateway reads, whatever their case.
 fn read(labels: &BTreeMap<String, String>) -> Labels {
-    let is_read = |key: &str| {
-        let key = key.to_ascii_lowercase();
-        READ.iter().any(|prefix| key.starts_with(prefix))
-    };
+    let is_read = |key: &str| READ.iter().any(|prefix| begins(key, prefix));
     let labels = labels.iter().filter(|(key, _)| is_read(key));
     labels.map(|(key, value)| (key.clone(), value.clone())).collect()
 }

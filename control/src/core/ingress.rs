@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::assign::serves;
 use super::constraint;
 use super::state::*;
 use crate::model::*;

@@ -257,3 +257,18 @@ pub fn observed(task: &Task) -> i32 {
 pub fn holds_addresses(task: &Task) -> bool {
     !has_ended(task) && (is_wanted(task) || is_assigned(task))
 }
+
+/// Whether the task is in the tables, and if so whether it drains. Only tasks that run are, on nodes that are not down.
+/// One that was no longer wanted before it ran never enters them.
+pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
+    let runs = observed(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
+    let draining = !is_wanted(task) || is_evicted(task);
+    let shown = runs && (!draining || task.withdrawn_at != 0);
+    // An unhealthy task is on its way to its end, too.
+    shown.then_some(draining || task.status.unhealthy)
+}
+
+/// Whether new connections go to the task.
+pub fn serves(state: &ClusterState, task: &Task) -> bool {
+    in_tables(state, task) == Some(false)
+}

@@ -8,11 +8,10 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::assign::serves;
 use super::cron::swarm_labels;
-use super::gateway::{is_exposed, is_gateway};
+use super::gateway::{is_exposed, is_gateway, is_strict, settings};
 use super::ingress::address_of;
-use super::state::ClusterState;
+use super::state::{ClusterState, serves};
 use crate::model::*;
 
 /// Label of the swarm: the names of its zones, with commas between them.
@@ -153,6 +152,7 @@ pub fn items(state: &ClusterState) -> Items {
         items.put(ZoneItem { name });
     }
     let mut nodes = nodes(state);
+    let is_strict = is_strict(state);
     for service in state.services.values() {
         let hosted =
             |port: &&PortConfig| port.publish_mode() == PublishMode::Host && port.published_port != 0;
@@ -163,7 +163,7 @@ pub fn items(state: &ClusterState) -> Items {
             host_ports: host_ports.cloned().collect(),
             nodes: nodes.remove(service.id.as_str()).unwrap_or_default(),
             is_gateway: is_gateway(&service.spec),
-            labels: routes(&service.spec),
+            labels: routes(state, &service.spec, is_strict),
         };
         if !service.ports.is_empty() || !item.labels.is_empty() {
             items.put(item);
@@ -198,17 +198,19 @@ fn names(spec: &ServiceSpec) -> Vec<String> {
 
 /// Labels that say which hosts the gateway answers for, and on the gateway its settings. Middlewares are left out: they may hold
 /// passwords, and change no name.
-fn routes(spec: &ServiceSpec) -> Labels {
+fn routes(state: &ClusterState, spec: &ServiceSpec, is_strict: bool) -> Labels {
     let is_read = |key: &str| {
         let key = key.to_ascii_lowercase();
         let has_routes = key.starts_with("skep.http.") || key.starts_with("traefik.");
         (has_routes || key.starts_with("skep.gateway.")) && !key.contains("middlewares")
     };
-    if !is_gateway(spec) && !is_exposed(&spec.labels) {
-        return Labels::new();
-    }
-    let labels = spec.labels.iter().filter(|(key, _)| is_read(key));
-    labels.map(|(key, value)| (key.clone(), value.clone())).collect()
+    let mut labels = match is_gateway(spec) {
+        true => settings(state, spec),
+        false if is_exposed(&spec.labels, is_strict) => spec.labels.clone(),
+        false => Labels::new(),
+    };
+    labels.retain(|key, _| is_read(key));
+    labels
 }
 
 #[cfg(test)]

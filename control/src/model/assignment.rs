@@ -3,7 +3,7 @@
 //!
 //! A node gets a set of items, streamed as one COMPLETE set and then INCREMENTAL changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -402,6 +402,9 @@ pub struct GatewayItem {
     pub service_id: String,
     #[prost(btree_map = "string, string", tag = "2")]
     pub labels: Labels,
+    /// As in [`ExposedItem`].
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub hosts: BTreeMap<String, HostItem>,
 }
 
 /// A service with labels for the gateway.
@@ -414,9 +417,57 @@ pub struct ExposedItem {
     /// Those that the gateway reads.
     #[prost(btree_map = "string, string", tag = "3")]
     pub labels: Labels,
-    /// Where the gateway reaches its tasks; empty: it has no route, or is on no overlay network.
+    /// Where the gateway reaches its tasks; empty: it asks for no route, or is on no overlay network.
     #[prost(string, tag = "4")]
     pub network_id: String,
+    /// Empty: the service is in no stack.
+    #[prost(string, tag = "5")]
+    pub stack: String,
+    /// What the host names in its labels mean, by name in lower case. A name outside of the swarm is absent.
+    #[prost(btree_map = "string, message", tag = "6")]
+    pub hosts: BTreeMap<String, HostItem>,
+    /// Present if the service is on the network `host`.
+    #[prost(message, optional, tag = "7")]
+    pub on_host: Option<OnHost>,
+}
+
+/// What a host name in a label means.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct HostItem {
+    /// Where the gateway reaches what is meant.
+    #[prost(string, tag = "1")]
+    pub network_id: String,
+    /// Of services or attachments.
+    #[prost(string, repeated, tag = "2")]
+    pub ids: Vec<String>,
+    /// Their names, for users.
+    #[prost(string, tag = "3")]
+    pub meant: String,
+    /// Why the name cannot be used, for users; empty: it can.
+    #[prost(string, tag = "4")]
+    pub obstacle: String,
+}
+
+/// How the gateway reaches a service on the network `host`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct OnHost {
+    /// Those that take new requests.
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: Vec<HostTask>,
+    /// Why the gateway must not ask them, for users; empty: it may.
+    #[prost(string, tag = "2")]
+    pub obstacle: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct HostTask {
+    #[prost(string, tag = "1")]
+    pub task_id: String,
+    #[prost(uint32, tag = "2")]
+    pub node_index: u32,
+    /// Of its node.
+    #[prost(message, required, tag = "3")]
+    pub address: Address,
 }
 
 /// A certificate with its key. Like secrets, it is never written to disk on a node.

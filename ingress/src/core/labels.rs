@@ -22,6 +22,8 @@ pub use targets::TargetSpec;
 #[derive(Debug)]
 pub struct Asked {
     pub exposure: Exposure,
+    /// The service has a label `traefik.enable` that is not true, or a misspelt one.
+    pub is_disabled: bool,
     /// Value of `traefik.constraint-label`.
     pub constraint: Option<String>,
     /// Requests go to the virtual IP (`traefik.swarm.lbswarm`).
@@ -37,7 +39,9 @@ pub enum Exposure {
     Yes,
     /// `traefik.enable=false`, or no label that asks for a route.
     No,
-    /// It has routers, but neither `traefik.enable=true` nor `skep.http.*`.
+    /// Its labels name a router, and say nothing else. The service is served unless the gateway is strict.
+    Implied,
+    /// Its labels seem to ask for a route, but `traefik.enable` is invalid, or the labels are for Traefik v1.
     Forgotten,
 }
 
@@ -46,6 +50,15 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
     let mut problems = sorted.problems;
     let name = normalize(service);
     let old = v1::translate(&name, labels, !sorted.routers.is_empty());
+    // `traefik.enabled=false` must not open a service.
+    let is_misspelt = |key: &String| {
+        let key = key.to_lowercase();
+        key.starts_with("traefik.enabl") && key != "traefik.enable"
+    };
+    let is_disabled = match sorted.general.get("enable") {
+        Some(value) => options::flag(value) != Ok(true),
+        None => labels.keys().any(is_misspelt),
+    };
     let exposure = match sorted.general.get("enable").map(|value| options::flag(value)) {
         _ if sorted.has_own => Exposure::Yes,
         Some(Ok(true)) => Exposure::Yes,
@@ -54,14 +67,8 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
             problems.push(Problem::new(Grade::Error, "traefik.enable", error));
             Exposure::Forgotten
         }
-        None if !sorted.routers.is_empty() => {
-            let text = "is missing: without it, the service is not reachable, although Traefik can be set to do without";
-            problems.push(
-                Problem::new(Grade::Error, "traefik.enable", text)
-                    .instead(["traefik.enable=true".to_string()]),
-            );
-            Exposure::Forgotten
-        }
+        None if is_disabled => Exposure::Forgotten,
+        None if !sorted.routers.is_empty() => Exposure::Implied,
         None if old.is_some() => Exposure::Forgotten,
         None => Exposure::No,
     };
@@ -92,6 +99,7 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
     };
     Asked {
         exposure,
+        is_disabled,
         constraint: sorted.general.get("constraint-label").cloned(),
         by_vip: flag("swarm.lbswarm") || flag("docker.lbswarm"),
         routers,

@@ -7,6 +7,7 @@
 mod allow_list;
 mod basic_auth;
 mod delivery;
+pub mod find;
 mod forward_auth;
 mod headers;
 mod in_flight;
@@ -30,6 +31,7 @@ use super::request::{self, Answer, Changes, HeaderEdit, Question, Reply, Request
 use super::settings::{Settings, Trusted};
 use super::supported::{self, Support};
 use super::{path, request::edited};
+use crate::feed::Hosts;
 
 pub trait Middleware: Debug + Send + Sync {
     fn request(&self, pass: &mut Pass<'_>) -> Flow;
@@ -52,10 +54,26 @@ pub trait Middleware: Debug + Send + Sync {
         false
     }
 
-    /// The service that it needs beside the router's own.
-    fn service(&self) -> Option<&str> {
+    /// Looks up the names of other services in its labels. `None`: it has no such name. The error is for users.
+    fn bind(&self, _scope: &Scope<'_>) -> Option<Result<Bound, String>> {
         None
     }
+}
+
+/// What names mean for the service that defines a middleware.
+pub struct Scope<'a> {
+    pub hosts: &'a Hosts,
+    /// Finds the key for [`super::table::Table::target`] by a name as in `traefik.http.services.NAME`.
+    pub target: &'a dyn Fn(&str) -> Result<String, String>,
+}
+
+/// A middleware that knows what the names in its labels mean.
+#[derive(Debug)]
+pub struct Bound {
+    pub middleware: Arc<dyn Middleware>,
+    /// What the names stand for. Two middlewares with equal labels do the same only if this is equal, too.
+    pub meaning: String,
+    pub warning: Option<String>,
 }
 
 /// What a middleware makes of a request.

@@ -24,6 +24,10 @@ pub struct Row {
     pub entry_points: Vec<String>,
     /// It takes only HTTPS.
     pub tls: bool,
+    /// `http`, `https`, both or none.
+    pub ports: Vec<String>,
+    /// Its service has no label `traefik.enable`: only a gateway that is not strict serves the router.
+    pub implied: bool,
     pub middlewares: Vec<String>,
     /// `serves`, `closed: ` with the reason why it answers 503, or `not served: ` with the reason why it is as if it was not there.
     pub state: String,
@@ -34,10 +38,23 @@ pub struct Row {
 pub struct Wanted {
     pub router: String,
     pub service: String,
+    /// Empty: the service is in no stack.
+    pub stack: String,
     /// That a certificate can be ordered for, in lower case.
     pub names: Vec<String>,
+    /// The names are those of `tls.domains`, which asks for one certificate with all of them.
+    pub is_one: bool,
+    /// Those of `names` that the router's rule may match.
+    pub routed: Vec<String>,
     /// That need a certificate of the user's own: wildcards (they need DNS), addresses, and names without a dot.
     pub others: Vec<String>,
+}
+
+impl Row {
+    /// Whether the router takes requests, even if only to answer 503.
+    pub fn is_there(&self) -> bool {
+        !self.state.starts_with("not served")
+    }
 }
 
 impl Table {
@@ -51,6 +68,12 @@ impl Table {
                 rule: listed.spec.text.clone(),
                 entry_points: listed.spec.entry_points.clone(),
                 tls: listed.ports.https && !listed.ports.http,
+                ports: [("http", listed.ports.http), ("https", listed.ports.https)]
+                    .into_iter()
+                    .filter(|(_, is_there)| *is_there)
+                    .map(|(port, _)| port.to_string())
+                    .collect(),
+                implied: listed.is_implied,
                 middlewares: listed.spec.middlewares.clone(),
                 state: listed.state.to_string(),
             })
@@ -61,26 +84,24 @@ impl Table {
         let mut problems: Vec<Problem> = self.problems().cloned().collect();
         problems.extend(self.entry_points_unknown());
         problems.extend(self.hosts_with_tls().iter().filter_map(unordered));
-        problems.sort_by(|left, right| {
-            let key = |problem: &Problem| {
-                (
-                    problem.service.clone(),
-                    std::cmp::Reverse(problem.grade),
-                    problem.label.clone(),
-                )
-            };
-            key(left).cmp(&key(right))
+        problems.sort_by_cached_key(|problem| {
+            (
+                problem.service.clone(),
+                std::cmp::Reverse(problem.grade),
+                problem.label.clone(),
+            )
         });
         Report { routers, problems }
     }
 
-    /// For each router on HTTPS that serves, or would but for a fault. A name can be in several.
+    /// For each router on HTTPS that serves, or would but for a fault or for another service's router with the same name. A name can
+    /// be in several.
     pub fn hosts_with_tls(&self) -> Vec<Wanted> {
         let is_there = |state: &State| !matches!(state, State::NotServed(_));
         let routers = self
             .listed()
             .iter()
-            .filter(|listed| listed.ports.https && is_there(&listed.state));
+            .filter(|listed| listed.ports.https && (listed.has_conflict || is_there(&listed.state)));
         let wanted = routers.map(|listed| {
             let spec = &listed.spec;
             let domains = spec
@@ -91,10 +112,15 @@ impl Table {
             let names = domains
                 .or_else(|| spec.rule.as_ref().ok().map(|rule| rule.names()))
                 .unwrap_or_default();
-            let (names, others) = names.iter().cloned().partition(|name| can_be_ordered(name));
+            let (names, others): (Vec<String>, _) =
+                names.iter().cloned().partition(|name| can_be_ordered(name));
+            let is_routed = |name: &&String| spec.rule.as_ref().is_ok_and(|rule| rule.may_match(name));
             Wanted {
                 router: spec.name.clone(),
                 service: listed.service.clone(),
+                stack: listed.stack.clone(),
+                is_one: domains.is_some(),
+                routed: names.iter().filter(is_routed).cloned().collect(),
                 names,
                 others,
             }

@@ -2,11 +2,14 @@
 
 use std::borrow::Cow;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
+
+use crate::feed::Host;
 
 /// What rules and middlewares look at.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +66,8 @@ pub struct Changes {
 pub struct Question {
     pub method: Method,
     pub uri: Uri,
+    /// What the host of `uri` stands for in the swarm. `None`: the host is an address, or a name outside of the swarm.
+    pub host: Option<Arc<Host>>,
     pub headers: HeaderMap,
 }
 

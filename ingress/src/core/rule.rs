@@ -87,6 +87,15 @@ impl Rule {
         self.hosts.as_ref()
     }
 
+    /// Whether a request for this host, in lower case, may match.
+    pub fn may_match(&self, host: &str) -> bool {
+        let parent = host.split_once('.').map_or("", |(_, parent)| parent);
+        self.hosts.as_ref().is_none_or(|keys| {
+            keys.contains(&HostKey::Exact(host.to_string()))
+                || keys.contains(&HostKey::Under(parent.to_string()))
+        })
+    }
+
     /// The values of all `Host` that are not behind a `!`, in lower case: a certificate is for these.
     pub fn names(&self) -> &[String] {
         &self.names

@@ -18,6 +18,9 @@ pub struct Settings {
     entry_points: BTreeMap<String, Option<Port>>,
     /// Only services with this `traefik.constraint-label` are served.
     pub constraint: Option<String>,
+    /// Only services with `traefik.enable=true` or `skep.http.*` are served. True without a label: a gateway that an earlier version
+    /// switched on has none, and an upgrade must open no service.
+    pub is_strict: bool,
     /// A request over HTTP is redirected if only a router with TLS takes it.
     pub redirects: bool,
     pub https_port: u16,
@@ -54,6 +57,7 @@ impl Default for Settings {
         Settings {
             entry_points: known.map(|(name, port)| (name.to_string(), Some(port))).into(),
             constraint: None,
+            is_strict: true,
             redirects: true,
             https_port: 443,
             trusted: Trusted::default(),
@@ -100,6 +104,7 @@ impl Settings {
                 }
             }
             "constraint" => self.constraint = Some(value.to_string()).filter(|value| !value.is_empty()),
+            "strict" => self.is_strict = labels::flag(value)?,
             "redirect" => self.redirects = labels::flag(value)?,
             "https-port" => {
                 let port = value.parse().ok().filter(|port| *port != 0);
@@ -113,7 +118,18 @@ impl Settings {
                         .collect::<Result<_, _>>()?,
                 );
             }
-            // Others are for the proxy itself.
+            "access-log" if !matches!(value, "" | "off" | "json") => {
+                return Err(format!("`{value}` must be json or off"));
+            }
+            "acme"
+                if !matches!(value, "" | "on" | "true" | "off" | "false" | "staging")
+                    && !value.starts_with("https://") =>
+            {
+                return Err(format!(
+                    "`{value}` must be on, staging, off, or an address that begins with https://"
+                ));
+            }
+            // The proxy and the managers read the others.
             _ => (),
         }
         Ok(())
@@ -176,6 +192,18 @@ mod tests {
         assert_eq!(ports(&["public"]), (false, true, 0));
         assert_eq!(ports(&["internal"]), (false, false, 0));
         assert_eq!(ports(&["internal", "metrics"]), (false, false, 1));
+    }
+
+    #[test]
+    fn settings_for_certificates_are_known() {
+        let (_, problems) = read(&[
+            ("skep.gateway.acme", "https://ca.example.com/directory"),
+            ("skep.gateway.acme-ca", "roots"),
+            ("skep.gateway.email", "ops@example.com"),
+        ]);
+        assert!(problems.is_empty(), "{problems:?}");
+        let (_, problems) = read(&[("skep.gateway.acme", "yes"), ("skep.gateway.access-log", "on")]);
+        assert_eq!(problems.len(), 2, "{problems:?}");
     }
 
     #[test]

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use http::Uri;
 
 use super::chain::Chain;
-use super::labels::plain;
 use super::meter::{Meter, Meters};
 use super::problem::Problem;
 use super::request::Request;
@@ -26,7 +25,7 @@ pub use link::State;
 #[derive(Debug, Default)]
 pub struct Table {
     index: Index,
-    /// By name in lower case.
+    /// By the key that `table/merge.rs` gives them.
     targets: HashMap<String, Arc<Target>>,
     build: build::Memory,
     /// The same in all tables that follow each other.
@@ -120,9 +119,9 @@ impl Table {
         }
     }
 
-    /// By the name in [`super::chain::Page`].
-    pub fn target(&self, name: &str) -> Option<&Arc<Target>> {
-        self.targets.get(&plain(name))
+    /// By the key in [`super::chain::Page`].
+    pub fn target(&self, key: &str) -> Option<&Arc<Target>> {
+        self.targets.get(key)
     }
 
     /// All routers, also those that are not served.

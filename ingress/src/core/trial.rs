@@ -7,11 +7,12 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
 use super::chain::{Chain, Moment, Run, Step};
 use super::labels;
-use super::middlewares::shelf::Shelf;
+use super::middlewares::find::Finder;
+use super::middlewares::shelf::{Definition, Owner, Shelf};
 use super::request::{Changes, HeaderEdit, Reply, Request, apply};
 use super::settings::Settings;
 use super::table::{Table, Way};
-use crate::feed::{Backend, Exposed, Feed, Labels};
+use crate::feed::{Backend, Exposed, Feed, Hosts, Labels};
 
 /// A request as a client sends it.
 #[derive(Clone, Debug)]
@@ -128,10 +129,19 @@ pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain,
         sorted.problems
     );
     let (settings, _) = Settings::read(&labels(settings));
-    let specs: Vec<_> = sorted.middlewares.iter().map(|spec| ("test", spec)).collect();
-    let (shelf, _) = Shelf::new(&[], &specs, &settings, None);
+    let (owner, hosts) = (
+        Owner {
+            service: "test",
+            stack: "",
+        },
+        &Hosts::new(),
+    );
+    let specs = sorted.middlewares.iter();
+    let definitions: Vec<_> = specs.map(|spec| Definition { owner, hosts, spec }).collect();
+    let (shelf, _) = Shelf::new(&definitions, &settings, &|name, _| Ok(name.to_string()), None);
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-    Ok(Chain::new(shelf.take(&names)?, settings.trusted))
+    let middlewares = Finder::new(&shelf).take(&names, &[owner])?;
+    Ok(Chain::new(middlewares, settings.trusted))
 }
 
 pub fn forward(run: &mut Run, trial: &Trial) -> Changes {

@@ -15,6 +15,7 @@ use pingora_core::connectors::http::Connector;
 use pingora_core::protocols::http::client::HttpSession;
 use pingora_core::upstreams::peer::HttpPeer;
 use pingora_http::RequestHeader;
+use rand::seq::IndexedRandom;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -96,7 +97,13 @@ impl Asker {
         let is_tls = question.uri.scheme() == Some(&Scheme::HTTPS);
         let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
         let host = authority.host().trim_matches(['[', ']']).to_owned();
-        let address = self.address(&host, port).await?;
+        let address = match &question.host {
+            Some(told) => {
+                let address = told.addresses.choose(&mut rand::rng());
+                SocketAddr::new(*address.ok_or(Error::Address)?, port)
+            }
+            None => self.address(&host, port).await?,
+        };
         self.exchange(HttpPeer::new(address, is_tls, host), question)
             .await
     }

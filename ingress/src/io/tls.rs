@@ -27,8 +27,8 @@ pub struct Certificates {
     by_name: HashMap<String, Vec<Arc<Loaded>>>,
     /// For ACME servers, by domain.
     proofs: HashMap<String, (Challenge, Arc<CertifiedKey>)>,
-    /// As they came, so that those that stay are not read again.
-    known: Vec<(Certificate, Arc<Loaded>)>,
+    /// As they came, by the name of their secret. Certificates that stay are not read again.
+    known: HashMap<String, (Certificate, Arc<Loaded>)>,
 }
 
 /// A certificate that can be used.
@@ -48,8 +48,8 @@ impl Certificates {
         let mut made = Certificates::default();
         let mut problems = Vec::new();
         for certificate in &feed.certificates {
-            let known = former.known.iter().find(|(known, _)| known == certificate);
-            let loaded = match known {
+            let known = former.known.get(&certificate.name);
+            let loaded = match known.filter(|(known, _)| known == certificate) {
                 Some((_, loaded)) => Ok(loaded.clone()),
                 None => load::certificate(&certificate.pem).map(Arc::new),
             };
@@ -82,7 +82,8 @@ impl Certificates {
         for name in &loaded.names {
             self.by_name.entry(name.clone()).or_default().push(loaded.clone());
         }
-        self.known.push((certificate.clone(), loaded));
+        self.known
+            .insert(certificate.name.clone(), (certificate.clone(), loaded));
     }
 
     /// The best one for a name of which the client can check the signature.

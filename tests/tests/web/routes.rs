@@ -1,4 +1,4 @@
-//! Tests that labels make a route on every node, what a task sees of the client, and that nothing becomes public by itself.
+//! Tests that labels make a route on every node, what a task sees of the client, and what becomes public.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -12,7 +12,7 @@ pub const TESTS: &[Test<Stage>] = &[
     ("every_node_serves_a_route", every_node_serves_a_route),
     ("a_task_sees_the_client", a_task_sees_the_client),
     ("each_node_counts_requests", each_node_counts_requests),
-    ("nothing_is_public_by_itself", nothing_is_public_by_itself),
+    ("only_what_labels_name_is_public", only_what_labels_name_is_public),
     ("its_ports_are_its_own", its_ports_are_its_own),
 ];
 
@@ -106,9 +106,12 @@ fn a_task_sees_the_client(stage: &Stage) -> Result<()> {
     stage.remove(&["shop"])
 }
 
-fn nothing_is_public_by_itself(stage: &Stage) -> Result<()> {
+fn only_what_labels_name_is_public(stage: &Stage) -> Result<()> {
     // Without traefik.enable, with a middleware that is not there, and on an entry point for the inside.
-    let silent = ["traefik.http.routers.silent.rule=Host(`silent.example.com`)"];
+    let silent = [
+        "traefik.http.routers.silent.rule=Host(`silent.example.com`)",
+        "traefik.http.services.silent.loadbalancer.server.port=80",
+    ];
     let open = [
         "traefik.enable=true",
         "traefik.http.routers.admin.rule=Host(`admin.example.com`)",
@@ -126,7 +129,7 @@ fn nothing_is_public_by_itself(stage: &Stage) -> Result<()> {
     stage.create("admin", 1, &open, &[])?;
     stage.create("inside", 1, &inside, &[])?;
     stage.wait_for("http://admin.example.com/", 503)?;
-    stage.wait_for("http://silent.example.com/", 404)?;
+    a_router_is_enough_unless_the_gateway_is_strict(stage)?;
     stage.wait_for("http://inside.example.com/", 404)?;
     let listed = stage.node(1).skep(&["gateway", "ls"])?;
     ensure!(listed.contains("auth") && listed.contains("internal"), "{listed}");
@@ -141,6 +144,54 @@ fn nothing_is_public_by_itself(stage: &Stage) -> Result<()> {
     stage.node(1).skep(&["gateway", "middleware", "rm", "auth"])?;
     stage.wait_for("http://admin.example.com/", 503)?;
     stage.remove(&["silent", "admin", "inside"])
+}
+
+fn a_router_is_enough_unless_the_gateway_is_strict(stage: &Stage) -> Result<()> {
+    const URL: &str = "http://silent.example.com/";
+    let on = |options: &[&str]| stage.node(1).skep(&[&["gateway", "on"], options].concat());
+    stage.wait_for(URL, 200)?;
+    let preview = on(&["--dry-run"])?;
+    let says = |start: &str| {
+        let mut remarks = preview.split("\n\n");
+        remarks.any(|remark| remark.contains(start) && remark.contains("silent") && !remark.contains("admin"))
+    };
+    ensure!(
+        says("answer HTTP only") && says("no label traefik.enable"),
+        "{preview}"
+    );
+    on(&["--strict"])?;
+    stage.wait_for(URL, 404)?;
+    // A gateway of an earlier version has no such setting. It stays strict, whatever else is changed.
+    stage.docker(&[
+        "service",
+        "update",
+        "--detach",
+        "--label-rm",
+        "skep.gateway.strict",
+        "skep-gateway",
+    ])?;
+    on(&["--acme", "off", "--email", "ops@example.com"])?;
+    let listed = stage.node(1).skep(&["gateway", "ls"])?;
+    ensure!(
+        listed.contains("the gateway is strict") && !listed.contains("no such setting"),
+        "{listed}"
+    );
+    stage.wait_for(URL, 404)?;
+    ensure!(
+        on(&["--set", "strikt=false"]).is_err(),
+        "a misspelt setting was stored"
+    );
+    on(&["--strict=false"])?;
+    stage.wait_for(URL, 200)?;
+    stage.docker(&[
+        "service",
+        "update",
+        "--detach",
+        "--label-add",
+        "traefik.enable=false",
+        "silent",
+    ])?;
+    stage.wait_for(URL, 404).map(drop)
 }
 
 fn its_ports_are_its_own(stage: &Stage) -> Result<()> {

@@ -1,5 +1,6 @@
 //! Deploys stack files as people write them for Traefik, unchanged, and asks what their first lines say: `# ask URL [OPTIONS OF
-//! CURL] = STATUS [TEXT]`. `# list TEXT` is to be found in `skep gateway ls`. The files: `stacks/`.
+//! CURL] = STATUS [TEXT]`. With `always` in place of `ask`, the answer must come several times in a row, through all nodes.
+//! `# list TEXT` is to be found in `skep gateway ls`. The files: `stacks/`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,7 +51,10 @@ fn stacks_for_traefik_work_unchanged(stage: &Stage) -> Result<()> {
         let text = fs::read_to_string(file)?;
         for line in text.lines() {
             let outcome = match line.split_once(' ').map(|(_, rest)| rest.split_once(' ')) {
-                Some(Some(("ask", rest))) if line.starts_with('#') => check(stage, rest),
+                Some(Some(("ask", rest))) if line.starts_with('#') => check(stage, rest, &[2]),
+                Some(Some(("always", rest))) if line.starts_with('#') => {
+                    check(stage, rest, &[1, 2, 3].repeat(4))
+                }
                 Some(Some(("list", rest))) if line.starts_with('#') => listed(stage, rest),
                 _ => Ok(()),
             };
@@ -79,8 +83,8 @@ fn files() -> Result<Vec<(String, PathBuf)>> {
     Ok(files)
 }
 
-/// Through the second node, which is not the one that was told of the stack.
-fn check(stage: &Stage, line: &str) -> Result<()> {
+/// Asks through each of `nodes` in turn. The first node is the one that was told of the stack.
+fn check(stage: &Stage, line: &str, nodes: &[usize]) -> Result<()> {
     let (question, answer) = line.split_once(" = ").context("no answer")?;
     let (status, text) = answer.split_once(' ').unwrap_or((answer, ""));
     let mut words = question.split(' ');
@@ -88,11 +92,14 @@ fn check(stage: &Stage, line: &str) -> Result<()> {
     let options: Vec<&str> = words.collect();
     let mut last = None;
     let found = until("the answer", PATIENCE / 4, || {
-        let page = stage.ask(2, url, &options)?;
-        let is_right =
-            page.status.to_string() == status && page.text.to_lowercase().contains(&text.to_lowercase());
-        last = Some(page);
-        Ok(is_right.then_some(()))
+        for node in nodes {
+            let page = stage.ask(*node, url, &options)?;
+            if page.status.to_string() != status || !page.text.to_lowercase().contains(&text.to_lowercase()) {
+                last = Some(page);
+                return Ok(None);
+            }
+        }
+        Ok(Some(()))
     });
     match found {
         Ok(_) => Ok(()),

@@ -1,7 +1,7 @@
 //! `skep gateway ls` and `skep gateway test`: which services have routes, what is wrong with their labels, and what would become of
 //! a request. `skep gateway middleware`: middlewares that routers of all services may name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use serde::Deserialize;
 use serde_json::json;
+use skep_control::core::gateway::STRICT;
 use skep_ingress::core::chain::Step;
 use skep_ingress::core::problem::Grade;
 use skep_ingress::core::report::Report;
@@ -18,7 +19,7 @@ use skep_ingress::core::request::Request;
 use skep_ingress::core::table::{Router, Table, Way};
 use skep_ingress::feed::Feed;
 
-use super::{CONSTRAINT, known, update};
+use super::{known, update};
 use crate::cli::ask::ask;
 use crate::cli::show::table;
 use crate::cli::{Format, Output};
@@ -53,42 +54,23 @@ pub enum MiddlewareCommand {
 }
 
 #[derive(Deserialize)]
-struct Page {
-    is_on: bool,
+pub struct Page {
+    pub is_on: bool,
+    /// The swarm's level allows a gateway that is not strict.
+    #[serde(default)]
+    pub may_be_lenient: bool,
     #[serde(flatten)]
-    feed: Feed,
+    pub feed: Feed,
 }
 
-async fn page() -> anyhow::Result<Page> {
+/// While the gateway is off, the page has the settings that a new gateway gets.
+pub async fn page() -> anyhow::Result<Page> {
     let answer = ask("gateway").await?;
-    serde_json::from_value(answer).context("read the agent's answer")
-}
-
-/// Stacks with several Traefiks say by a label which one serves a service. Serving all of them could make something public.
-///
-/// # Errors
-/// Nobody said which services are meant.
-pub async fn check_constraint(settings: &BTreeMap<String, String>) -> anyhow::Result<()> {
-    let page = page().await?;
-    let is_chosen = |labels: &BTreeMap<String, String>| labels.contains_key(CONSTRAINT);
-    let services = page.feed.services.iter();
-    let labels = services.filter_map(|service| service.labels.get("traefik.constraint-label"));
-    let values: BTreeSet<&str> = labels.map(String::as_str).collect();
-    if values.len() > 1 && !is_chosen(settings) && !is_chosen(&page.feed.settings) {
-        let values = Vec::from_iter(values).join(", ");
-        bail!(
-            "services have different values of traefik.constraint-label ({values}): say by --constraint which of them to serve"
-        );
+    let mut page: Page = serde_json::from_value(answer).context("read the agent's answer")?;
+    if !page.is_on && page.may_be_lenient {
+        page.feed.settings.insert(STRICT.to_string(), "false".to_string());
     }
-    Ok(())
-}
-
-/// What other settings would serve.
-pub async fn preview(settings: &BTreeMap<String, String>) -> anyhow::Result<()> {
-    let mut page = page().await?;
-    page.feed.settings.extend(settings.clone());
-    say!("{}", shown(&Table::new(&page.feed, None).report()));
-    Ok(())
+    Ok(page)
 }
 
 pub async fn list(output: &Output) -> anyhow::Result<()> {
@@ -109,19 +91,19 @@ pub async fn list(output: &Output) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn shown(report: &Report) -> String {
+pub fn shown(report: &Report) -> String {
     if report.routers.is_empty() && report.problems.is_empty() {
         return "no service has a route: see docs/gateway.md".to_string();
     }
     let mut rows = table(&["SERVICE", "ROUTER", "RULE", "PORTS", "MIDDLEWARES", "STATE"]);
     for router in &report.routers {
-        let ports = if router.tls { "https" } else { "http" };
+        let ports = router.ports.join(", ");
         let middlewares = router.middlewares.join(", ");
         rows.add_row([
             router.service.as_str(),
             &router.name,
             &router.rule,
-            ports,
+            &ports,
             &middlewares,
             &router.state,
         ]);
@@ -201,7 +183,10 @@ fn explain(router: &Router, request: &Request<'_>) {
                 );
             }
         }
-        Step::Ask(question) => say!("asks first  {}", question.uri),
+        Step::Ask(question) => match &question.host {
+            Some(host) => say!("asks first  {} ({})", question.uri, host.meant),
+            None => say!("asks first  {}", question.uri),
+        },
         Step::Forward(changes) => {
             if let Some(path) = &changes.path_and_query {
                 say!("path        {path}");

@@ -1,11 +1,12 @@
-//! What this node tells its gateway: the services with routes and those of their tasks that can be reached now. Why a service cannot
-//! be reached: "is on no overlay network", "no address is left".
+//! What this node tells its gateway: the services with routes, those of their tasks that can be reached now, and the addresses of host
+//! names in labels. Why a service cannot be reached: "is on no overlay network", "no address is left".
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
-use skep_control::core::gateway::{is_exposed, no_network};
-use skep_control::model::{ExposedItem, Items, v4, v6};
-use skep_ingress::feed::{Backend, Certificate, Challenge, Exposed, Feed};
+use skep_control::core::gateway::no_network;
+use skep_control::model::{HostItem, Items, OnHost, v4, v6};
+use skep_ingress::feed::{Backend, Certificate, Challenge, Exposed, Feed, Host, Hosts};
 
 use crate::network::core::records::Local;
 
@@ -13,28 +14,31 @@ use crate::network::core::records::Local;
 /// `None`: this node has no task of the gateway.
 pub fn told(items: &Items, locals: &BTreeMap<String, Local>) -> Option<Feed> {
     let gateway = items.gateways.values().next()?;
-    let plugged = plugged(items, &gateway.service_id, locals);
-    let mut tasks = tasks(items);
+    let reach = Reach {
+        items,
+        plugged: plugged(items, &gateway.service_id, locals),
+        endpoints: endpoints(items),
+    };
     let services = items.exposed.values().map(|service| {
-        let obstacle = obstacle(items, service, &plugged);
-        let key = (service.service_id.as_str(), service.network_id.as_str());
-        let vips = items
-            .services
-            .get(&format!("{}/{}", service.network_id, service.service_id));
+        let (id, network) = (service.service_id.as_str(), service.network_id.as_str());
+        let (tasks, obstacle) = match &service.on_host {
+            Some(on_host) => (on_nodes(on_host), on_host.obstacle.clone()),
+            None => (reach.tasks(id, network), reach.obstacle(&service.name, network)),
+        };
         Exposed {
             id: service.service_id.clone(),
             name: service.name.clone(),
+            stack: service.stack.clone(),
             labels: service.labels.clone(),
-            tasks: match obstacle.is_empty() {
-                true => tasks.remove(&key).unwrap_or_default(),
-                false => Vec::new(),
-            },
-            vip: vips.and_then(|service| v4(&service.vips)).map(Into::into),
+            hosts: reach.hosts(&service.hosts),
+            tasks: if obstacle.is_empty() { tasks } else { Vec::new() },
+            vip: reach.vip(id, network),
             obstacle,
         }
     });
     Some(Feed {
         settings: gateway.labels.clone(),
+        hosts: reach.hosts(&gateway.hosts),
         services: services.collect(),
         certificates: items
             .certificates
@@ -61,52 +65,108 @@ pub fn told(items: &Items, locals: &BTreeMap<String, Local>) -> Option<Feed> {
     })
 }
 
+/// What the gateway of this node can reach.
+struct Reach<'a> {
+    items: &'a Items,
+    plugged: BTreeSet<&'a str>,
+    endpoints: BTreeMap<(&'a str, &'a str), Vec<Backend>>,
+}
+
+impl Reach<'_> {
+    fn tasks(&self, id: &str, network: &str) -> Vec<Backend> {
+        self.endpoints.get(&(id, network)).cloned().unwrap_or_default()
+    }
+
+    fn vip(&self, id: &str, network: &str) -> Option<IpAddr> {
+        let service = self.items.services.get(&format!("{network}/{id}"))?;
+        v4(&service.vips).map(Into::into)
+    }
+
+    /// Why the gateway does not reach a service on this network; empty: it does.
+    fn obstacle(&self, name: &str, network: &str) -> String {
+        if self.plugged.contains(network) {
+            return String::new();
+        }
+        if network.is_empty() {
+            return no_network(name);
+        }
+        match self.items.networks.get(network) {
+            Some(network) => format!("the gateway is about to join network {}", network.name),
+            None => format!("no address is left for the gateway on the network of service {name}"),
+        }
+    }
+
+    fn hosts(&self, hosts: &BTreeMap<String, HostItem>) -> Hosts {
+        let hosts = hosts.iter();
+        hosts
+            .map(|(name, host)| (name.clone(), self.host(host)))
+            .collect()
+    }
+
+    fn host(&self, host: &HostItem) -> Host {
+        let network = host.network_id.as_str();
+        let addresses = host.ids.iter().flat_map(|id| match self.vip(id, network) {
+            Some(vip) => vec![vip],
+            None => self.tasks(id, network).iter().map(|task| task.address).collect(),
+        });
+        let addresses: Vec<IpAddr> = addresses.collect();
+        let mut obstacle = host.obstacle.clone();
+        if obstacle.is_empty() {
+            obstacle = self.obstacle(&host.meant, network);
+        }
+        if obstacle.is_empty() && addresses.is_empty() {
+            obstacle = format!("no task of {} runs", host.meant);
+        }
+        Host {
+            meant: host.meant.clone(),
+            addresses,
+            obstacle,
+        }
+    }
+}
+
 /// Networks that a container of the gateway is on.
 fn plugged<'a>(items: &'a Items, gateway: &str, locals: &'a BTreeMap<String, Local>) -> BTreeSet<&'a str> {
+    let locals = locals.values();
+    let locals: BTreeSet<_> = locals
+        .map(|local| (local.network_id.as_str(), Some(local.address)))
+        .collect();
     let tasks = items.tasks.values().filter(|task| task.service_id == gateway);
-    let networks = tasks.flat_map(|task| &task.networks);
-    let is_there = |network_id: &str, address| {
-        let mut locals = locals.values();
-        locals.any(|local| local.network_id == network_id && Some(local.address) == address)
-    };
-    networks
-        .filter(|network| is_there(&network.network_id, v4(&network.addresses)))
+    tasks
+        .flat_map(|task| &task.networks)
+        .filter(|network| locals.contains(&(network.network_id.as_str(), v4(&network.addresses))))
         .map(|network| network.network_id.as_str())
         .collect()
 }
 
-/// Tasks that take new requests, by service and network.
-fn tasks(items: &Items) -> BTreeMap<(&str, &str), Vec<Backend>> {
-    let mut tasks: BTreeMap<_, Vec<Backend>> = BTreeMap::new();
-    let serving = items.endpoints.values().filter(|endpoint| !endpoint.draining);
-    for endpoint in serving.filter(|endpoint| !endpoint.service_id.is_empty()) {
+/// Tasks and plain containers that take new requests, by the id of their service or attachment, and by network.
+fn endpoints(items: &Items) -> BTreeMap<(&str, &str), Vec<Backend>> {
+    let mut all: BTreeMap<_, Vec<Backend>> = BTreeMap::new();
+    for endpoint in items.endpoints.values().filter(|endpoint| !endpoint.draining) {
         let address = v4(&endpoint.addresses).map(Into::into);
         let Some(address) = address.or_else(|| v6(&endpoint.addresses).map(Into::into)) else {
             continue;
         };
-        let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
-        tasks.entry(key).or_default().push(Backend {
-            task_id: endpoint.id.clone(),
-            address,
-        });
+        let id = match endpoint.service_id.as_str() {
+            "" => endpoint.id.as_str(),
+            service => service,
+        };
+        all.entry((id, endpoint.network_id.as_str()))
+            .or_default()
+            .push(Backend {
+                task_id: endpoint.id.clone(),
+                address,
+            });
     }
-    tasks
+    all
 }
 
-/// Why the gateway of this node does not reach the service; empty: it does, or is not asked to.
-fn obstacle(items: &Items, service: &ExposedItem, plugged: &BTreeSet<&str>) -> String {
-    let (name, network) = (&service.name, service.network_id.as_str());
-    if !is_exposed(&service.labels) || plugged.contains(network) {
-        return String::new();
-    }
-    if network.is_empty() {
-        return no_network(name);
-    }
-    let network_name = items.networks.get(network).map(|network| &network.name);
-    match network_name {
-        Some(network) => format!("the gateway is about to join network {network}"),
-        None => format!("no address is left for the gateway on the network of service {name}"),
-    }
+fn on_nodes(on_host: &OnHost) -> Vec<Backend> {
+    let tasks = on_host.tasks.iter().map(|task| Backend {
+        task_id: task.task_id.clone(),
+        address: task.address.ip(),
+    });
+    tasks.collect()
 }
 
 #[cfg(test)]
@@ -123,12 +183,22 @@ mod tests {
         let mut items = Items::of(GatewayItem {
             service_id: "gate".into(),
             labels: Labels::from([("skep.gateway.email".into(), "ops@example.com".into())]),
+            hosts: BTreeMap::from([(
+                "auth".into(),
+                HostItem {
+                    network_id: "app".into(),
+                    ids: vec!["web".into()],
+                    meant: "shop_web".into(),
+                    obstacle: String::new(),
+                },
+            )]),
         });
         items.put(ExposedItem {
             service_id: "web".into(),
             name: "shop_web".into(),
             labels: Labels::from([("traefik.enable".into(), "true".into())]),
             network_id: "app".into(),
+            ..ExposedItem::default()
         });
         items.put(TaskItem {
             id: "gate.1".into(),
@@ -187,5 +257,21 @@ mod tests {
         let feed = told(&items(), &BTreeMap::new()).unwrap();
         assert!(feed.services[0].tasks.is_empty());
         assert!(!feed.services[0].obstacle.is_empty());
+        assert!(!feed.hosts["auth"].obstacle.is_empty());
+    }
+
+    #[test]
+    fn a_host_name_leads_to_the_virtual_ip_or_else_to_the_tasks() {
+        let addresses = |items: &Items| told(items, &plugged()).unwrap().hosts["auth"].addresses.clone();
+        let mut items = items();
+        assert_eq!(addresses(&items), [IpAddr::from([10, 0, 1, 3])]);
+        let vip = IpAddr::from([10, 0, 1, 2]);
+        items.put(ServiceItem {
+            service_id: "web".into(),
+            network_id: "app".into(),
+            vips: vec![vip.into()],
+            ..ServiceItem::default()
+        });
+        assert_eq!(addresses(&items), [vip]);
     }
 }

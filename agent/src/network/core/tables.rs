@@ -122,6 +122,16 @@ pub fn visible(inputs: &Inputs<'_>) -> Items {
         let reachable = inputs.is_reachable(endpoint);
         endpoint.draining |= !reachable;
     }
+    for on_host in items
+        .exposed
+        .values_mut()
+        .filter_map(|service| service.on_host.as_mut())
+    {
+        let tasks = &mut on_host.tasks;
+        tasks.retain(|task| {
+            inputs.is_alive(task.node_index) && !inputs.is_withdrawn(task.node_index, &task.task_id)
+        });
+    }
     items
 }
 

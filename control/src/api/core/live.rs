@@ -12,7 +12,7 @@ use super::shape::service::status_of;
 use crate::core::address::overlaps;
 use crate::core::dirty::is_up_to_date;
 use crate::core::encryption::is_encrypted;
-use crate::core::gateway::is_exposed;
+use crate::core::gateway::{is_exposed, is_strict};
 use crate::core::ingress::bare_text;
 use crate::core::state::{ClusterState, Place, has_ended, is_wanted, node_name, place_of};
 use crate::model::*;
@@ -154,14 +154,15 @@ fn services(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
     for task in state.tasks.values() {
         tasks.entry(&task.service_id).or_default().push(task);
     }
+    let is_strict = is_strict(state);
     let services = state.services.values();
     services.map(move |one| {
         let own = tasks.get(one.id.as_str()).map_or(&[][..], Vec::as_slice);
-        (one.id.as_str(), service(state, one, own))
+        (one.id.as_str(), service(state, one, own, is_strict))
     })
 }
 
-fn service(state: &ClusterState, service: &Service, tasks: &[&Task]) -> Value {
+fn service(state: &ClusterState, service: &Service, tasks: &[&Task], is_strict: bool) -> Value {
     let spec = &service.spec;
     let status = status_of(service, tasks.iter().copied());
     let ports = service.ports.iter().map(|port| {
@@ -185,7 +186,7 @@ fn service(state: &ClusterState, service: &Service, tasks: &[&Task]) -> Value {
         "update": service.update_status.as_ref().map(|status| update(state, service, status, tasks)),
         "ports": ports.collect::<Vec<_>>(),
         "networks": networks.map(|network| &network.target).collect::<Vec<_>>(),
-        "hosts": hosts(spec),
+        "hosts": hosts(spec, is_strict),
     })
 }
 
@@ -223,8 +224,8 @@ fn bare_image(image: &str) -> &str {
 }
 
 /// Names by which the gateway leads to the service, as its labels say.
-fn hosts(spec: &ServiceSpec) -> Vec<&str> {
-    if !is_exposed(&spec.labels) {
+fn hosts(spec: &ServiceSpec, is_strict: bool) -> Vec<&str> {
+    if !is_exposed(&spec.labels, is_strict) {
         return Vec::new();
     }
     let rules = spec.labels.iter().filter(|(key, _)| key.ends_with(".rule"));

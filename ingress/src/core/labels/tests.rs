@@ -75,7 +75,8 @@ fn nobody_is_exposed_who_did_not_ask() {
     assert_eq!(exposure(&[]), Exposure::No);
     assert_eq!(exposure(&["skep.drain=5s", "com.example=1"]), Exposure::No);
     assert_eq!(exposure(&["traefik.enable=false", rule]), Exposure::No);
-    assert_eq!(exposure(&[rule]), Exposure::Forgotten);
+    assert_eq!(exposure(&[rule]), Exposure::Implied);
+    assert_eq!(exposure(&["traefik.enabled=false", rule]), Exposure::Forgotten);
     assert_eq!(exposure(&["traefik.enable=yes", rule]), Exposure::Forgotten);
     assert_eq!(exposure(&["traefik.enable=True", rule]), Exposure::Yes);
     assert_eq!(
@@ -87,7 +88,6 @@ fn nobody_is_exposed_who_did_not_ask() {
         problems(&read_lines(&["traefik.enable=false", "traefik.http.rooters.a=b"])).is_empty(),
         "nobody asked"
     );
-    assert_eq!(read_lines(&[rule]).problems[0].instead, ["traefik.enable=true"]);
 }
 
 #[test]

@@ -7,11 +7,12 @@ use http::header::{self, CONNECTION, HOST, HeaderName, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use regex::Regex;
 
-use super::{Flow, Middleware, Pass, Passed, header_name, header_value};
+use super::{Bound, Flow, Middleware, Pass, Passed, Scope, header_name, header_value};
 use crate::core::labels::Options;
 use crate::core::pattern;
 use crate::core::request::{Answer, HeaderEdit, Question, Reply};
 use crate::core::settings::Settings;
+use crate::feed::Host;
 
 /// Of one connection or one body only, so the service gets none of them, and the client none from its answer.
 const HOP: [HeaderName; 9] = [
@@ -26,9 +27,11 @@ const HOP: [HeaderName; 9] = [
     HeaderName::from_static("proxy-connection"),
 ];
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct ForwardAuth {
     address: Uri,
+    /// See [`Question::host`].
+    host: Option<Arc<Host>>,
     /// That the service gets. Empty: all.
     request_headers: Vec<HeaderName>,
     /// Of its answer, for the router's own service.
@@ -66,6 +69,7 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         .filter(|text| !text.is_empty());
     Ok(Arc::new(ForwardAuth {
         address,
+        host: None,
         request_headers: names("authrequestheaders")?,
         response_headers: names("authresponseheaders")?,
         // In Traefik, names of headers are written like `X-Auth-User` when they are compared; here, like `x-auth-user`.
@@ -127,6 +131,25 @@ impl Middleware for ForwardAuth {
     fn guards(&self) -> bool {
         true
     }
+
+    fn bind(&self, scope: &Scope<'_>) -> Option<Result<Bound, String>> {
+        let name = self.address.host()?.to_ascii_lowercase();
+        let host = scope.hosts.get(&name);
+        if let Some(host) = host.filter(|host| !host.obstacle.is_empty()) {
+            return Some(Err(host.obstacle.clone()));
+        }
+        let is_doubtful = host.is_none() && !name.contains(['.', ':']);
+        Some(Ok(Bound {
+            meaning: host.map(|host| host.meant.clone()).unwrap_or_default(),
+            warning: is_doubtful.then(|| {
+                format!("no service has the name `{name}`, so the gateway looks for it outside of the swarm")
+            }),
+            middleware: Arc::new(ForwardAuth {
+                host: host.cloned().map(Arc::new),
+                ..self.clone()
+            }),
+        }))
+    }
 }
 
 impl ForwardAuth {
@@ -184,6 +207,7 @@ impl ForwardAuth {
         Question {
             method,
             uri: self.address.clone(),
+            host: self.host.clone(),
             headers,
         }
     }

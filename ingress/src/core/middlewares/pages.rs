@@ -3,12 +3,12 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::{Flow, Middleware, Pass, Passed};
+use super::{Bound, Flow, Middleware, Pass, Passed, Scope};
 use crate::core::chain::Page;
 use crate::core::labels::{Options, plain};
 use crate::core::settings::Settings;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Pages {
     statuses: Vec<RangeInclusive<u16>>,
     service: String,
@@ -58,8 +58,16 @@ impl Middleware for Pages {
         });
     }
 
-    fn service(&self) -> Option<&str> {
-        Some(&self.service)
+    fn bind(&self, scope: &Scope<'_>) -> Option<Result<Bound, String>> {
+        let bound = (scope.target)(&self.service).map(|key| Bound {
+            middleware: Arc::new(Pages {
+                service: key.clone(),
+                ..self.clone()
+            }),
+            meaning: key,
+            warning: None,
+        });
+        Some(bound)
     }
 }
 

@@ -1,129 +1,134 @@
-//! All middlewares that routers can name. Those of `Feed::settings` are what `@file` is in Traefik; the others come from the labels
-//! of services.
+//! All middlewares that labels define. Those of `Feed::settings` are what `@file` is in Traefik; the others come from the labels
+//! of services. Which of them a router's label means: `middlewares/find.rs`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::Middleware;
+use super::{Middleware, Scope};
 use crate::core::labels::{MiddlewareSpec, Options, plain};
+use crate::core::problem::{Grade, Problem};
 use crate::core::settings::Settings;
+use crate::feed::Hosts;
 
-/// Of one router, with the lists that contain them.
-const COUNT_LIMIT: usize = 100;
-
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct Shelf {
-    /// By name in lower case.
-    own: HashMap<String, Item>,
-    shared: HashMap<String, Item>,
+    pub items: Vec<Item>,
+    /// Positions in `items`, by service and by name in lower case.
+    positions: HashMap<(String, String), usize>,
+}
+
+/// The service that has a label.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Owner<'a> {
+    /// Empty: the gateway.
+    pub service: &'a str,
+    /// Empty: the service is in no stack.
+    pub stack: &'a str,
+}
+
+/// A middleware in the labels of one service.
+#[derive(Clone, Copy, Debug)]
+pub struct Definition<'a> {
+    pub owner: Owner<'a>,
+    pub hosts: &'a Hosts,
+    pub spec: &'a Arc<MiddlewareSpec>,
+}
+
+#[derive(Debug)]
+pub struct Item {
+    service: String,
+    stack: String,
+    pub spec: Arc<MiddlewareSpec>,
+    /// Made of the labels alone. The next shelf takes it over.
+    built: Result<Kind, String>,
+    /// With the names in its labels looked up, or why no router can use the middleware.
+    pub kind: Result<Kind, String>,
+    /// See [`super::Bound::meaning`].
+    pub meaning: String,
 }
 
 #[derive(Clone, Debug)]
-struct Item {
-    spec: Arc<MiddlewareSpec>,
-    /// Or why no router can use it.
-    kind: Result<Kind, String>,
-}
-
-#[derive(Clone, Debug)]
-enum Kind {
+pub enum Kind {
     One(Arc<dyn Middleware>),
     /// `chain.middlewares`
     List(Vec<String>),
 }
 
 impl Shelf {
-    /// `shared` with the names of their services. What is unchanged is taken from `former`, with all it counts and remembers.
-    /// Gives back what is wrong, with the label and the service.
+    /// Unchanged middlewares are taken from `former`, with all that they count and remember. `target` finds the key of a target by
+    /// its name and by the stack that names it.
     pub fn new(
-        own: &[Arc<MiddlewareSpec>],
-        shared: &[(&str, &Arc<MiddlewareSpec>)],
+        definitions: &[Definition<'_>],
         settings: &Settings,
+        target: &dyn Fn(&str, &str) -> Result<String, String>,
         former: Option<&Shelf>,
-    ) -> (Shelf, Vec<(String, String, String)>) {
+    ) -> (Shelf, Vec<Problem>) {
         let mut shelf = Shelf::default();
-        let mut errors = Vec::new();
-        let own = own.iter().map(|spec| ("", spec, true));
-        let mut owners: HashMap<(String, bool), &str> = HashMap::new();
-        for (service, spec, is_own) in
-            own.chain(shared.iter().map(|(service, spec)| (*service, *spec, false)))
-        {
+        let mut problems = Vec::new();
+        for Definition { owner, hosts, spec } in definitions.iter().copied() {
             let name = plain(&spec.name);
-            let before = former.and_then(|former| former.shelf(is_own).get(&name));
-            let items = if is_own { &mut shelf.own } else { &mut shelf.shared };
-            if let Some(item) = items.get_mut(&name) {
-                // As in Traefik, two that differ are none.
-                if item.spec.fields != spec.fields && item.kind.is_ok() {
-                    let first = owners.get(&(name, is_own)).copied().unwrap_or_default();
-                    let text =
-                        format!("the services `{first}` and `{service}` define it with different labels");
-                    errors.push((spec.label.clone(), service.to_string(), text.clone()));
-                    item.kind = Err(text);
-                }
-                continue;
-            }
-            let same = before.filter(|item| item.spec.fields == spec.fields && item.kind.is_ok());
-            let kind = same.map_or_else(|| build(spec, settings), |item| item.kind.clone());
-            if let Err(error) = &kind {
-                errors.push((spec.label.clone(), service.to_string(), error.clone()));
-            }
-            items.insert(
-                name.clone(),
-                Item {
-                    spec: Arc::clone(spec),
-                    kind,
-                },
-            );
-            owners.insert((name, is_own), service);
+            let before = former.and_then(|former| former.items.get(former.position(owner.service, &name)?));
+            let same =
+                before.filter(|item| item.spec.fields == spec.fields && item.spec.refused == spec.refused);
+            let built = same.map_or_else(|| build(spec, settings), |item| item.built.clone());
+            let mut item = Item {
+                service: owner.service.to_string(),
+                stack: owner.stack.to_string(),
+                spec: Arc::clone(spec),
+                kind: built.clone(),
+                built,
+                meaning: String::new(),
+            };
+            let warning = item.bind(&Scope {
+                hosts,
+                target: &|name| target(name, owner.stack),
+            });
+            let error = item.built.as_ref().err().map(|text| (Grade::Error, text.clone()));
+            let found = error.or(warning.map(|text| (Grade::Warning, text)));
+            problems.extend(found.map(|(grade, text)| Problem {
+                service: item.service.clone(),
+                ..Problem::new(grade, &spec.label, text)
+            }));
+            shelf
+                .positions
+                .insert((item.service.clone(), name), shelf.items.len());
+            shelf.items.push(item);
         }
-        (shelf, errors)
+        (shelf, problems)
     }
 
-    /// The middlewares with these names, in order, as in the label `middlewares` of a router.
-    ///
-    /// # Errors
-    /// Which one is missing or wrong, for users. Then the router must not let anybody pass.
-    pub fn take(&self, names: &[String]) -> Result<Vec<Arc<dyn Middleware>>, String> {
-        let mut taken = Vec::new();
-        // With the lists that each one is in.
-        let mut open: Vec<(&String, Vec<&str>)> = names.iter().rev().map(|name| (name, Vec::new())).collect();
-        let mut count = 0;
-        while let Some((reference, lists)) = open.pop() {
-            count += 1;
-            if count > COUNT_LIMIT {
-                return Err(format!("it has more than {COUNT_LIMIT} middlewares"));
+    /// Where a service's own middleware is in `items`. `name` is in lower case.
+    pub fn position(&self, service: &str, name: &str) -> Option<usize> {
+        self.positions
+            .get(&(service.to_string(), name.to_string()))
+            .copied()
+    }
+}
+
+impl Item {
+    pub fn owner(&self) -> Owner<'_> {
+        Owner {
+            service: &self.service,
+            stack: &self.stack,
+        }
+    }
+
+    /// Looks up the names in the middleware's labels. Returns a warning for users, if there is one.
+    fn bind(&mut self, scope: &Scope<'_>) -> Option<String> {
+        let Ok(Kind::One(middleware)) = &self.built else {
+            return None;
+        };
+        match middleware.bind(scope)? {
+            Ok(bound) => {
+                self.kind = Ok(Kind::One(bound.middleware));
+                self.meaning = bound.meaning;
+                bound.warning
             }
-            let item = self
-                .find(reference)
-                .ok_or_else(|| format!("there is no middleware `{reference}`"))?;
-            match &item.kind {
-                Err(error) => return Err(format!("its middleware `{reference}` is wrong: {error}")),
-                Ok(Kind::One(middleware)) => taken.push(Arc::clone(middleware)),
-                Ok(Kind::List(_)) if lists.contains(&item.spec.label.as_str()) => {
-                    return Err(format!("its middleware `{reference}` contains itself"));
-                }
-                Ok(Kind::List(names)) => {
-                    let lists: Vec<&str> = lists.into_iter().chain([item.spec.label.as_str()]).collect();
-                    open.extend(names.iter().rev().map(|name| (name, lists.clone())));
-                }
+            Err(error) => {
+                self.kind = Err(error);
+                None
             }
         }
-        Ok(taken)
-    }
-
-    /// `auth` and `auth@swarm` mean a service's before the gateway's own, `auth@file` the other way round. Either will do: in Traefik,
-    /// where a middleware is defined is part of its name.
-    fn find(&self, reference: &str) -> Option<&Item> {
-        let name = &plain(reference);
-        let place = reference.split_once('@').map_or("", |(_, place)| place.trim());
-        let is_shared = matches!(place, "" | "swarm" | "docker");
-        self.shelf(!is_shared)
-            .get(name)
-            .or_else(|| self.shelf(is_shared).get(name))
-    }
-
-    fn shelf(&self, is_own: bool) -> &HashMap<String, Item> {
-        if is_own { &self.own } else { &self.shared }
     }
 }
 

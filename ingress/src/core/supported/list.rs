@@ -15,7 +15,7 @@ const fn label(key: &'static str, support: Support, example: &'static str, remar
 /// In the order of `docs/gateway.md`.
 #[rustfmt::skip]
 pub const LABELS: &[Label] = &[
-    label("enable", Yes, "true", "A service is reachable only with this, or with a label `skep.http...`"),
+    label("enable", Yes, "true", "`false` closes the service, unless it has labels `skep.http...`. `true` is needed if no label names a router, or if the gateway is strict"),
     label("constraint-label", Yes, "public", "If `skep.gateway.constraint` is set, only services with its value are served"),
     label("swarm.network", Partly, "web", "The gateway joins the networks that it needs by itself"),
     label("docker.network", Partly, "web", "The gateway joins the networks that it needs by itself"),
@@ -85,7 +85,7 @@ pub const LABELS: &[Label] = &[
     label("http.middlewares.*.errors.query", Yes, "/{status}.html", ""),
     label("http.middlewares.*.errors.statusrewrites.*", Partly, "404", "Ignored: the client gets the service's status"),
     label("http.middlewares.*.errors.errorrequestheaders", Partly, "Accept", "Ignored"),
-    label("http.middlewares.*.forwardauth.address", Yes, "http://auth:9091/verify", ""),
+    label("http.middlewares.*.forwardauth.address", Yes, "http://auth:9091/verify", "The name is looked up on the networks of the service that has the label"),
     label("http.middlewares.*.forwardauth.trustforwardheader", Partly, "true", "Not needed: headers of trusted proxies count, others do not"),
     label("http.middlewares.*.forwardauth.authresponseheaders", Yes, "X-User, X-Groups", ""),
     label("http.middlewares.*.forwardauth.authresponseheadersregex", Yes, "^X-Auth-", ""),
@@ -185,10 +185,14 @@ pub const LABELS: &[Label] = &[
     label("tls.**", No, "", "Certificates are settings of the gateway"),
     label("skep.gateway.entrypoints", Yes, "internal=none,public=https", "On the gateway. What other names of entry points mean: `http`, `https` or `none`"),
     label("skep.gateway.constraint", Yes, "public", "On the gateway. See `traefik.constraint-label`"),
+    label("skep.gateway.strict", Yes, "true", "On the gateway. `true`: only services with `traefik.enable=true` or `skep.http...` are served"),
     label("skep.gateway.redirect", Yes, "false", "On the gateway. `false`: requests over HTTP are not redirected to routers with TLS"),
     label("skep.gateway.https-port", Yes, "8443", "On the gateway. The port that redirects lead to, if it is not 443"),
     label("skep.gateway.trusted-ips", Yes, "10.0.0.0/8", "On the gateway. Proxies in front of it, whose forwarding headers count"),
     label("skep.gateway.access-log", Yes, "json", "On the gateway. `json` or `off`"),
+    label("skep.gateway.acme", Yes, "staging", "On the gateway. Where certificates are ordered: `on`, `staging`, `off`, or the address of a server's directory"),
+    label("skep.gateway.acme-ca", Yes, "company-ca", "On the gateway. A config with the root certificate of that server"),
+    label("skep.gateway.email", Yes, "ops@example.com", "On the gateway. Where that server sends its warnings"),
     label("port", V1, "", ""),
     label("protocol", V1, "", ""),
     label("weight", V1, "", ""),

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use super::Table;
 use super::index::{Index, Route};
 use super::link::{Linker, State};
-use super::merge::{self, Defined, Served};
+use super::merge::{self, Served, Targets};
 use crate::core::labels::{self, Asked, Exposure, RouterSpec};
-use crate::core::middlewares::shelf::Shelf;
+use crate::core::middlewares::find::Finder;
+use crate::core::middlewares::shelf::{Definition, Owner, Shelf};
 use crate::core::problem::{Grade, Problem};
 use crate::core::settings::{Ports, Settings};
 use crate::feed::{Exposed, Feed};
@@ -40,6 +41,12 @@ struct Read {
 pub struct Listed {
     /// Of the swarm.
     pub service: String,
+    /// Empty: the service is in no stack.
+    pub stack: String,
+    /// The service has neither `traefik.enable` nor `skep.http.*`.
+    pub is_implied: bool,
+    /// Another service has a different router with the same name.
+    pub has_conflict: bool,
     pub spec: Arc<RouterSpec>,
     pub ports: Ports,
     pub state: State,
@@ -70,28 +77,27 @@ pub fn build(feed: &Feed, former: Option<&Table>) -> Table {
     for one in &left {
         memory.list_left(one);
     }
-    memory.fill_shelf(feed, &served, &left, former_memory);
-    let targets = merge::targets(&served, |name| former?.targets.get(name).cloned());
+    let targets = Targets::new(&served, |key| former?.targets.get(key).cloned());
+    let shelf = memory.new_shelf(feed, &served, &left, &targets, former_memory);
     let meters = former.map(|table| Arc::clone(&table.meters)).unwrap_or_default();
+    let trusted = memory.settings.trusted.clone();
+    let mut linker = Linker {
+        finder: Finder::new(&shelf),
+        targets: &targets,
+        trusted: &trusted,
+        meters: &meters,
+    };
     let mut routes = Vec::new();
-    for Defined { one, spec, conflict } in merge::routers(&served) {
-        let ports = memory.ports(spec);
-        let linker = Linker {
-            shelf: &memory.shelf,
-            targets: &targets,
-            trusted: &memory.settings.trusted,
-            meters: &meters,
-        };
-        let (router, state) = linker.link(spec, &one.service.name, conflict, &ports);
-        routes.extend(router.map(|router| Route::new(router, Arc::clone(spec), &ports)));
-        memory.list(one.service, spec, state);
+    for defined in merge::routers(&served) {
+        let ports = memory.ports(defined.spec);
+        let (router, state) = linker.link(&defined, &ports);
+        routes.extend(router.map(|router| Route::new(router, Arc::clone(defined.spec), &ports)));
+        memory.list(defined.owners[0], defined.spec, state, defined.conflict.is_some());
     }
+    memory.shelf = shelf;
     Table {
         index: Index::new(routes),
-        targets: targets
-            .into_iter()
-            .map(|(name, merged)| (name, merged.target))
-            .collect(),
+        targets: targets.by_key(),
         build: memory,
         meters,
     }
@@ -121,66 +127,87 @@ impl Memory {
 
     /// Why the whole service is not served.
     fn refusal(&self, one: &Served<'_>) -> Option<String> {
-        match (&self.settings.constraint, one.asked.exposure) {
-            (_, Exposure::No) => Some(String::new()),
-            (_, Exposure::Forgotten) => Some("its service has no label traefik.enable=true".to_string()),
-            (Some(wanted), _) if one.asked.constraint.as_ref() != Some(wanted) => Some(format!(
-                "its service has no label traefik.constraint-label={wanted}"
-            )),
-            _ => None,
+        let not_enabled = || Some("its service has no label traefik.enable=true".to_string());
+        match one.asked.exposure {
+            Exposure::No => Some(String::new()),
+            Exposure::Forgotten => not_enabled(),
+            Exposure::Implied if self.settings.is_strict => not_enabled(),
+            Exposure::Implied | Exposure::Yes => self
+                .unmet_constraint(one)
+                .map(|wanted| format!("its service has no label traefik.constraint-label={wanted}")),
         }
+    }
+
+    fn unmet_constraint(&self, one: &Served<'_>) -> Option<&String> {
+        let wanted = self.settings.constraint.as_ref();
+        wanted.filter(|wanted| one.asked.constraint.as_ref() != Some(*wanted))
     }
 
     fn list_left(&mut self, one: &Served<'_>) {
         let reason = self.refusal(one).unwrap_or_default();
         if !reason.is_empty() {
             for spec in &one.asked.routers {
-                self.list(one.service, spec, State::NotServed(reason.clone()));
+                self.list(one.owner(), spec, State::NotServed(reason.clone()), false);
             }
+        }
+        if one.asked.exposure == Exposure::Implied && self.settings.is_strict {
+            let text = "is missing, and the gateway is strict. 'skep gateway on --strict=false' serves all services whose labels name a router";
+            let problem = Problem::new(Grade::Error, "traefik.enable", text);
+            self.problems.push(Problem {
+                service: one.service.name.clone(),
+                ..problem.instead(["traefik.enable=true".to_string()])
+            });
         }
     }
 
-    fn list(&mut self, service: &Exposed, spec: &Arc<RouterSpec>, state: State) {
+    fn list(&mut self, owner: Owner<'_>, spec: &Arc<RouterSpec>, state: State, has_conflict: bool) {
+        let read = self.read.get(owner.service);
         self.listed.push(Listed {
-            service: service.name.clone(),
+            service: owner.service.to_string(),
+            stack: owner.stack.to_string(),
+            is_implied: read.is_some_and(|read| read.asked.exposure == Exposure::Implied),
+            has_conflict,
             spec: Arc::clone(spec),
             ports: self.ports(spec),
             state,
         });
     }
 
-    /// A service that is not served can still define middlewares for others, with our own labels.
-    fn fill_shelf(
+    /// A service without a route can still define middlewares for others: with our own labels, or with Traefik's if the gateway is
+    /// not strict.
+    fn new_shelf(
         &mut self,
         feed: &Feed,
         served: &[Served<'_>],
         left: &[Served<'_>],
+        targets: &Targets<'_>,
         former: Option<&Memory>,
-    ) {
+    ) -> Shelf {
         let own = labels::sort(&feed.settings);
         self.problems.extend(own.problems);
-        let is_ours = |spec: &labels::MiddlewareSpec| spec.label.to_lowercase().starts_with("skep.");
-        let others = left
-            .iter()
-            .flat_map(Served::middlewares)
-            .filter(|(_, spec)| is_ours(spec));
-        let specs = served.iter().flat_map(Served::middlewares).chain(others);
+        let own = own.middlewares.iter().map(|spec| Definition {
+            owner: Owner::default(),
+            hosts: &feed.hosts,
+            spec,
+        });
+        let mut definitions: Vec<Definition<'_>> = own.collect();
+        definitions.extend(served.iter().flat_map(Served::middlewares));
+        for one in left {
+            let all_count =
+                !self.settings.is_strict && !one.asked.is_disabled && self.unmet_constraint(one).is_none();
+            let counts = |definition: &Definition<'_>| {
+                all_count || definition.spec.label.to_lowercase().starts_with("skep.")
+            };
+            definitions.extend(one.middlewares().filter(counts));
+        }
         // Some middlewares are made with settings in mind.
         let former = former
             .filter(|former| former.settings == self.settings)
             .map(|former| &former.shelf);
-        let (shelf, errors) = Shelf::new(
-            &own.middlewares,
-            &specs.collect::<Vec<_>>(),
-            &self.settings,
-            former,
-        );
-        self.shelf = shelf;
-        let problems = errors.into_iter().map(|(label, service, text)| Problem {
-            service,
-            ..Problem::new(Grade::Error, label, text)
-        });
+        let target = |name: &str, stack: &str| targets.key(name, stack);
+        let (shelf, problems) = Shelf::new(&definitions, &self.settings, &target, former);
         self.problems.extend(problems);
+        shelf
     }
 
     /// A router with TLS takes only HTTPS. One without TLS that names no entry points takes only HTTP: in Traefik, it does not compete

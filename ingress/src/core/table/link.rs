@@ -3,16 +3,16 @@
 //! What Traefik would drop, as when two services define one name differently, is not there, and other routers get its requests. But a
 //! router that guards its service keeps its place and answers 503: otherwise, a fault in its labels would open what it guards.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::merge::Merged;
+use super::merge::{Defined, Merged, Targets};
 use super::{Router, Scheme, Target};
 use crate::core::chain::Chain;
-use crate::core::labels::{Link, RouterSpec, plain};
+use crate::core::labels::{Link, RouterSpec};
 use crate::core::meter::Meters;
 use crate::core::middlewares::Middleware;
-use crate::core::middlewares::shelf::Shelf;
+use crate::core::middlewares::find::Finder;
+use crate::core::middlewares::shelf::Owner;
 use crate::core::settings::{Ports, Trusted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,21 +26,20 @@ pub enum State {
 
 #[derive(Debug)]
 pub struct Linker<'a> {
-    pub shelf: &'a Shelf,
-    pub targets: &'a BTreeMap<String, Merged>,
+    pub finder: Finder<'a>,
+    pub targets: &'a Targets<'a>,
     pub trusted: &'a Trusted,
     pub meters: &'a Meters,
 }
 
-impl Linker<'_> {
-    /// `service` is the name of the one that defines it. No router: it is not there.
-    pub fn link(
-        &self,
-        spec: &RouterSpec,
-        service: &str,
-        conflict: Option<String>,
-        ports: &Ports,
-    ) -> (Option<Router>, State) {
+impl<'a> Linker<'a> {
+    /// No router: it is not there.
+    pub fn link(&mut self, defined: &Defined<'a>, ports: &Ports) -> (Option<Router>, State) {
+        let Defined {
+            owners,
+            spec,
+            conflict,
+        } = defined;
         if let Err(error) = &spec.rule {
             return (None, State::NotServed(error.clone()));
         }
@@ -51,7 +50,7 @@ impl Linker<'_> {
             );
             return (None, State::NotServed(text));
         }
-        let middlewares = self.middlewares(spec);
+        let middlewares = self.middlewares(spec, owners);
         let guards = middlewares
             .as_ref()
             .map_or(true, |all| all.iter().any(|middleware| middleware.guards()));
@@ -59,18 +58,18 @@ impl Linker<'_> {
         let redirects = middlewares
             .as_ref()
             .is_ok_and(|all| all.iter().any(|middleware| middleware.redirects()));
-        let (target, fault) = match self.target(&spec.service) {
-            Ok(merged) => (Some(Arc::clone(&merged.target)), merged.obstacle.clone()),
+        let (target, fault) = match self.target(&spec.service, owners) {
+            Ok(merged) => (Some(merged.target), merged.obstacle),
             Err(fault) => (None, Some(fault)),
         };
         let is_dropped = conflict.is_some() || target.is_none();
-        let fault = conflict.or_else(|| fault.filter(|_| !redirects));
+        let fault = conflict.clone().or_else(|| fault.filter(|_| !redirects));
         let closed = match (&middlewares, fault) {
             (Err(error), _) => Some(error.clone()),
             (_, Some(fault)) if is_dropped && !guards => return (None, State::NotServed(fault)),
             (_, fault) => fault,
         };
-        let target = target.unwrap_or_else(|| Arc::new(nowhere(service)));
+        let target = target.unwrap_or_else(|| Arc::new(nowhere(owners[0].service)));
         let router = Router {
             name: spec.name.clone(),
             meter: self.meters.of(&spec.name, &target.service),
@@ -86,19 +85,18 @@ impl Linker<'_> {
 
     /// # Errors
     /// Why the router must stay closed.
-    fn middlewares(&self, spec: &RouterSpec) -> Result<Vec<Arc<dyn Middleware>>, String> {
+    fn middlewares(
+        &mut self,
+        spec: &RouterSpec,
+        owners: &[Owner<'a>],
+    ) -> Result<Vec<Arc<dyn Middleware>>, String> {
         if let Some(reason) = &spec.refused {
             return Err(reason.clone());
         }
-        let middlewares = self.shelf.take(&spec.middlewares)?;
-        let pages = middlewares.iter().filter_map(|middleware| middleware.service());
-        match pages.into_iter().find(|name| !self.targets.contains_key(*name)) {
-            Some(name) => Err(format!("there is no service `{name}` for its error pages")),
-            None => Ok(middlewares),
-        }
+        self.finder.take(&spec.middlewares, owners)
     }
 
-    fn target(&self, link: &Link) -> Result<&Merged, String> {
+    fn target(&self, link: &Link, owners: &[Owner<'_>]) -> Result<Merged, String> {
         match link {
             Link::Unclear => Err(
                 "its service has several ports: write which one is meant into the label `service`"
@@ -107,10 +105,7 @@ impl Linker<'_> {
             Link::To(name) if name.to_lowercase().ends_with("@internal") => Err(format!(
                 "`{name}` is a part of Traefik, and not needed with this gateway"
             )),
-            Link::To(name) => self
-                .targets
-                .get(&plain(name))
-                .ok_or_else(|| format!("there is no service `{name}`")),
+            Link::To(name) => self.targets.of_router(name, owners),
         }
     }
 }

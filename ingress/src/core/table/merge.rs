@@ -1,11 +1,15 @@
-//! Names that several services define. As in Traefik (`pkg/provider/merge.go`), equal definitions are one: the tasks of services with
-//! the same load balancer are put together. Different ones are none, and users are told.
+//! Names of routers and targets that several services define. As in Traefik (`pkg/provider/merge.go`), equal definitions are one, and
+//! different ones are none.
+//!
+//! Unlike in Traefik, the name of a target belongs to its stack. Two stacks that both call their target `web` share tasks only for a
+//! router that both of them define.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use super::Target;
-use crate::core::labels::{Asked, MiddlewareSpec, RouterSpec, TargetSpec, plain};
+use crate::core::labels::{Asked, RouterSpec, TargetSpec, plain};
+use crate::core::middlewares::shelf::{Definition, Owner};
 use crate::feed::{Backend, Exposed};
 
 /// A service that is served, and what it asks for.
@@ -16,38 +20,137 @@ pub struct Served<'a> {
 }
 
 impl<'a> Served<'a> {
-    /// With the name of the service.
-    pub fn middlewares(&self) -> impl Iterator<Item = (&'a str, &'a Arc<MiddlewareSpec>)> + use<'a> {
-        let Served { service, asked } = *self;
-        asked.middlewares.iter().map(|spec| (service.name.as_str(), spec))
+    pub fn owner(&self) -> Owner<'a> {
+        Owner {
+            service: &self.service.name,
+            stack: &self.service.stack,
+        }
+    }
+
+    pub fn middlewares(&self) -> impl Iterator<Item = Definition<'a>> + use<'a> {
+        let (owner, hosts) = (self.owner(), &self.service.hosts);
+        let specs = self.asked.middlewares.iter();
+        specs.map(move |spec| Definition { owner, hosts, spec })
     }
 }
 
 /// A target, or why requests cannot go there.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Merged {
     pub target: Arc<Target>,
     pub obstacle: Option<String>,
 }
 
-/// By name in lower case. `former`: equal targets stay the same, so that whoever keeps something for one knows it again.
-pub fn targets(
-    served: &[Served<'_>],
-    former: impl Fn(&str) -> Option<Arc<Target>>,
-) -> BTreeMap<String, Merged> {
-    let mut groups: BTreeMap<String, Vec<(Served<'_>, &TargetSpec)>> = BTreeMap::new();
-    for one in served {
-        for spec in &one.asked.targets {
-            groups.entry(plain(&spec.name)).or_default().push((*one, spec));
+/// All targets, by name in lower case and by stack.
+#[derive(Debug)]
+pub struct Targets<'a>(BTreeMap<String, BTreeMap<&'a str, Group<'a>>>);
+
+/// The definitions of one name in one stack.
+#[derive(Debug)]
+struct Group<'a> {
+    /// For [`super::Table::target`]: the name, with the stack if other stacks have the name, too.
+    key: String,
+    definitions: Definitions<'a>,
+    merged: Merged,
+}
+
+type Definitions<'a> = Vec<(Served<'a>, &'a TargetSpec)>;
+
+impl<'a> Targets<'a> {
+    /// `former` finds the last table's target by its key. A target that is unchanged is taken over.
+    pub fn new(served: &[Served<'a>], former: impl Fn(&str) -> Option<Arc<Target>>) -> Targets<'a> {
+        let mut names: BTreeMap<String, BTreeMap<&str, Definitions<'a>>> = BTreeMap::new();
+        for one in served {
+            for spec in &one.asked.targets {
+                let stacks = names.entry(plain(&spec.name)).or_default();
+                stacks.entry(one.owner().stack).or_default().push((*one, spec));
+            }
+        }
+        let names = names.into_iter().map(|(name, stacks)| {
+            let is_shared = stacks.len() > 1;
+            let groups = stacks.into_iter().map(|(stack, definitions)| {
+                // No name in a label has a dot.
+                let key = if is_shared {
+                    format!("{name}.{stack}")
+                } else {
+                    name.clone()
+                };
+                let mut merged = merge(&definitions);
+                if let Some(same) = former(&key).filter(|former| *former == merged.target) {
+                    merged.target = same;
+                }
+                (
+                    stack,
+                    Group {
+                        key,
+                        definitions,
+                        merged,
+                    },
+                )
+            });
+            let groups: BTreeMap<_, _> = groups.collect();
+            (name, groups)
+        });
+        Targets(names.collect())
+    }
+
+    /// The target that a name means in a stack: the stack's own, else the only one.
+    fn find(&self, name: &str, stack: &str) -> Result<&Group<'a>, String> {
+        let missing = || format!("there is no service `{name}`");
+        let stacks = self.0.get(&plain(name)).ok_or_else(missing)?;
+        match stacks.get(stack) {
+            Some(own) => Ok(own),
+            None if stacks.len() == 1 => stacks.values().next().ok_or_else(missing),
+            None => {
+                let services = some_names(stacks.values().map(|group| group.merged.target.service.as_str()));
+                Err(format!(
+                    "the name `{name}` is ambiguous: the services {services} of other stacks define it"
+                ))
+            }
         }
     }
-    let merged = groups.into_iter().map(|(name, group)| {
-        let merged = merge(&group);
-        let same = former(&name).filter(|former| **former == *merged.target);
-        let target = same.unwrap_or(merged.target);
-        (name, Merged { target, ..merged })
-    });
-    merged.collect()
+
+    /// # Errors
+    /// The name is unknown or ambiguous.
+    pub fn key(&self, name: &str, stack: &str) -> Result<String, String> {
+        self.find(name, stack).map(|group| group.key.clone())
+    }
+
+    /// The tasks for a router that `owners` define.
+    ///
+    /// # Errors
+    /// The name is unknown or ambiguous.
+    pub fn of_router(&self, name: &str, owners: &[Owner<'_>]) -> Result<Merged, String> {
+        let mut groups = BTreeMap::new();
+        for owner in owners {
+            let group = self.find(name, owner.stack)?;
+            groups.insert(&group.key, group);
+        }
+        let groups: Vec<&Group<'_>> = groups.into_values().collect();
+        if let [group] = groups[..] {
+            return Ok(group.merged.clone());
+        }
+        let all = groups.iter().flat_map(|group| group.definitions.iter().copied());
+        Ok(merge(&all.collect::<Vec<_>>()))
+    }
+
+    pub fn by_key(&self) -> HashMap<String, Arc<Target>> {
+        let groups = self.0.values().flat_map(BTreeMap::values);
+        groups
+            .map(|group| (group.key.clone(), Arc::clone(&group.merged.target)))
+            .collect()
+    }
+}
+
+/// For a sentence. A thousand stacks may have the same name in their labels.
+fn some_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
+    const SHOWN: usize = 3;
+    let others = names.len().saturating_sub(SHOWN);
+    let shown = names.take(SHOWN).map(|name| format!("`{name}`"));
+    let words: Vec<String> = shown
+        .chain((others > 0).then(|| format!("{others} more")))
+        .collect();
+    words.join(" and ")
 }
 
 /// Definitions with one name. There is at least one.
@@ -111,10 +214,11 @@ fn backends(one: Served<'_>) -> Vec<Backend> {
     }
 }
 
-/// A router, with a service that defines it.
+/// A router, with the services that define it in the same way.
 #[derive(Debug)]
 pub struct Defined<'a> {
-    pub one: Served<'a>,
+    /// There is at least one.
+    pub owners: Vec<Owner<'a>>,
     pub spec: &'a Arc<RouterSpec>,
     /// Other services define it in another way.
     pub conflict: Option<String>,
@@ -122,31 +226,34 @@ pub struct Defined<'a> {
 
 /// Each router once, unless services define it differently.
 pub fn routers<'a>(served: &[Served<'a>]) -> Vec<Defined<'a>> {
-    let mut groups: BTreeMap<String, Vec<Defined<'a>>> = BTreeMap::new();
+    // By name and by rule.
+    let mut names: BTreeMap<String, BTreeMap<&str, Vec<Defined<'a>>>> = BTreeMap::new();
     for one in served {
         for spec in &one.asked.routers {
-            let group = groups.entry(plain(&spec.name)).or_default();
-            if !group.iter().any(|other| other.spec.is_like(spec)) {
-                group.push(Defined {
-                    one: *one,
+            let rules = names.entry(plain(&spec.name)).or_default();
+            let group = rules.entry(&spec.text).or_default();
+            match group.iter_mut().find(|other| other.spec.is_like(spec)) {
+                Some(other) => other.owners.push(one.owner()),
+                None => group.push(Defined {
+                    owners: vec![one.owner()],
                     spec,
                     conflict: None,
-                });
+                }),
             }
         }
     }
-    for group in groups.values_mut().filter(|group| group.len() > 1) {
-        let names: Vec<String> = group
-            .iter()
-            .map(|defined| format!("`{}`", defined.one.service.name))
-            .collect();
-        let text = format!(
-            "the services {} define it with different labels",
-            names.join(" and ")
-        );
-        for defined in group {
-            defined.conflict = Some(text.clone());
-        }
+    let mut all = Vec::new();
+    for rules in names.into_values() {
+        let mut group: Vec<Defined<'a>> = rules.into_values().flatten().collect();
+        group.sort_by_key(|defined| defined.owners[0].service);
+        let conflict = (group.len() > 1).then(|| {
+            let services = some_names(group.iter().map(|defined| defined.owners[0].service));
+            format!("the services {services} define it with different labels")
+        });
+        all.extend(group.into_iter().map(|defined| Defined {
+            conflict: conflict.clone(),
+            ..defined
+        }));
     }
-    groups.into_values().flatten().collect()
+    all
 }

@@ -1,6 +1,7 @@
 //! Which router gets a request.
 
 mod merging;
+mod names;
 mod security;
 mod stacks;
 
@@ -8,7 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::core::rule::Care;
-use crate::core::trial::{feed, get, service, way};
+use crate::core::trial::{Trial, feed, get, service, way};
 
 fn table(settings: &[&str], services: Vec<crate::feed::Exposed>) -> Table {
     Table::new(&feed(settings, services), None)
@@ -28,6 +29,19 @@ fn web(name: &str, lines: &[&str]) -> crate::feed::Exposed {
 fn state(table: &Table, router: &str) -> String {
     let found = table.listed().iter().find(|listed| listed.spec.name == router);
     found.unwrap().state.to_string()
+}
+
+/// What the middlewares of a router answer, or 200.
+fn status(table: &Table, trial: &Trial) -> u16 {
+    let request = trial.request();
+    let Way::Router(router) = table.find(&request) else {
+        panic!("nobody takes {trial:?}");
+    };
+    match router.chain.start().next(&request, crate::core::trial::moment(0)) {
+        crate::core::chain::Step::Reply(reply) => reply.status.as_u16(),
+        crate::core::chain::Step::Forward(_) => 200,
+        crate::core::chain::Step::Ask(_) => 0,
+    }
 }
 
 /// `Test_addRoutePriority` in Traefik's `pkg/muxer/http/mux_test.go`.
@@ -124,7 +138,7 @@ fn a_service_without_tasks_keeps_its_route() {
         panic!("{table:?}");
     };
     assert!(router.closed.is_none() && router.target.backends.is_empty());
-    assert_eq!(table.target("a@docker").unwrap().port, 80);
+    assert_eq!(table.target("a").unwrap().port, 80);
 }
 
 #[test]

@@ -126,6 +126,7 @@ impl Proxy {
         let question = Question {
             method: Method::GET,
             uri: uri.build().ok()?,
+            host: None,
             headers: headers.collect(),
         };
         let answer = self.gateway.asker.ask_at(address, &question).await?;

@@ -38,7 +38,7 @@ fn the_cheapest_that_is_valid_and_that_the_client_knows() {
     let of = |name: &str| {
         let (_, loaded) = all
             .known
-            .iter()
+            .values()
             .find(|(certificate, _)| certificate.name == name)
             .unwrap();
         loaded.key.clone()
@@ -60,5 +60,11 @@ fn what_stays_is_not_read_again() {
     let certificate = make("a", &PKCS_ECDSA_P256_SHA256, 2040);
     let first = load(vec![certificate.clone()], &Certificates::default());
     let second = load(vec![certificate], &first);
-    assert!(Arc::ptr_eq(&first.known[0].1, &second.known[0].1));
+    assert_eq!(first.known.len(), 1);
+    assert!(
+        first
+            .known
+            .iter()
+            .all(|(name, (_, loaded))| Arc::ptr_eq(loaded, &second.known[name].1))
+    );
 }

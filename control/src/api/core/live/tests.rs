@@ -100,12 +100,15 @@ fn of_the_past_of_a_slot_only_the_last_task_is_shown() {
 #[test]
 fn hosts_stand_in_rules() {
     let mut spec = service("web", 1).spec;
-    assert_eq!(hosts(&spec), Vec::<&str>::new());
+    assert_eq!(hosts(&spec, true), Vec::<&str>::new());
     spec.labels.insert("skep.http.port".to_string(), "80".to_string());
-    assert_eq!(hosts(&spec), ["web"]);
+    assert_eq!(hosts(&spec, true), ["web"]);
     spec.labels.insert(
         "skep.http.routers.a.rule".to_string(),
         "Host(`a.example.com`, `b.example.com`) && PathPrefix(`/x`) || Host(`c.example.com`)".to_string(),
     );
-    assert_eq!(hosts(&spec), ["a.example.com", "b.example.com", "c.example.com"]);
+    assert_eq!(
+        hosts(&spec, true),
+        ["a.example.com", "b.example.com", "c.example.com"]
+    );
 }

@@ -77,7 +77,7 @@ fn different_routers_with_one_name_are_none() {
 }
 
 #[test]
-fn different_middlewares_with_one_name_close_their_routes() {
+fn different_middlewares_with_one_name_close_the_routes_of_others() {
     let with = |name: &str, range: &str| {
         let rule = format!("routers.{name}.rule=Host(`{name}.com`)");
         let list = format!("routers.{name}.middlewares=in");
@@ -92,10 +92,17 @@ fn different_middlewares_with_one_name_close_their_routes() {
     };
     let equal = table(&[], vec![with("a", "10.0.0.0/8"), with("b", "10.0.0.0/8")]);
     assert_eq!(way(&equal, &get("http://a.com")), "a");
-    let both = table(&[], vec![with("a", "10.0.0.0/8"), with("b", "0.0.0.0/0")]);
-    assert_eq!(way(&both, &get("http://a.com")), "closed a");
-    assert_eq!(way(&both, &get("http://b.com")), "closed b");
-    assert!(state(&both, "a").contains("the services `a` and `b` define it with different labels"));
+    let third = web("c", &["routers.c.rule=Host(`c.com`)", "routers.c.middlewares=in"]);
+    let agreed = table(
+        &[],
+        vec![with("a", "10.0.0.0/8"), with("b", "10.0.0.0/8"), third.clone()],
+    );
+    assert_eq!(way(&agreed, &get("http://c.com")), "c");
+    let all = table(&[], vec![with("a", "10.0.0.0/8"), with("b", "0.0.0.0/0"), third]);
+    assert_eq!(status(&all, &get("http://a.com")), 403);
+    assert_eq!(status(&all, &get("http://b.com")), 200);
+    assert_eq!(way(&all, &get("http://c.com")), "closed c");
+    assert!(state(&all, "c").contains("the services `a` and `b` define it with different labels"));
 }
 
 #[test]

@@ -25,6 +25,39 @@ fn only_who_asks_is_reachable() {
 }
 
 #[test]
+fn a_router_is_enough_unless_the_gateway_is_strict() {
+    let rule = "traefik.http.routers.a.rule=PathPrefix(`/`)";
+    let port = "traefik.http.services.a.loadbalancer.server.port=80";
+    let with = |strict: &str, lines: &[&str]| {
+        let table = table(
+            &[&format!("skep.gateway.strict={strict}")],
+            vec![service("a", lines)],
+        );
+        (way(&table, &get("http://a/")), table.report().problems.len())
+    };
+    assert_eq!(with("false", &[rule, port]), ("a".to_string(), 0));
+    assert_eq!(with("true", &[rule, port]), (String::new(), 1));
+    assert_eq!(with("nonsense", &[rule, port]).0, "");
+    assert_eq!(with("false", &[port]).0, "", "no label names a router");
+    for label in [
+        "traefik.enable=false",
+        "traefik.enable=no",
+        "traefik.enabled=false",
+    ] {
+        assert_eq!(with("false", &[rule, port, label]).0, "", "{label}");
+    }
+    // A middleware needs no traefik.enable either.
+    let lent = |lines: &[&str]| {
+        let user = web("b", &["routers.b.middlewares=small"]);
+        let table = table(&["skep.gateway.strict=false"], vec![service("a", lines), user]);
+        way(&table, &get("http://b/"))
+    };
+    let middleware = "traefik.http.middlewares.small.compress=true";
+    assert_eq!(lent(&[middleware]), "b");
+    assert_eq!(lent(&[middleware, "traefik.enable=false"]), "closed b");
+}
+
+#[test]
 fn a_constraint_leaves_out_the_others() {
     let with = |name: &str, label: &str| {
         let mut service = web(name, &[&format!("routers.{name}.rule=Host(`{name}.com`)")]);

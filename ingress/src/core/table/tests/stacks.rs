@@ -3,7 +3,6 @@
 
 use super::*;
 use crate::core::problem::Grade;
-use crate::core::trial::Trial;
 use crate::feed::Exposed;
 
 /// `requests` are URLs with what gets them: a router, `closed ROUTER`, an address, or nothing.
@@ -23,19 +22,6 @@ fn errors(table: &Table) -> Vec<String> {
     errors
         .map(|problem| format!("{}: {}", problem.label, problem.text))
         .collect()
-}
-
-/// What the middlewares of a router answer, or 200.
-fn status(table: &Table, trial: &Trial) -> u16 {
-    let request = trial.request();
-    let Way::Router(router) = table.find(&request) else {
-        panic!("nobody takes {trial:?}");
-    };
-    match router.chain.start().next(&request, crate::core::trial::moment(0)) {
-        crate::core::chain::Step::Reply(reply) => reply.status.as_u16(),
-        crate::core::chain::Step::Forward(_) => 200,
-        crate::core::chain::Step::Ask(_) => 0,
-    }
 }
 
 /// Traefik's own stack as in many tutorials: dashboard behind a password, redirects by a shared middleware, a constraint.
@@ -502,7 +488,8 @@ fn the_report_has_every_router() {
     let table = table(&[], vec![traefik(), service("a_b", &["skep.http.port=80"])]);
     let json = serde_json::to_value(table.report()).unwrap();
     let expected = serde_json::json!({
-        "name": "a-b", "service": "a_b", "rule": "Host(`a-b`)", "entry_points": [], "tls": false, "middlewares": [], "state": "serves",
+        "name": "a-b", "service": "a_b", "rule": "Host(`a-b`)", "entry_points": [], "tls": false, "ports": ["http"], "implied": false,
+        "middlewares": [], "state": "serves",
     });
     assert_eq!(json["routers"][0], expected);
     assert_eq!(json["routers"].as_array().unwrap().len(), 3);

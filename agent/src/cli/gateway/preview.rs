@@ -1,0 +1,120 @@
+//! What `skep gateway on` checks before it changes anything, and what it says about the routes that its settings lead to.
+
+use std::collections::BTreeSet;
+
+use anyhow::bail;
+use skep_control::core::gateway::{STRICT, STRICT_LEVEL};
+use skep_ingress::core::report::{Report, Row};
+use skep_ingress::core::settings::Settings;
+use skep_ingress::core::table::Table;
+use skep_ingress::feed::Labels;
+
+use super::routes::Page;
+
+pub const CONSTRAINT: &str = "skep.gateway.constraint";
+
+/// Adds the settings of a new gateway to those that the user gave.
+///
+/// # Errors
+/// A setting is unknown or invalid, or needs a later level of the swarm.
+pub fn complete(settings: &mut Labels, page: &Page) -> anyhow::Result<()> {
+    let (read, problems) = Settings::read(settings);
+    if let Some(problem) = problems.first() {
+        bail!("{}: {}", problem.label, problem.text);
+    }
+    if !read.is_strict && !page.may_be_lenient {
+        bail!(
+            "--strict=false needs level {STRICT_LEVEL} of the swarm: install the new version on every node, then run 'skep upgrade finish'"
+        );
+    }
+    if let Some(default) = page.feed.settings.get(STRICT).filter(|_| !page.is_on) {
+        settings.entry(STRICT.to_string()).or_insert(default.clone());
+    }
+    Ok(())
+}
+
+/// Stacks with several Traefiks say by a label which one serves a service. Serving all of them could make something public.
+///
+/// # Errors
+/// Nobody said which services are meant.
+pub fn check_constraint(settings: &Labels, page: &Page) -> anyhow::Result<()> {
+    let is_chosen = |labels: &Labels| labels.contains_key(CONSTRAINT);
+    let services = page.feed.services.iter();
+    let labels = services.filter_map(|service| service.labels.get("traefik.constraint-label"));
+    let values: BTreeSet<&str> = labels.map(String::as_str).collect();
+    if values.len() > 1 && !is_chosen(settings) && !is_chosen(&page.feed.settings) {
+        let values = Vec::from_iter(values).join(", ");
+        bail!(
+            "services have different values of traefik.constraint-label ({values}): say by --constraint which of them to serve"
+        );
+    }
+    Ok(())
+}
+
+/// What is served now, and what would be served with these settings.
+pub fn reports(mut page: Page, settings: &Labels) -> (Report, Report) {
+    let now = page.is_on.then(|| Table::new(&page.feed, None));
+    page.feed.settings.extend(settings.clone());
+    let after = Table::new(&page.feed, now.as_ref()).report();
+    (now.map(|table| table.report()).unwrap_or_default(), after)
+}
+
+/// Where Traefik's own settings may have made a difference.
+pub fn remarks(report: &Report) -> Vec<String> {
+    let is_plain = |row: &&Row| row.is_there() && row.entry_points.is_empty() && !row.tls;
+    let plain: BTreeSet<&str> = report
+        .routers
+        .iter()
+        .filter(is_plain)
+        .map(|row| row.name.as_str())
+        .collect();
+    let plain = (!plain.is_empty()).then(|| {
+        format!(
+            "These routers answer HTTP only, because they have neither `entrypoints` nor `tls`: {}\n\
+             If Traefik's own settings gave them HTTPS, add the label traefik.http.routers.NAME.tls=true.",
+            Vec::from_iter(plain).join(", ")
+        )
+    });
+    plain
+        .into_iter()
+        .chain(opened(&Report::default(), report))
+        .collect()
+}
+
+/// Names the services that become public without `traefik.enable=true`.
+pub fn opened(before: &Report, after: &Report) -> Option<String> {
+    let (before, after) = (implied(before), implied(after));
+    let new: Vec<&str> = after.difference(&before).copied().collect();
+    (!new.is_empty()).then(|| {
+        format!(
+            "These services have no label traefik.enable, and are public because their labels name a router: {}\n\
+             The label traefik.enable=false closes one of them, and 'skep gateway on --strict' closes all.",
+            new.join(", ")
+        )
+    })
+}
+
+fn implied(report: &Report) -> BTreeSet<&str> {
+    let rows = report.routers.iter().filter(|row| row.implied && row.is_there());
+    rows.map(|row| row.service.as_str()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_ingress::feed::Feed;
+
+    use super::*;
+
+    #[test]
+    fn a_gateway_that_is_not_strict_needs_the_swarm_s_level() {
+        let page = |may_be_lenient| Page {
+            is_on: true,
+            may_be_lenient,
+            feed: Feed::default(),
+        };
+        let mut settings = Labels::from([(STRICT.to_string(), "false".to_string())]);
+        let error = complete(&mut settings, &page(false)).unwrap_err();
+        assert!(error.to_string().contains("skep upgrade finish"), "{error}");
+        complete(&mut settings, &page(true)).unwrap();
+    }
+}

@@ -1,0 +1,220 @@
+//! What a host name in a label means, such as `auth` in `forwardauth.address=http://auth:9091`. The name belongs to the networks of
+//! the service that has the label. The gateway's own resolver cannot answer this, because it sees the networks of all stacks at once.
+//!
+//! Names have the forms that DNS knows: a service, an alias or a container, also as `tasks.NAME` and `NAME.NETWORK`.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use hyper::Uri;
+
+use crate::core::state::{ClusterState, networks_of};
+use crate::model::*;
+
+const STACK: &str = "com.docker.stack.namespace";
+/// The end of the labels whose value is a URL that the gateway asks.
+const ADDRESS: &str = ".forwardauth.address";
+/// So many services are named where a name is ambiguous.
+const SHOWN: usize = 4;
+
+/// Empty: the service is in no stack.
+pub fn stack_of(spec: &ServiceSpec) -> &str {
+    spec.labels.get(STACK).map_or("", String::as_str)
+}
+
+/// All names on overlay networks.
+pub struct Directory<'a> {
+    state: &'a ClusterState,
+    /// Ids of the networks that the gateway is on, or joins for a route.
+    joined: BTreeSet<&'a str>,
+    /// By name in lower case, and by network id. Made when the first name is looked up.
+    names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
+}
+
+/// Whoever has one name on one network. Plain containers and services without a stack have the empty stack.
+type ByStack<'a> = BTreeMap<&'a str, Vec<Bearer<'a>>>;
+
+/// A service or a plain container.
+#[derive(Clone, Copy)]
+struct Bearer<'a> {
+    /// Of the service or the attachment.
+    id: &'a str,
+    name: &'a str,
+}
+
+/// One way to read a name: the name itself, and the network that follows it after a dot.
+type Reading<'n> = (&'n str, Option<&'n str>);
+
+impl<'a> Directory<'a> {
+    pub fn new(state: &'a ClusterState, joined: BTreeSet<&'a str>) -> Directory<'a> {
+        Directory {
+            state,
+            joined,
+            names: OnceCell::new(),
+        }
+    }
+
+    /// The host names in a service's labels. Names that are left to the DNS outside of the swarm are absent.
+    pub fn of_service(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
+        let hosts = named(&spec.labels).filter_map(|name| {
+            let networks = networks_of(spec).iter().map(|network| network.target.as_str());
+            let host = self.find(&name, networks.collect(), stack_of(spec));
+            let host = host.or_else(|| self.elsewhere(&name, &spec.name))?;
+            Some((name, host))
+        });
+        hosts.collect()
+    }
+
+    /// The host names in the gateway's own labels. The gateway has the networks of all routes, and the full name of a service means
+    /// that service on any network.
+    pub fn of_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
+        let hosts = named(&spec.labels).filter_map(|name| {
+            let host = match self
+                .state
+                .service_named(name.strip_prefix("tasks.").unwrap_or(&name))
+            {
+                Some(service) => {
+                    let networks = networks_of(&service.spec)
+                        .iter()
+                        .map(|network| network.target.as_str());
+                    self.find(&name, networks.collect(), stack_of(&service.spec))
+                }
+                None => self.find(&name, self.joined.iter().copied().collect(), ""),
+            };
+            let host = host.or_else(|| self.elsewhere(&name, &spec.name))?;
+            Some((name, host))
+        });
+        hosts.collect()
+    }
+
+    /// Looks a name up on these networks. If several stacks have the name there, `stack` is meant.
+    fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: &str) -> Option<HostItem> {
+        // The gateway joins no further network without need.
+        networks.sort_by_key(|id| !self.joined.contains(id));
+        let found = readings(name).into_iter().find_map(|(bare, network)| {
+            let known = self.names().get(bare)?;
+            let meant = networks.iter().filter(|id| self.is_called(id, network));
+            let found: Vec<_> = meant.filter_map(|id| Some((*id, known.get(id)?))).collect();
+            (!found.is_empty()).then_some(found)
+        })?;
+        let own = found
+            .iter()
+            .filter_map(|(id, stacks)| Some((*id, stacks.get(stack)?)));
+        let mut groups: Vec<(&str, &Vec<Bearer<'_>>)> = own.collect();
+        if groups.is_empty() {
+            for (id, stacks) in &found {
+                groups.extend(stacks.values().take(SHOWN).map(|bearers| (*id, bearers)));
+            }
+        }
+        let bearers = groups.iter().flat_map(|(_, bearers)| bearers.iter());
+        let all: BTreeSet<&str> = bearers.map(|bearer| bearer.name).collect();
+        let all = Vec::from_iter(all);
+        // Services of one stack that share an alias on one network answer together, as in DNS.
+        Some(
+            match groups.iter().find(|(_, bearers)| bearers.len() >= all.len()) {
+                Some((network_id, bearers)) => HostItem {
+                    network_id: network_id.to_string(),
+                    ids: bearers.iter().map(|bearer| bearer.id.to_string()).collect(),
+                    meant: all.join(", "),
+                    obstacle: String::new(),
+                },
+                None => unusable(format!(
+                    "the name `{name}` is ambiguous: it can mean {}. Write the full name of the service",
+                    all[..all.len().min(SHOWN)].join(" or ")
+                )),
+            },
+        )
+    }
+
+    /// A name that only foreign networks know must not reach the gateway's resolver. A name with a dot can still be one outside of
+    /// the swarm, unless the gateway is on such a network.
+    fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
+        readings(name).into_iter().find_map(|(bare, network)| {
+            let mut known = self.names().get(bare)?.iter();
+            let (id, stacks) = known
+                .find(|(id, _)| self.is_called(id, network) && (!name.contains('.') || self.joined.contains(*id)))?;
+            let bearer = stacks.values().flatten().next()?.name;
+            let network = &self.state.networks.get(*id)?.spec.name;
+            Some(unusable(format!(
+                "no network of service {asker} has the name `{name}`; it means {bearer} only on network {network}"
+            )))
+        })
+    }
+
+    fn is_called(&self, network_id: &str, name: Option<&str>) -> bool {
+        name.is_none_or(|name| {
+            let network = self.state.networks.get(network_id);
+            network.is_some_and(|network| network.spec.name.eq_ignore_ascii_case(name))
+        })
+    }
+
+    fn names(&self) -> &BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
+        self.names.get_or_init(|| all_names(self.state))
+    }
+}
+
+fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
+    let mut all: BTreeMap<String, BTreeMap<&str, ByStack<'_>>> = BTreeMap::new();
+    let mut add = |name: &str, network_id: &'a str, stack: &'a str, bearer: Bearer<'a>| {
+        if state.is_node_local(network_id) {
+            return;
+        }
+        let networks = all.entry(name.to_ascii_lowercase()).or_default();
+        let bearers = networks.entry(network_id).or_default().entry(stack).or_default();
+        if bearers.last().is_none_or(|last| last.id != bearer.id) {
+            bearers.push(bearer);
+        }
+    };
+    for service in state.services.values() {
+        let spec = &service.spec;
+        let bearer = Bearer {
+            id: &service.id,
+            name: &spec.name,
+        };
+        for network in networks_of(spec) {
+            for name in std::iter::once(&spec.name).chain(&network.aliases) {
+                add(name, &network.target, stack_of(spec), bearer);
+            }
+        }
+    }
+    for attachment in state.attachments.values() {
+        for name in &attachment.names {
+            let bearer = Bearer {
+                id: &attachment.id,
+                name: &attachment.names[0],
+            };
+            add(name, &attachment.network.network_id, "", bearer);
+        }
+    }
+    all
+}
+
+/// The host names in these labels, in lower case. The gateway reads them with the same parser.
+fn named(labels: &Labels) -> impl Iterator<Item = String> {
+    let addresses = labels.iter().filter(|(key, _)| {
+        let end = key.get(key.len().saturating_sub(ADDRESS.len())..);
+        end.is_some_and(|end| end.eq_ignore_ascii_case(ADDRESS))
+    });
+    addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
+}
+
+/// In the order of `dns/src/core/answer.rs`: the whole name, then split at each dot from the right.
+fn readings(name: &str) -> Vec<Reading<'_>> {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let split = name
+        .rmatch_indices('.')
+        .map(|(at, _)| (&name[..at], Some(&name[at + 1..])));
+    let mut all = Vec::new();
+    for (bare, network) in std::iter::once((name, None)).chain(split) {
+        all.push((bare, network));
+        all.extend(bare.strip_prefix("tasks.").map(|service| (service, network)));
+    }
+    all
+}
+
+fn unusable(obstacle: String) -> HostItem {
+    HostItem {
+        obstacle,
+        ..HostItem::default()
+    }
+}

@@ -1,0 +1,165 @@
+//! Which services have a route, what host names in their labels mean, and which networks the gateway joins for them.
+
+use std::sync::Arc;
+
+use crate::core::gateway::{IMAGE, STRICT, routed, routes};
+use crate::core::state::ClusterState;
+use crate::model::*;
+
+const ROUTER: (&str, &str) = ("traefik.http.routers.web.rule", "Host(`a`)");
+const HOST: &str = "000000000000000000000host";
+
+/// A swarm with a gateway that is not strict.
+fn swarm(level: u32) -> ClusterState {
+    let cluster = Cluster {
+        level,
+        ..Cluster::default()
+    };
+    let mut state = ClusterState {
+        cluster: Some(Arc::new(cluster)),
+        ..ClusterState::default()
+    };
+    add(&mut state, "gate", &[], &[(STRICT, "false")])
+        .spec
+        .task
+        .container
+        .image = IMAGE.into();
+    state
+}
+
+/// A service. One with a name such as `shop_web` is in the stack `shop`, and has the alias `web` on each of its networks.
+fn add<'a>(
+    state: &'a mut ClusterState,
+    name: &str,
+    networks: &[&str],
+    labels: &[(&str, &str)],
+) -> &'a mut Service {
+    let mut service = Service {
+        id: name.into(),
+        ..Service::default()
+    };
+    let (spec, parts) = (&mut service.spec, name.split_once('_'));
+    spec.name = name.into();
+    let stack = parts.map(|(stack, _)| ("com.docker.stack.namespace", stack));
+    let labels = labels.iter().copied().chain(stack);
+    spec.labels = labels.map(|(key, value)| (key.into(), value.into())).collect();
+    for id in networks {
+        spec.task.networks.push(NetworkAttachmentConfig {
+            target: id.to_string(),
+            aliases: parts.iter().map(|(_, alias)| alias.to_string()).collect(),
+            ..NetworkAttachmentConfig::default()
+        });
+        let mut network = Network {
+            id: id.to_string(),
+            ..Network::default()
+        };
+        (network.spec.name, network.spec.driver) = (id.to_string(), "overlay".into());
+        if *id != HOST {
+            state.networks.insert(network.id.clone(), Arc::new(network));
+        }
+    }
+    state.services.insert(name.into(), Arc::new(service));
+    Arc::make_mut(state.services.get_mut(name).unwrap())
+}
+
+/// Gives a service a middleware that asks `host`. Returns what the name means.
+fn ask(state: &mut ClusterState, service: &str, host: &str) -> String {
+    let labels = &mut Arc::make_mut(state.services.get_mut(service).unwrap())
+        .spec
+        .labels;
+    let key = "traefik.http.middlewares.auth.forwardAuth.address";
+    labels.insert(key.into(), format!(" http://{host}:9091/verify"));
+    let items = routes(state);
+    let hosts = match items.exposed.get(service) {
+        Some(item) => &item.hosts,
+        None => &items.gateways[service].hosts,
+    };
+    match hosts.get(&host.to_lowercase()) {
+        Some(host) if host.obstacle.is_empty() => format!("{} on {}", host.ids.join(","), host.network_id),
+        Some(host) => host.obstacle.clone(),
+        None => "outside".into(),
+    }
+}
+
+#[test]
+fn a_name_belongs_to_the_networks_and_the_stack_of_its_label() {
+    let state = &mut swarm(4);
+    add(state, "a_web", &["public", "a_back"], &[ROUTER]);
+    add(state, "a_auth", &["a_back", "public"], &[]);
+    add(state, "b_web", &["public", "b_back"], &[ROUTER]);
+    add(state, "b_auth", &["b_back"], &[]);
+    add(state, "c_web", &["public"], &[ROUTER]);
+    add(state, "d_web", &["d_back"], &[ROUTER]);
+    for form in ["Auth", "tasks.auth", "auth.public", "a_auth", "auth."] {
+        assert_eq!(ask(state, "a_web", form), "a_auth on public", "{form}");
+    }
+    assert_eq!(ask(state, "c_web", "auth"), "a_auth on public");
+    assert_eq!(ask(state, "b_web", "auth"), "b_auth on b_back");
+    assert_eq!(Vec::from_iter(routed(state)), ["b_back", "d_back", "public"]);
+    assert!(ask(state, "d_web", "auth").starts_with("no network of service d_web has the name `auth`"));
+    add(state, "e_auth", &["public"], &[]);
+    assert!(ask(state, "c_web", "auth").contains("is ambiguous: it can mean a_auth or e_auth"));
+    assert_eq!(ask(state, "a_web", "auth"), "a_auth on public");
+}
+
+#[test]
+fn no_other_stack_captures_a_name_outside_of_the_swarm() {
+    let state = &mut swarm(4);
+    add(state, "a_web", &["a_back"], &[ROUTER]);
+    add(state, "b_login.example.com", &["b_back"], &[]);
+    for name in ["login.example.com", "192.0.2.1", "nas"] {
+        assert_eq!(ask(state, "a_web", name), "outside");
+    }
+    // Now the gateway's resolver knows the name.
+    add(state, "b_web", &["b_back"], &[ROUTER]);
+    assert!(ask(state, "a_web", "login.example.com").ends_with("only on network b_back"));
+}
+
+#[test]
+fn the_gateway_s_own_labels_name_any_service_in_full() {
+    let state = &mut swarm(4);
+    add(state, "a_auth", &["a_back"], &[ROUTER]);
+    add(state, "b_auth", &["b_back"], &[]);
+    assert_eq!(ask(state, "gate", "auth"), "a_auth on a_back");
+    assert_eq!(ask(state, "gate", "b_auth"), "b_auth on b_back");
+    assert!(routed(state).contains("b_back"));
+    add(state, "b_web", &["b_back"], &[ROUTER]);
+    assert!(ask(state, "gate", "auth").contains("is ambiguous"));
+}
+
+#[test]
+fn a_router_is_enough_only_where_the_gateway_says_so() {
+    let networks = |mut state: ClusterState| {
+        add(&mut state, "a", &["implied"], &[ROUTER]);
+        add(
+            &mut state,
+            "b",
+            &["closed"],
+            &[ROUTER, ("traefik.enable", "false")],
+        );
+        add(&mut state, "c", &["enabled"], &[("traefik.enable", "1")]);
+        let is_told = routes(&state).gateways["gate"].labels.contains_key(STRICT);
+        (Vec::from_iter(routed(&state)).join(" "), is_told)
+    };
+    assert_eq!(networks(swarm(4)), ("enabled implied".into(), true));
+    assert_eq!(networks(swarm(3)), ("enabled".into(), false));
+    let mut upgraded = swarm(4);
+    Arc::make_mut(upgraded.services.get_mut("gate").unwrap())
+        .spec
+        .labels
+        .clear();
+    assert_eq!(networks(upgraded), ("enabled".into(), false));
+}
+
+#[test]
+fn a_route_to_the_host_never_leads_into_the_mesh() {
+    let state = &mut swarm(4);
+    add(state, "plex", &[HOST], &[("skep.http.port", "80")]);
+    let obstacle = |state: &ClusterState| routes(state).exposed["plex"].on_host.clone().unwrap().obstacle;
+    assert_eq!(obstacle(state), "");
+    Arc::make_mut(state.services.get_mut("gate").unwrap()).ports = vec![PortConfig {
+        published_port: 80,
+        ..PortConfig::default()
+    }];
+    assert!(obstacle(state).contains("service gate publishes port 80"));
+}

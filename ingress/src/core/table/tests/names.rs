@@ -1,0 +1,157 @@
+//! A name in a label means what it means for the service that has the label, whatever other stacks call their things.
+
+use super::*;
+use crate::core::chain::Step;
+use crate::core::trial::{forward, moment};
+use crate::feed::{Exposed, Host};
+
+const AUTH: &str = "middlewares.auth.forwardauth.address=http://Auth:9091/";
+
+/// The service `STACK_NAME` with the router `STACK-NAME` for the host `NAME.STACK`. `auth` is the stack's own service.
+fn of(stack: &str, name: &str, middlewares: &str, lines: &[&str]) -> Exposed {
+    let router = [
+        format!("routers.{stack}-{name}.rule=Host(`{name}.{stack}`)"),
+        format!("routers.{stack}-{name}.middlewares={middlewares}"),
+    ];
+    let mut service = web(name, &[&[router[0].as_str(), &router[1]], lines].concat());
+    service.name = format!("{stack}_{name}");
+    service.stack = stack.to_string();
+    service.tasks[0].task_id = service.name.clone();
+    let host = Host {
+        meant: format!("{stack}_auth"),
+        ..Host::default()
+    };
+    service.hosts.insert("auth".to_string(), host);
+    service
+}
+
+fn router<'a>(table: &'a Table, url: &str) -> &'a Router {
+    match table.find(&get(url).request()) {
+        Way::Router(router) => router,
+        other => panic!("{url}: {other:?}"),
+    }
+}
+
+/// The authentication service that is asked, or why the route is closed.
+fn asked(table: &Table, url: &str) -> String {
+    let router = router(table, url);
+    match router.chain.start().next(&get(url).request(), moment(0)) {
+        Step::Ask(question) => question.host.unwrap().meant.clone(),
+        _ => router.closed.clone().unwrap(),
+    }
+}
+
+fn tasks(target: &Target) -> Vec<&str> {
+    target.backends.iter().map(|task| task.task_id.as_str()).collect()
+}
+
+#[test]
+fn each_stack_asks_its_own_authentication_service() {
+    let lines = [AUTH, "middlewares.safe.chain.middlewares=auth"];
+    let services = vec![
+        of("a", "web", "auth", &lines),
+        of("b", "web", "safe", &lines),
+        of("b", "api", "auth@swarm", &[]),
+        of("c", "web", "auth", &[]),
+        of("c", "api", "safe", &[]),
+    ];
+    let table = table(&[], services);
+    assert_eq!(asked(&table, "http://web.a"), "a_auth");
+    assert_eq!(asked(&table, "http://web.b"), "b_auth");
+    assert_eq!(asked(&table, "http://api.b"), "b_auth");
+    for url in ["http://web.c", "http://api.c"] {
+        let text = asked(&table, url);
+        assert!(
+            text.contains("is ambiguous: the services `a_web` and `b_web`"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn another_stack_does_not_replace_a_middleware_of_the_gateway() {
+    let settings = ["skep.http.middlewares.auth.ipallowlist.sourcerange=10.0.0.0/8"];
+    let services = vec![
+        of("a", "web", "auth", &[]),
+        of("a", "api", "auth@file", &[]),
+        of("b", "web", "auth", &["middlewares.auth.compress=true"]),
+    ];
+    let table = table(&settings, services);
+    assert!(asked(&table, "http://web.a").contains("write `auth@file` or `auth@swarm`"));
+    assert_eq!(status(&table, &get("http://api.a")), 403);
+    assert_eq!(status(&table, &get("http://web.b")), 200);
+}
+
+#[test]
+fn a_host_name_is_followed_and_its_obstacle_closes_the_route() {
+    let mut service = of("a", "web", "auth", &[AUTH]);
+    let first = table(&[], vec![service.clone()]);
+    service.hosts.get_mut("auth").unwrap().obstacle = "`auth` is ambiguous".to_string();
+    let second = Table::new(&feed(&[], vec![service.clone()]), Some(&first));
+    assert!(asked(&second, "http://web.a").ends_with("`auth` is ambiguous"));
+    let third = Table::new(&feed(&[], vec![of("a", "web", "auth", &[AUTH])]), Some(&second));
+    assert_eq!(asked(&third, "http://web.a"), "a_auth");
+    service.hosts.clear();
+    let problems = table(&[], vec![service]).report().problems;
+    assert!(
+        problems[0].text.contains("no service has the name `auth`"),
+        "{problems:?}"
+    );
+}
+
+#[test]
+fn each_stack_has_its_own_tasks_and_error_pages() {
+    let pages = [
+        "middlewares.pages.errors.status=500",
+        "middlewares.pages.errors.service=web",
+    ];
+    let services = vec![
+        of("a", "web", "pages", &pages),
+        of("b", "web", "pages", &pages),
+        of("c", "api", "", &["routers.c-api.service=web"]),
+    ];
+    let table = table(&[], services);
+    for (url, own) in [("http://web.a", "a_web"), ("http://web.b", "b_web")] {
+        let router = router(&table, url);
+        assert_eq!(tasks(&router.target), [own]);
+        let mut run = router.chain.start();
+        forward(&mut run, &get(url));
+        let changes = run.response(http::StatusCode::INTERNAL_SERVER_ERROR, &http::HeaderMap::new());
+        assert_eq!(
+            tasks(table.target(&changes.page.unwrap().service).unwrap()),
+            [own]
+        );
+    }
+    assert!(state(&table, "c-api").contains("`web` is ambiguous: the services `a_web` and `b_web`"));
+}
+
+#[test]
+fn stacks_with_the_same_router_share_it_if_they_mean_the_same() {
+    let both = |lines: &[&str]| {
+        let lines = [&["routers.shop.rule=Host(`shop`)"], lines].concat();
+        table(
+            &[],
+            vec![of("blue", "web", "", &lines), of("green", "web", "", &lines)],
+        )
+    };
+    assert_eq!(
+        tasks(&router(&both(&[]), "http://shop").target),
+        ["blue_web", "green_web"]
+    );
+    let guarded = both(&["routers.shop.middlewares=auth", AUTH]);
+    assert!(asked(&guarded, "http://shop").contains("mean different middlewares"));
+}
+
+#[test]
+fn thousands_of_stacks_with_the_same_names_make_a_report_of_short_lines() {
+    let stack = |number| {
+        let stack = format!("s{number}");
+        let rule = format!("routers.same.rule=Host(`{stack}`)");
+        of(&stack, "web", "auth", &[AUTH, &rule])
+    };
+    let table = table(&[], (0..3000).map(stack).collect());
+    assert_eq!(asked(&table, "http://web.s2999"), "s2999_auth");
+    let report = table.report();
+    assert_eq!(report.routers.len(), 6000);
+    assert!(report.routers.iter().all(|row| row.state.len() < 200));
+}
