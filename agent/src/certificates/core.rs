@@ -8,6 +8,7 @@
 //! - [`stock`]: what the swarm has stored: certificates, orders, answers for the ACME server.
 //! - [`progress`]: how far an order is, and when it is tried again.
 //! - [`renewal`]: when a certificate is renewed.
+//! - [`turns`]: how many orders may be placed, and whose turn it is.
 //! - [`plan`]: the next steps.
 //! - [`stand`]: the next request to the ACME server for one order.
 //! - [`shown`]: the rows of `skep gateway certificate ls`.
@@ -21,4 +22,5 @@ pub mod settings;
 pub mod shown;
 pub mod stand;
 pub mod stock;
+pub mod turns;
 pub mod wanted;

@@ -10,6 +10,7 @@ use skep_control::clock::Clock;
 use skep_control::core::gateway::gateway;
 use skep_control::core::state::ClusterState;
 use skep_control::manager::{ControlError, Manager};
+use skep_control::model::PayloadKind;
 use skep_ingress::core::table::Table;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -20,8 +21,9 @@ use super::core::plan::{Scene, Step, plan};
 use super::core::progress::Progress;
 use super::core::renewal::{Renewal, Renewals};
 use super::core::settings::{Policy, Server, policy};
-use super::core::stand::{Move, PATIENCE, followed, next};
+use super::core::stand::{Move, PATIENCE, Refusal, followed, next};
 use super::core::stock::{Known, Order, Stock, stock};
+use super::core::turns::{self, Try};
 use super::core::wanted::{table, wanted};
 use super::io::acme::{Acme, AcmeError};
 use crate::core::causes::chain;
@@ -37,8 +39,12 @@ const BUSY: Duration = Duration::from_millis(200);
 const ASK: Duration = Duration::from_secs(1);
 /// Nodes hear of an answer a moment before their gateways do.
 const SETTLE: Duration = Duration::from_secs(1);
-/// How long a server is left alone that does not work, or wants fewer orders.
+/// How long a server is left alone that does not work.
 const QUIET: Duration = Duration::from_secs(60);
+/// How long an order is left alone after an error. Longer than [`QUIET`], so that other orders come first afterwards.
+const SET_ASIDE: Duration = Duration::from_secs(70);
+/// From some questions about renewals to the next ones. A new leader has one for each certificate.
+const RENEWALS: Duration = Duration::from_secs(5);
 /// Seconds until a server is asked again when to renew a certificate, if it gave no answer.
 const UNANSWERED: i64 = 6 * 3600;
 
@@ -59,9 +65,8 @@ enum WorkError {
     Other,
     #[error("the order did not end within {} minutes", PATIENCE / 60)]
     Endless,
-    /// In the words of the ACME server.
-    #[error("{0}")]
-    Lost(String),
+    #[error("{}", .0.text)]
+    Lost(Refusal),
 }
 
 /// The work of one term as leader.
@@ -73,6 +78,8 @@ pub struct Work {
     table: Option<Table>,
     known: Known,
     renewals: Renewals,
+    /// The orders that were lately sent to the server. `None`: before the first pass.
+    tries: Option<Vec<Try>>,
     /// By id of each order: when it is looked at again.
     due: BTreeMap<String, Instant>,
     /// Ids of orders whose answers all nodes had at the last look.
@@ -100,6 +107,7 @@ impl Work {
             table: None,
             known: Known::new(),
             renewals: Renewals::new(),
+            tries: None,
             due: BTreeMap::new(),
             answered: BTreeSet::new(),
             quiet_until: Instant::now(),
@@ -131,24 +139,31 @@ impl Work {
             state,
         };
         let renewals = self.renewals.clone();
+        let tries = self
+            .tries
+            .get_or_insert_with(|| turns::recalled(&view.stock, &wanted));
+        tries.retain(|tried| tried.counts(view.now));
+        let tries = tries.clone();
         let steps = plan(&Scene {
             now: view.now,
             server: view.server.as_ref().map(|server| server.url.as_str()),
             wanted: &wanted,
+            tries: &tries,
             stock: &view.stock,
             renewals: &renewals,
             followed: view.followed,
         });
         let is_busy = steps.iter().any(|step| !matches!(step, Step::Ask { .. }));
+        let longest = if steps.is_empty() { IDLE } else { RENEWALS };
         for step in steps {
             if let Err(error) = self.take(&view, step).await {
                 tracing::warn!(error = %chain(&error), "a step towards a certificate");
             }
         }
-        self.pause(&view, is_busy)
+        self.pause(&view, is_busy, longest)
     }
 
-    fn pause(&self, view: &View, is_busy: bool) -> Duration {
+    fn pause(&self, view: &View, is_busy: bool, longest: Duration) -> Duration {
         let quiet = self.quiet_until.saturating_duration_since(Instant::now());
         if is_busy {
             return quiet.max(BUSY);
@@ -159,7 +174,7 @@ impl Work {
             .iter()
             .map(|order| order.progress.next_at - view.now);
         let next = next.filter_map(|seconds| u64::try_from(seconds).ok()).min();
-        next.map_or(IDLE, Duration::from_secs).clamp(BUSY, IDLE)
+        next.map_or(IDLE, Duration::from_secs).clamp(BUSY, longest)
     }
 
     async fn take(&mut self, view: &View, step: Step<'_>) -> Result<(), WorkError> {
@@ -177,14 +192,28 @@ impl Work {
         };
         match step {
             Step::Remove { .. } => Ok(()),
-            Step::Begin { names } => {
-                let key = KeyPair::generate()?.serialize_pem();
+            Step::Begin { names } => self.begin(&names, &Progress::begun(&server.url)).await,
+            Step::Split { order, parts } => {
+                for (names, progress) in &parts {
+                    self.begin(names, progress).await?;
+                }
+                let reason = "its names are ordered apart";
                 Ok(self
                     .shelf
-                    .begin(&names, key, &Progress::begun(&server.url, view.now))
+                    .remove(&view.state, PayloadKind::Secret, &order.id, reason)
                     .await?)
             }
-            Step::Place { order, replaces } => {
+            Step::Place {
+                order,
+                owner,
+                replaces,
+            } => {
+                self.tries.get_or_insert_default().push(Try {
+                    at: self.clock.now_s(),
+                    owner: owner.to_string(),
+                    names: order.names.clone(),
+                });
+                self.due.remove(&order.id);
                 let placed = self.place(view, server, &order.names, replaces).await;
                 match placed {
                     Ok(url) => Ok(self.note(order, &order.progress.placed(&url, view.now)).await?),
@@ -196,7 +225,11 @@ impl Work {
                     return Ok(());
                 }
                 let advanced = self.advance(view, server, order).await;
-                let pause = advanced.as_ref().map_or(ASK, |pause| *pause);
+                let pause = match &advanced {
+                    Ok(pause) => *pause,
+                    Err(WorkError::Control(_)) => ASK,
+                    Err(_) => SET_ASIDE,
+                };
                 self.due.insert(order.id.clone(), Instant::now() + pause);
                 match advanced {
                     Ok(_) => Ok(()),
@@ -205,6 +238,11 @@ impl Work {
             }
             Step::Ask { secret, certificate } => self.ask(view, server, secret, certificate).await,
         }
+    }
+
+    async fn begin(&self, names: &Names, progress: &Progress) -> Result<(), WorkError> {
+        let key = KeyPair::generate()?.serialize_pem();
+        Ok(self.shelf.begin(names, key, progress).await?)
     }
 
     async fn place(
@@ -220,14 +258,20 @@ impl Work {
 
     /// One step of an order that the server has; how long to wait for the next one.
     async fn advance(&mut self, view: &View, server: &Server, order: &Order) -> Result<Duration, WorkError> {
-        if view.now - order.progress.tried_at > PATIENCE {
-            return Err(WorkError::Endless);
-        }
+        let is_late = view.now - order.progress.tried_at > PATIENCE;
         let url = &order.progress.url;
         // Port 80 may be closed on the way to the swarm, or 443: each try takes the other one.
         let by_tls = order.progress.failures % 2 == 1;
-        let stand = self.acme(view, server).await?.look(url, by_tls).await?;
+        let stand = self.acme(view, server).await?.look(url, by_tls).await;
+        let stand = match stand {
+            Err(_) if is_late => return Err(WorkError::Endless),
+            stand => stand?,
+        };
         match next(&stand, &view.stock.answers, view.followed) {
+            // A certificate that was issued while no manager ran is still fetched.
+            Move::Wait | Move::Post(_) | Move::Tell | Move::Finalize if is_late => {
+                return Err(WorkError::Endless);
+            }
             Move::Wait => return Ok(ASK),
             Move::Post(proofs) => {
                 for proof in proofs {
@@ -249,7 +293,7 @@ impl Work {
                     .await?;
             }
             Move::Fetch => self.fetch(view, server, order).await?,
-            Move::Fail(error) => return Err(WorkError::Lost(error.to_string())),
+            Move::Fail(error) => return Err(WorkError::Lost(error.clone())),
         }
         Ok(Duration::ZERO)
     }
@@ -333,7 +377,18 @@ impl Work {
         }
         let progress = if is_lost {
             self.answered.remove(&order.id);
-            order.progress.failed(&text, now, retry_at)
+            if let Some(acme) = &mut self.acme {
+                acme.forget(&order.progress.url);
+            }
+            let refused = match &error {
+                WorkError::Lost(refusal) => Some(refusal.names.clone()),
+                WorkError::Acme(error) if error.is_about_names() => Some(Names::new()),
+                _ => None,
+            };
+            Progress {
+                refused,
+                ..order.progress.failed(&text, now, retry_at)
+            }
         } else {
             Progress {
                 error: text,

@@ -15,6 +15,7 @@ use skep_agent::certificates::core::names::{from_title, title};
 use skep_agent::certificates::core::shown::Row;
 use skep_agent::certificates::core::stock::{ACME, IMPORTED};
 use skep_control::core::gateway::CERTIFICATE;
+use skep_control::core::state::ClusterState;
 use stage::Stage;
 
 const HTTPS: &str = "traefik.http.routers.web.tls";
@@ -98,8 +99,57 @@ async fn the_next_leader_goes_on_with_the_same_order() {
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(!stage.log().contains("Attempting to validate"), "{}", stage.log());
     stage.hold(false);
+    // The leader dies again after the server has looked for the proof, and after it has issued the certificate.
+    for line in ["Attempting to validate", "Issued certificate"] {
+        let logged = async {
+            while !stage.log().contains(line) {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let logged = tokio::time::timeout(Duration::from_secs(60), logged).await;
+        assert!(logged.is_ok(), "no {line:?}: {}", stage.log());
+        stage.change_leader();
+    }
     stage.certificates(1).await;
     assert_eq!(stage.orders(), 1, "{}", stage.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_fails_keeps_no_other_from_its_certificate() {
+    let stage = Stage::start(6).await;
+    let greedy = [
+        ("traefik.http.routers.greedy.rule", "Host(`own.example.com`)"),
+        ("traefik.http.routers.greedy.tls.domains[0].main", "a.example.com"),
+        (
+            "traefik.http.routers.greedy.tls.domains[0].sans",
+            "bad.example.com,own.example.com",
+        ),
+    ];
+    stage
+        .serve("web", &[(RULE, "Host(`a.example.com`)"), (HTTPS, "true")])
+        .await;
+    stage.serve("greedy", &greedy).await;
+    let names = |pems: Vec<String>| -> Vec<String> {
+        let names = pems.iter().map(|pem| title(&read(pem.as_bytes()).unwrap().names));
+        names.collect()
+    };
+    assert_eq!(names(stage.certificates(1).await), ["a.example.com"]);
+    let failed = |state: &ClusterState| -> Vec<String> {
+        let rows = stage.rows(state).into_iter();
+        rows.filter(|row| row.state == "failed")
+            .map(|row| row.title)
+            .collect()
+    };
+    stage
+        .until("the order has failed", |state| !failed(state).is_empty())
+        .await;
+    stage.clock.set_ahead(61_000_000_000);
+    stage.serve("other", &[]).await;
+    assert_eq!(
+        names(stage.certificates(2).await),
+        ["a.example.com", "own.example.com"]
+    );
+    assert_eq!(failed(&stage.state()), ["bad.example.com"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

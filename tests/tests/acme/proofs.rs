@@ -24,7 +24,9 @@ impl Answers {
 
     fn find(&self, is_meant: impl Fn(&str, &str) -> bool) -> Option<String> {
         let items = self.0.borrow().items.clone();
-        let mut challenges = items.challenges.values();
+        // Names that begin with `bad` do not lead to the swarm.
+        let challenges = items.challenges.values();
+        let mut challenges = challenges.filter(|challenge| !challenge.domain.starts_with("bad"));
         let found = challenges.find(|challenge| is_meant(&challenge.domain, &challenge.authorization));
         found.map(|challenge| challenge.authorization.clone())
     }

@@ -254,6 +254,24 @@ fn params(listen: SocketAddr) -> InitParams {
     }
 }
 
+/// Says of the node's new tasks that they run.
+fn running(desired: &Desired) -> Vec<TaskReport> {
+    let state = TaskState::Running as i32;
+    let new = desired
+        .items
+        .tasks
+        .values()
+        .filter(|task| task.observed_state < state);
+    let report = |task: &TaskItem| TaskReport {
+        task_id: task.id.clone(),
+        status: TaskStatus {
+            state,
+            ..TaskStatus::default()
+        },
+    };
+    new.map(report).collect()
+}
+
 /// The node: takes what it is told, and says so unless it is held.
 async fn node(
     credentials: Credentials,
@@ -273,7 +291,11 @@ async fn node(
             event = handle.events.recv() => match event {
                 Some(SessionEvent::Assignments(message)) => {
                     let desired = told.borrow().folded(&message).unwrap();
+                    let reports = running(&desired);
                     told.send_replace(desired);
+                    if !reports.is_empty() {
+                        handle.sender.send(NodeMessage::Report(reports)).await.unwrap();
+                    }
                 }
                 Some(_) => continue,
                 None => return,

@@ -1,5 +1,5 @@
-//! Decides what is to be done for certificates: which are ordered, renewed or removed, and which orders are given up. Contains the
-//! limits for new orders.
+//! Decides what is to be done for certificates: which are ordered, renewed or removed, and which orders are given up or split. The
+//! limits for new orders: `core/turns.rs`.
 //!
 //! No name is in two orders at a time, and none is ordered that a certificate of the user's own covers.
 
@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_control::model::PayloadKind;
 
 use super::certificate::Certificate;
-use super::names::{Names, wildcard};
+use super::names::Names;
+use super::progress::Progress;
 use super::renewal::{Renewals, renew_at};
 use super::settings::is_staging;
-use super::stock::{IMPORTED, Order, Stock, Stored};
+use super::stock::{ByName, Order, Stock, Stored};
+use super::turns::{Try, Waiting, turns};
+use super::wanted::Wish;
 
-/// How many orders may be placed within so many seconds. Let's Encrypt allows 300 in three hours.
-const LIMITS: [(usize, i64); 2] = [(20, 60), (250, 3 * 3600)];
 /// Certificates whose renewal the server is asked about in one pass.
 const ASKED: usize = 5;
 
@@ -23,8 +24,10 @@ pub struct Scene<'a> {
     pub now: i64,
     /// Directory of the ACME server; `None`: nothing is ordered.
     pub server: Option<&'a str>,
-    /// Sets of names that have no name in common.
-    pub wanted: &'a [Names],
+    /// They have no name in common.
+    pub wanted: &'a [Wish],
+    /// The orders that were lately sent to the server.
+    pub tries: &'a [Try],
     pub stock: &'a Stock,
     pub renewals: &'a Renewals,
     /// The Raft index that all gateways in reach work by; `None`: there is no gateway.
@@ -40,9 +43,16 @@ pub enum Step<'a> {
     },
     /// Store an order, to be placed at once.
     Begin { names: Names },
+    /// Store these orders, and remove the one that failed.
+    Split {
+        order: &'a Order,
+        parts: Vec<(Names, Progress)>,
+    },
     /// Order at the server. `replaces`: id of a certificate that this one renews.
     Place {
         order: &'a Order,
+        /// The stack in whose share the order counts.
+        owner: &'a str,
         replaces: Option<&'a str>,
     },
     /// Go on with an order that the server has.
@@ -53,8 +63,7 @@ pub enum Step<'a> {
 
 pub fn plan<'a>(scene: &Scene<'a>) -> Vec<Step<'a>> {
     let planner = Planner::new(scene);
-    let needed = planner.needed();
-    let (kept, given_up) = planner.orders(&needed);
+    let (kept, given_up) = planner.orders();
     let (secret, config) = (PayloadKind::Secret, PayloadKind::Config);
     let mut steps: Vec<Step<'a>> = Vec::new();
     let mut remove = |kind, id: &'a str, reason| steps.push(Step::Remove { kind, id, reason });
@@ -80,47 +89,44 @@ pub fn plan<'a>(scene: &Scene<'a>) -> Vec<Step<'a>> {
         remove(secret, &stored.id, "another one took its place, or it expired");
     }
     steps.extend(under_way().map(|order| Step::Advance { order }));
-    let mut room = planner.room();
+    let mut due = Vec::new();
     for order in kept.iter().filter(|order| !order.progress.is_under_way()) {
-        // One that was just begun has its place already.
-        let is_new = order.progress.failures == 0;
-        if order.progress.next_at <= scene.now && (is_new || room > 0) {
-            room = room.saturating_sub(usize::from(!is_new));
-            let replaces = planner.renewed_by(&order.names);
-            steps.push(Step::Place { order, replaces });
+        let parts = order.progress.split(&order.names);
+        if !parts.is_empty() {
+            steps.push(Step::Split { order, parts });
+        } else if order.progress.next_at <= scene.now {
+            due.push((order.names.clone(), Some(*order)));
         }
     }
-    let taken: BTreeSet<&String> = kept.iter().flat_map(|order| &order.names).collect();
-    let free = needed
-        .into_iter()
-        .filter(|names| !names.iter().any(|name| taken.contains(name)));
-    steps.extend(free.take(room).map(|names| Step::Begin { names }));
+    due.extend(planner.unordered(&kept).into_iter().map(|names| (names, None)));
+    steps.extend(planner.next(due));
     steps.extend(planner.unasked().take(ASKED));
     steps
 }
 
 struct Planner<'s, 'a> {
     scene: &'s Scene<'a>,
-    /// By each name in them; a wildcard is one.
-    certificates: BTreeMap<&'a str, Vec<&'a Stored>>,
+    certificates: ByName<'a>,
     /// Ids of secrets: certificates for names that are wanted.
     in_use: BTreeSet<&'a str>,
+    /// By each wanted name: the position of its wish.
+    wishes: BTreeMap<&'a str, usize>,
 }
 
 impl<'s, 'a> Planner<'s, 'a> {
     fn new(scene: &'s Scene<'a>) -> Planner<'s, 'a> {
-        let mut certificates: BTreeMap<&str, Vec<&Stored>> = BTreeMap::new();
-        for stored in &scene.stock.certificates {
-            for name in stored.read.iter().flat_map(|certificate| &certificate.names) {
-                certificates.entry(name).or_default().push(stored);
-            }
-        }
         let mut planner = Planner {
             scene,
-            certificates,
+            certificates: scene.stock.by_name(),
             in_use: BTreeSet::new(),
+            wishes: BTreeMap::new(),
         };
-        let wanted = scene.wanted.iter().flatten();
+        for (position, wish) in scene.wanted.iter().enumerate() {
+            planner
+                .wishes
+                .extend(wish.names.iter().map(|name| (name.as_str(), position)));
+        }
+        let wanted = scene.wanted.iter().flat_map(|wish| &wish.names);
         planner.in_use = wanted
             .flat_map(|name| planner.of(name))
             .map(|stored| stored.id.as_str())
@@ -130,23 +136,62 @@ impl<'s, 'a> Planner<'s, 'a> {
 
     /// Certificates that cover a name, whether valid or not.
     fn of(&self, name: &str) -> impl Iterator<Item = &'a Stored> + use<'a> {
-        let exact = self.certificates.get(name).cloned().unwrap_or_default();
-        let wildcard = wildcard(name).filter(|wildcard| wildcard != name);
-        let wildcard = wildcard.and_then(|wildcard| self.certificates.get(wildcard.as_str()).cloned());
-        exact.into_iter().chain(wildcard.unwrap_or_default())
+        self.certificates.covering(name).map(|(stored, _)| stored)
     }
 
-    /// Sets of names for which a certificate has to be ordered now.
-    fn needed(&self) -> Vec<Names> {
-        if self.scene.server.is_none() {
+    /// Whether a certificate has to be ordered now for a wanted name.
+    fn is_missing(&self, name: &str) -> bool {
+        self.scene.server.is_some() && !self.has(name, |stored| self.is_lasting(stored))
+    }
+
+    fn has_own(&self, name: &str) -> bool {
+        self.has(name, |stored| stored.acme.is_none())
+    }
+
+    /// Sets of names that need an order. Names that are in one of `orders` are left out, so nobody waits for them.
+    fn unordered(&self, orders: &[&Order]) -> Vec<Names> {
+        let taken: BTreeSet<&String> = orders.iter().flat_map(|order| &order.names).collect();
+        let sets = self.scene.wanted.iter().map(|wish| -> Names {
+            let is_free = |name: &&String| !taken.contains(name) && !self.has_own(name);
+            wish.names.iter().filter(is_free).cloned().collect()
+        });
+        sets.filter(|names| names.iter().any(|name| self.is_missing(name)))
+            .collect()
+    }
+
+    /// Steps for those of `due` whose turn it is: sets of names, each with its order if one is stored.
+    fn next(&self, due: Vec<(Names, Option<&'a Order>)>) -> Vec<Step<'a>> {
+        let Scene {
+            now,
+            wanted,
+            tries,
+            followed,
+            ..
+        } = *self.scene;
+        if followed.is_none() {
             return Vec::new();
         }
-        let wanted = self.scene.wanted.iter().map(|names| -> Names {
-            let has_own = |name: &&String| self.has(name, |stored| stored.acme.is_none());
-            names.iter().filter(|name| !has_own(name)).cloned().collect()
+        let waiting = due.into_iter().filter_map(|(names, order)| {
+            let wish = &wanted[*self.wishes.get(names.first()?.as_str())?];
+            Some(Waiting {
+                owners: &wish.owners,
+                failures: order.map_or(0, |order| order.progress.failures),
+                is_renewal: names.iter().all(|name| self.of(name).next().is_some()),
+                is_stored: order.is_some(),
+                what: (names, order),
+            })
         });
-        let is_missing = |name: &String| !self.has(name, |stored| self.is_lasting(stored));
-        wanted.filter(|names| names.iter().any(is_missing)).collect()
+        let has_failed = |tried: &Try| tried.names.iter().any(|name| self.is_missing(name));
+        let chosen = turns(waiting.collect(), tries, has_failed, now).into_iter();
+        let steps = chosen.map(|(owner, (names, order))| match order {
+            Some(order) => Step::Place {
+                order,
+                owner,
+                replaces: self.renewed_by(&names),
+            },
+            None => Step::Begin { names },
+        });
+        steps.collect()
     }
 
     /// Whether one of these certificates can be shown for the name.
@@ -171,24 +216,54 @@ impl<'s, 'a> Planner<'s, 'a> {
             || certificate.is_ok_and(|certificate| self.scene.now < renew_at(certificate, window))
     }
 
-    /// Which orders go on, and which are given up. One that the server has goes on while any of its names is needed: another order for
-    /// them would be a second one.
-    fn orders(&self, needed: &[Names]) -> (Vec<&'a Order>, Vec<&'a Order>) {
-        let names: BTreeSet<&String> = needed.iter().flatten().collect();
+    /// Which orders go on, and which are given up. The parts of a split order come before the order itself, which is still there if
+    /// the last leader did not get to remove it.
+    fn orders(&self) -> (Vec<&'a Order>, Vec<&'a Order>) {
         let mut orders: Vec<&Order> = self.scene.stock.orders.iter().collect();
-        orders.sort_by_key(|order| (!order.progress.is_under_way(), &order.id));
+        orders.sort_by_key(|order| (!order.progress.is_under_way(), order.names.len(), &order.id));
         let mut taken: BTreeSet<&String> = BTreeSet::new();
         orders.into_iter().partition(|order| {
-            let is_under_way =
-                order.progress.is_under_way() && order.names.iter().any(|name| names.contains(name));
             let is_kept = self.scene.server == Some(order.progress.server.as_str())
                 && !order.names.iter().any(|name| taken.contains(name))
-                && (is_under_way || needed.contains(&order.names));
+                && self.is_needed(order);
             if is_kept {
                 taken.extend(&order.names);
             }
             is_kept
         })
+    }
+
+    /// An order that the server has goes on while any of its names is needed: another order for them would be a second one. An
+    /// order that waits must also lie within one wish.
+    fn is_needed(&self, order: &Order) -> bool {
+        let wish = |name: &String| self.wishes.get(name.as_str());
+        let is_open = |name: &String| self.is_missing(name) || self.may_be_renewing(order, name);
+        let first = order.names.first().and_then(wish);
+        let is_within = || {
+            order
+                .names
+                .iter()
+                .all(|name| wish(name) == first && !self.has_own(name))
+        };
+        order
+            .names
+            .iter()
+            .any(|name| wish(name).is_some() && is_open(name))
+            && (order.progress.is_under_way() || is_within())
+    }
+
+    /// A new leader does not know yet that the server asked for an early renewal. It keeps the order until it has asked itself.
+    fn may_be_renewing(&self, order: &Order, name: &str) -> bool {
+        let is_unasked = |stored: &Stored| {
+            stored.version < order.version
+                && stored.acme.as_deref() == self.scene.server
+                && stored
+                    .read
+                    .as_ref()
+                    .is_ok_and(|certificate| !certificate.id.is_empty())
+                && !self.scene.renewals.contains_key(&stored.id)
+        };
+        !self.has(name, |stored| self.is_lasting(stored) && !is_unasked(stored))
     }
 
     /// Whether a certificate that Skep ordered can go: all gateways have better ones for its names, or it expired and nobody wants its
@@ -206,23 +281,6 @@ impl<'s, 'a> Planner<'s, 'a> {
         let is_replaced = certificate.names.iter().all(|name| self.has(name, is_better));
         let has_expired = self.scene.now >= certificate.not_after;
         is_replaced || has_expired && !self.in_use.contains(stored.id.as_str())
-    }
-
-    /// How many orders may be placed now.
-    fn room(&self) -> usize {
-        if self.scene.followed.is_none() {
-            return 0;
-        }
-        let stock = self.scene.stock;
-        let orders = stock.orders.iter().map(|order| order.progress.tried_at);
-        let is_ordered = |stored: &&Stored| stored.acme.as_deref().is_some_and(|acme| acme != IMPORTED);
-        let ended = stock.certificates.iter().filter(is_ordered);
-        let tries: Vec<i64> = orders.chain(ended.map(|stored| stored.created_at)).collect();
-        let left = LIMITS.map(|(most, span)| {
-            let recent = tries.iter().filter(|at| **at > self.scene.now - span);
-            most.saturating_sub(recent.count())
-        });
-        left.into_iter().min().unwrap_or_default()
     }
 
     /// Certificates from the server that is in use: it knows no others.

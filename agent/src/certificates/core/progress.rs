@@ -3,10 +3,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::names::Names;
+
 /// Seconds from a failure to the next try; the last one from then on. Let's Encrypt lets a name fail five times an hour.
 const PAUSES: [i64; 6] = [60, 300, 900, 3600, 4 * 3600, 12 * 3600];
 /// A server may ask for a longer pause than ours, up to this one.
 const LONGEST: i64 = 7 * 24 * 3600;
+/// After so many failures an order of several names is split. Both ports have been tried by then.
+const SPLIT_AFTER: u32 = 2;
 /// Characters of an error that are kept.
 const ERROR: usize = 1000;
 
@@ -17,20 +21,22 @@ pub struct Progress {
     pub server: String,
     /// Of the order at the server, while it can be finished; else empty.
     pub url: String,
-    /// Unix seconds of the last try.
+    /// Unix seconds of the last try; 0: there was none.
     pub tried_at: i64,
     pub failures: u32,
     /// Why the last try failed, in the server's words; empty: it did not.
     pub error: String,
     /// Unix seconds before which it is not tried again.
     pub next_at: i64,
+    /// The names that the server refused in the last try; empty: it did not say which. `None`: the failure was not about names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused: Option<Names>,
 }
 
 impl Progress {
-    pub fn begun(server: &str, now: i64) -> Progress {
+    pub fn begun(server: &str) -> Progress {
         Progress {
             server: server.to_string(),
-            tried_at: now,
             ..Progress::default()
         }
     }
@@ -55,11 +61,42 @@ impl Progress {
         Progress {
             server: self.server.clone(),
             url: String::new(),
-            tried_at: self.tried_at,
+            // An order that the server refused at once was a try, too.
+            tried_at: if self.is_under_way() { self.tried_at } else { now },
             failures: self.failures.saturating_add(1),
             error: error.chars().take(ERROR).collect(),
             next_at: asked_for.max(now + pause),
+            refused: None,
         }
+    }
+
+    /// The orders that take the place of a failed order for `names`, so that names that fail hold up no others. Each refused name
+    /// waits alone, and the rest is tried at once. If the server did not say which names it refused, each half is tried.
+    /// Empty: the order stays as it is.
+    pub fn split(&self, names: &Names) -> Vec<(Names, Progress)> {
+        let is_due = names.len() > 1 && self.failures >= SPLIT_AFTER && !self.is_under_way();
+        let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {
+            return Vec::new();
+        };
+        // One more failure splits these again.
+        let again = Progress {
+            failures: SPLIT_AFTER - 1,
+            ..Progress::begun(&self.server)
+        };
+        let waiting = Progress {
+            tried_at: 0,
+            refused: None,
+            ..self.clone()
+        };
+        let (refused, mut rest): (Vec<_>, Vec<_>) =
+            names.iter().cloned().partition(|name| refused.contains(name));
+        let half = rest.split_off(if refused.is_empty() { rest.len() / 2 } else { 0 });
+        let others = [rest, half].into_iter().filter(|names| !names.is_empty());
+        let others = others.map(|names| (Names::from_iter(names), again.clone()));
+        let alone = refused
+            .into_iter()
+            .map(|name| (Names::from([name]), waiting.clone()));
+        alone.chain(others).collect()
     }
 }
 
@@ -71,7 +108,7 @@ mod tests {
 
     #[test]
     fn pauses_grow() {
-        let mut progress = Progress::begun("https://ca", 0).placed("https://ca/order/1", 0);
+        let mut progress = Progress::begun("https://ca").placed("https://ca/order/1", 0);
         let mut now = 0;
         let mut pauses = Vec::new();
         for _ in 0..8 {

@@ -1,16 +1,21 @@
 //! The values of `skep gateway certificate ls`: each certificate, order and name without either, with what is wrong. Names of
 //! columns: `cli/gateway/certificate.rs`.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use skep_control::core::gateway::gateway;
 use skep_control::core::state::ClusterState;
 
-use super::names::{Names, covers, title};
+use super::names::title;
 use super::settings::{Policy, is_staging, policy};
-use super::stock::{IMPORTED, Known, Order, Stock, Stored, stock};
-use super::wanted::{table, wanted};
+use super::stock::{ByName, IMPORTED, Known, Order, Stock, Stored, stock};
+use super::wanted::{Wish, table, wanted};
+
+/// Why a name has no order although certificates are ordered.
+const WAITS: &str = "it waits for its turn: orders are limited, and need a running gateway";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -53,7 +58,7 @@ pub fn certificates(state: &ClusterState, now: i64) -> Shown {
 }
 
 /// `wanted`: as in [`super::plan::Scene`].
-fn shown(stock: &Stock, wanted: &[Names], policy: &Policy, now: i64) -> Shown {
+fn shown(stock: &Stock, wanted: &[Wish], policy: &Policy, now: i64) -> Shown {
     let mut shown = Shown::default();
     match policy {
         Policy::Order(server) => shown.server = Some(server.url.clone()),
@@ -66,21 +71,22 @@ fn shown(stock: &Stock, wanted: &[Names], policy: &Policy, now: i64) -> Shown {
     shown
         .certificates
         .extend(stock.certificates.iter().map(|stored| certificate(stored, now)));
-    let open = stock.orders.iter().filter(|order| !is_done(stock, order));
+    let by_name = stock.by_name();
+    let open = stock.orders.iter().filter(|order| !is_done(&by_name, order));
     shown.certificates.extend(open.map(order));
+    let ordered: BTreeSet<&String> = stock.orders.iter().flat_map(|order| &order.names).collect();
     let has = |name: &String| {
-        let mut certificates = stock
-            .certificates
-            .iter()
-            .filter_map(|stored| stored.read.as_deref().ok());
-        let is_ordered = stock.orders.iter().any(|order| order.names.contains(name));
-        is_ordered
-            || certificates.any(|certificate| now < certificate.not_after && covers(&certificate.names, name))
+        ordered.contains(name)
+            || by_name
+                .covering(name)
+                .any(|(_, certificate)| now < certificate.not_after)
     };
-    for names in wanted.iter().filter(|names| !names.iter().all(has)) {
+    let sets = wanted.iter().map(|wish| &wish.names);
+    for names in sets.filter(|names| !names.iter().all(has)) {
         shown.certificates.push(Row {
             names: names.iter().cloned().collect(),
             state: "missing".into(),
+            error: shown.server.as_ref().map_or("", |_| WAITS).into(),
             ..Row::default()
         });
     }
@@ -91,12 +97,12 @@ fn shown(stock: &Stock, wanted: &[Names], policy: &Policy, now: i64) -> Shown {
 }
 
 /// The secret of an order is removed a moment after its certificate is there.
-fn is_done(stock: &Stock, order: &Order) -> bool {
-    stock.certificates.iter().any(|stored| {
+fn is_done(by_name: &ByName<'_>, order: &Order) -> bool {
+    let first = order.names.first().map_or("", String::as_str);
+    by_name.covering(first).any(|(stored, certificate)| {
         let is_its_own =
             stored.acme.as_ref() == Some(&order.progress.server) && stored.version > order.version;
-        let certificate = stored.read.as_deref();
-        is_its_own && certificate.is_ok_and(|certificate| order.names.is_subset(&certificate.names))
+        is_its_own && order.names.is_subset(&certificate.names)
     })
 }
 
@@ -137,7 +143,7 @@ fn certificate(stored: &Stored, now: i64) -> Row {
 
 fn order(order: &Order) -> Row {
     let progress = &order.progress;
-    let has_failed = progress.failures > 0 && !progress.is_under_way();
+    let has_failed = !progress.error.is_empty() && !progress.is_under_way();
     Row {
         names: order.names.iter().cloned().collect(),
         title: title(&order.names),
@@ -163,6 +169,13 @@ mod tests {
     use crate::certificates::core::names::from_title;
     use crate::certificates::core::progress::Progress;
 
+    fn wish(names: &str) -> Wish {
+        Wish {
+            names: from_title(names),
+            owners: BTreeSet::new(),
+        }
+    }
+
     #[test]
     fn users_see_what_is_there_and_what_is_wrong() {
         let stored = |title: &str, read| Stored {
@@ -180,7 +193,7 @@ mod tests {
             not_after: 1000,
             id: String::new(),
         };
-        let progress = Progress::begun("https://ca", 0).failed("DNS problem: NXDOMAIN", 0, None);
+        let progress = Progress::begun("https://ca").failed("DNS problem: NXDOMAIN", 0, None);
         let stock = Stock {
             certificates: vec![
                 stored("shop", Ok(Arc::new(certificate))),
@@ -195,7 +208,7 @@ mod tests {
             }],
             answers: Vec::new(),
         };
-        let wanted = ["blog.example.com", "new.example.com", "shop.example.com"].map(from_title);
+        let wanted = ["blog.example.com", "new.example.com", "shop.example.com"].map(wish);
         let rows = |now| {
             let rows = shown(&stock, &wanted, &Policy::Off, now).certificates.into_iter();
             rows.map(|row| {
@@ -228,7 +241,7 @@ mod tests {
     #[test]
     fn an_order_is_shown_until_its_certificate_is_there() {
         let names = from_title("shop.example.com");
-        let progress = Progress::begun("https://ca", 0).placed("https://ca/order/1", 0);
+        let progress = Progress::begun("https://ca").placed("https://ca/order/1", 0);
         let shown_with = |version| {
             let certificate = Certificate {
                 names: names.clone(),
@@ -257,7 +270,7 @@ mod tests {
                 orders: vec![order],
                 answers: Vec::new(),
             };
-            let rows = shown(&stock, std::slice::from_ref(&names), &Policy::Off, 0).certificates;
+            let rows = shown(&stock, &[wish("shop.example.com")], &Policy::Off, 0).certificates;
             rows.into_iter().map(|row| row.state).collect::<Vec<_>>()
         };
         assert_eq!(shown_with(6), ["valid"]);

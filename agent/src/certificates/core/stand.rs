@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use skep_control::core::gateway::gateway;
-use skep_control::core::state::{ClusterState, is_wanted};
+use skep_control::core::state::{ClusterState, is_wanted, serves};
 
+use super::names::Names;
 use super::stock::Answer;
 
 /// Seconds after which an order is given up that neither fails nor ends.
@@ -23,7 +24,16 @@ pub enum Stand {
     Processing,
     /// The certificate can be fetched.
     Issued,
-    Failed(String),
+    Failed(Refusal),
+}
+
+/// Why an order is lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// In the server's words.
+    pub text: String,
+    /// The names that could not be proven; empty: the server does not say.
+    pub names: Names,
 }
 
 /// A domain, and the answer that proves that the swarm has it.
@@ -43,7 +53,7 @@ pub enum Move<'a> {
     Finalize,
     Fetch,
     Wait,
-    Fail(&'a str),
+    Fail(&'a Refusal),
 }
 
 /// `followed`: the Raft index that all gateways in reach work by; `None`: there is no gateway.
@@ -75,14 +85,15 @@ pub fn next<'a>(stand: &'a Stand, answers: &[Answer], followed: Option<u64>) -> 
     }
 }
 
-/// The Raft index up to which every node with a gateway works by the state. Nodes that are down are not waited for. `None`: there is no
-/// gateway. `tables`: of [`skep_control::manager::Manager::tables`].
+/// The Raft index up to which every node with a gateway works by the state. Nodes that are down are not waited for. `None`: no gateway
+/// runs, so the ACME server would find nobody. `tables`: of [`skep_control::manager::Manager::tables`].
 pub fn followed(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let gateway = gateway(state)?;
     let tasks = state
         .tasks
         .values()
         .filter(|task| task.service_id == gateway.id && is_wanted(task));
+    tasks.clone().find(|task| serves(state, task))?;
     let nodes = tasks.filter(|task| state.may_run(&task.node_id));
     nodes
         .map(|task| tables.get(&task.node_id).copied().unwrap_or(0))
@@ -120,6 +131,13 @@ mod tests {
         );
         assert_eq!(next(&Stand::Ready, &[], None), Move::Finalize);
         assert_eq!(next(&Stand::Issued, &[], None), Move::Fetch);
-        assert_eq!(next(&Stand::Failed("no".into()), &[], None), Move::Fail("no"));
+        let refusal = Refusal {
+            text: "no".into(),
+            names: Names::new(),
+        };
+        assert_eq!(
+            next(&Stand::Failed(refusal.clone()), &[], None),
+            Move::Fail(&refusal)
+        );
     }
 }

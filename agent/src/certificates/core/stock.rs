@@ -17,7 +17,7 @@ use skep_control::core::state::ClusterState;
 use skep_control::model::{Payload, PayloadSpec};
 
 use super::certificate::{Certificate, Unfit, read};
-use super::names::{Names, covers, from_title};
+use super::names::{Names, covers, from_title, wildcard};
 use super::progress::Progress;
 
 pub const ACME: &str = "skep.gateway.acme";
@@ -35,14 +35,43 @@ pub struct Stock {
 impl Stock {
     /// Readable certificates, without those for whose names there is one that lasts longer.
     pub fn newest(&self) -> impl Iterator<Item = (&Stored, &Certificate)> {
-        let all = || {
-            let stored = self.certificates.iter();
-            stored.filter_map(|stored| Some((stored, stored.read.as_deref().ok()?)))
-        };
-        all().filter(move |(_, old)| {
-            let mut longer = all().filter(|(_, one)| one.not_after > old.not_after);
+        let by_name = self.by_name();
+        self.readable().filter(move |(_, old)| {
+            let first = old.names.first().map_or("", String::as_str);
+            let mut longer = by_name
+                .covering(first)
+                .filter(|(_, one)| one.not_after > old.not_after);
             !longer.any(|(_, one)| old.names.iter().all(|name| covers(&one.names, name)))
         })
+    }
+
+    pub fn by_name(&self) -> ByName<'_> {
+        let mut all: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for (stored, certificate) in self.readable() {
+            for name in &certificate.names {
+                all.entry(name).or_default().push((stored, certificate));
+            }
+        }
+        ByName(all)
+    }
+
+    fn readable(&self) -> impl Iterator<Item = (&Stored, &Certificate)> {
+        let stored = self.certificates.iter();
+        stored.filter_map(|stored| Some((stored, stored.read.as_deref().ok()?)))
+    }
+}
+
+/// Readable certificates by each name in them; a wildcard is such a name.
+#[derive(Debug)]
+pub struct ByName<'a>(BTreeMap<&'a str, Vec<(&'a Stored, &'a Certificate)>>);
+
+impl<'a> ByName<'a> {
+    /// Certificates that cover a name, whether valid or not.
+    pub fn covering(&self, name: &str) -> impl Iterator<Item = (&'a Stored, &'a Certificate)> + use<'a> {
+        let exact = self.0.get(name).cloned().unwrap_or_default();
+        let wildcard = wildcard(name).filter(|wildcard| wildcard != name);
+        let wildcard = wildcard.and_then(|wildcard| self.0.get(wildcard.as_str()).cloned());
+        exact.into_iter().chain(wildcard.unwrap_or_default())
     }
 }
 

@@ -1,9 +1,11 @@
 //! The names that services want certificates for, in sets: one certificate is ordered for each set. A router's `tls.domains` are a
 //! set; without them, each name in its rule is one.
+//!
+//! A name belongs to the stack that has a route for it. No other stack can put the name into a set with names that fail.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use skep_control::core::gateway::items;
+use skep_control::core::gateway::routes;
 use skep_control::core::state::ClusterState;
 use skep_ingress::core::table::Table;
 use skep_ingress::feed::{Exposed, Feed};
@@ -13,13 +15,30 @@ use super::names::Names;
 /// Let's Encrypt takes no more for one certificate.
 const MOST: usize = 100;
 
+/// The names of one certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wish {
+    pub names: Names,
+    /// The stacks that want it; a service without a stack counts as one. Only a single name can have several.
+    pub owners: BTreeSet<String>,
+}
+
+/// What one stack asks for.
+#[derive(Debug, Default)]
+struct Asked {
+    sets: Vec<Names>,
+    /// The names that a router of the stack may match.
+    routed: Names,
+}
+
 /// The routers of the swarm. Which tasks answer them is left out: no name depends on it. `None`: the gateway is off.
 pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
-    let items = items(state);
+    let items = routes(state);
     let gateway = items.gateways.into_values().next()?;
     let services = items.exposed.into_values().map(|service| Exposed {
         id: service.service_id,
         name: service.name,
+        stack: service.stack,
         labels: service.labels,
         ..Exposed::default()
     });
@@ -31,35 +50,77 @@ pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
     Some(Table::new(&feed, former))
 }
 
-pub fn wanted(table: &Table) -> Vec<Names> {
-    let mut wishes = Vec::new();
+/// No name is in two wishes.
+pub fn wanted(table: &Table) -> Vec<Wish> {
+    let mut stacks: BTreeMap<String, Asked> = BTreeMap::new();
     for wanted in table.hosts_with_tls() {
-        let mut listed = table.listed().iter();
-        let is_one = listed.any(|listed| {
-            let has_domains = listed
-                .spec
-                .tls
-                .as_ref()
-                .is_some_and(|tls| !tls.domains.is_empty());
-            has_domains && listed.service == wanted.service && listed.spec.name == wanted.router
-        });
-        if is_one {
-            wishes.push(wanted.names.into_iter().collect());
+        let owner = if wanted.stack.is_empty() {
+            wanted.service
         } else {
-            wishes.extend(wanted.names.into_iter().map(|name| BTreeSet::from([name])));
+            wanted.stack
+        };
+        let asked = stacks.entry(owner).or_default();
+        asked.routed.extend(wanted.routed);
+        if wanted.is_one {
+            asked.sets.push(wanted.names.into_iter().collect());
+        } else {
+            asked
+                .sets
+                .extend(wanted.names.into_iter().map(|name| Names::from([name])));
         }
     }
-    sets(wishes)
+    wishes(&stacks)
+}
+
+/// A name that belongs to several stacks gets a certificate of its own.
+fn wishes(stacks: &BTreeMap<String, Asked>) -> Vec<Wish> {
+    let owners = owners(stacks);
+    let mut wishes = Vec::new();
+    for (stack, asked) in stacks {
+        let is_own = |name: &&String| {
+            let owners = owners.get(name.as_str());
+            owners.is_some_and(|owners| owners.len() == 1 && owners.contains(stack))
+        };
+        let own = asked
+            .sets
+            .iter()
+            .map(|set| set.iter().filter(is_own).cloned().collect());
+        wishes.extend(sets(own.collect()).into_iter().map(|names| Wish {
+            names,
+            owners: BTreeSet::from([stack.clone()]),
+        }));
+    }
+    let shared = owners.into_iter().filter(|(_, owners)| owners.len() > 1);
+    wishes.extend(shared.map(|(name, owners)| Wish {
+        names: Names::from([name.to_string()]),
+        owners,
+    }));
+    wishes
+}
+
+/// By name: the stacks that ask for it and have a route for it. If none has a route, all that ask.
+fn owners(stacks: &BTreeMap<String, Asked>) -> BTreeMap<&str, BTreeSet<String>> {
+    let routed: BTreeSet<&String> = stacks.values().flat_map(|asked| &asked.routed).collect();
+    let mut owners: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for (stack, asked) in stacks {
+        let names = asked.sets.iter().flatten();
+        for name in names.filter(|name| asked.routed.contains(*name) || !routed.contains(name)) {
+            owners.entry(name).or_default().insert(stack.clone());
+        }
+    }
+    owners
 }
 
 /// Every name is in one set at most: two routers may want the same.
-fn sets(mut wishes: Vec<Names>) -> Vec<Names> {
-    wishes.sort_by(|one, other| (other.len(), one).cmp(&(one.len(), other)));
+fn sets(mut asked: Vec<Names>) -> Vec<Names> {
+    asked.sort_by(|one, other| (other.len(), one).cmp(&(one.len(), other)));
     let mut taken = Names::new();
     let mut sets = Vec::new();
-    for wish in wishes {
-        let left: Vec<String> = wish.difference(&taken).cloned().collect();
-        taken.extend(wish);
+    for names in asked {
+        let left: Vec<String> = names
+            .into_iter()
+            .filter(|name| taken.insert(name.clone()))
+            .collect();
         sets.extend(
             left.chunks(MOST)
                 .map(|names| names.iter().cloned().collect::<Names>()),
@@ -92,6 +153,39 @@ mod tests {
                 .map(|(key, value)| (key.to_string(), value.to_string())),
         );
         state.services.insert(service.id.clone(), Arc::new(service));
+    }
+
+    fn titles(state: &ClusterState) -> Vec<String> {
+        let wishes = wanted(&table(state, None).unwrap());
+        wishes.iter().map(|wish| title(&wish.names)).collect()
+    }
+
+    #[test]
+    fn a_name_belongs_to_the_service_that_has_a_route_for_it() {
+        let with = |router: &str, rule: &str| {
+            let mut state = ClusterState::default();
+            service(&mut state, "gate", IMAGE, &[]);
+            let shop = [
+                ("skep.http.routers.shop.rule", "Host(`shop.x`) || Host(`www.x`)"),
+                ("skep.http.routers.shop.tls.domains[0].sans", "shop.x,www.x"),
+            ];
+            service(&mut state, "shop", "shop", &shop);
+            let label = |field: &str| format!("skep.http.routers.{router}.{field}");
+            let (key, sans) = (label("rule"), label("tls.domains[0].sans"));
+            service(
+                &mut state,
+                "other",
+                "other",
+                &[(&key, rule), (&sans, "shop.x,bad.x,worse.x")],
+            );
+            titles(&state)
+        };
+        assert_eq!(with("other", "Host(`bad.x`)"), ["bad.x,worse.x", "shop.x,www.x"]);
+        assert_eq!(with("shop", "Host(`bad.x`)"), ["bad.x,worse.x", "shop.x,www.x"]);
+        assert_eq!(
+            with("other", "Host(`shop.x`)"),
+            ["bad.x,worse.x", "www.x", "shop.x"]
+        );
     }
 
     #[test]
@@ -129,7 +223,7 @@ mod tests {
             ("traefik.http.routers.hidden.tls", "true"),
         ];
         service(&mut state, "hidden", "hidden", &hidden);
-        let wanted: Vec<String> = wanted(&table(&state, None).unwrap()).iter().map(title).collect();
+        let wanted = titles(&state);
         // A wildcard cannot be ordered without access to DNS.
         assert_eq!(
             wanted,
@@ -143,9 +237,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_name_is_in_one_set(wishes in prop::collection::vec(prop::collection::btree_set("[a-f]", 0..5), 0..8)) {
-            let all: Names = wishes.iter().flatten().cloned().collect();
-            let sets = sets(wishes);
+        fn each_name_is_in_one_set(
+            routers in prop::collection::vec(("[x-z]", any::<bool>(), prop::collection::btree_set("[a-f]", 0..5)), 0..8),
+        ) {
+            let all: Names = routers.iter().flat_map(|(_, _, names)| names).cloned().collect();
+            let mut stacks: BTreeMap<String, Asked> = BTreeMap::new();
+            for (stack, is_routed, names) in routers {
+                let asked = stacks.entry(stack).or_default();
+                asked.routed.extend(names.iter().filter(|_| is_routed).cloned());
+                asked.sets.push(names);
+            }
+            let sets: Vec<Names> = wishes(&stacks).into_iter().map(|wish| wish.names).collect();
             prop_assert!(sets.iter().all(|set| !set.is_empty()));
             prop_assert_eq!(sets.iter().map(Names::len).sum::<usize>(), all.len());
             prop_assert_eq!(sets.into_iter().flatten().collect::<Names>(), all);

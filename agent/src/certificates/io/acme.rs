@@ -14,7 +14,7 @@ use skep_control::clock::Clock;
 use super::http::Http;
 use crate::certificates::core::names::Names;
 use crate::certificates::core::settings::Server;
-use crate::certificates::core::stand::{Proof, Stand};
+use crate::certificates::core::stand::{Proof, Refusal, Stand};
 use crate::io::web::WebError;
 
 #[derive(Debug, thiserror::Error)]
@@ -50,10 +50,15 @@ impl AcmeError {
         self.is(&["accountDoesNotExist"])
     }
 
-    /// It is about the server or the account, and would happen to any other order, too.
+    /// It is about the server or the account, and would happen to any other order, too. A rate limit or an internal error is not:
+    /// a single name can cause them.
     pub fn is_general(&self) -> bool {
-        !matches!(self, AcmeError::Refused { .. })
-            || self.is(&["accountDoesNotExist", "rateLimited", "serverInternal"])
+        !matches!(self, AcmeError::Refused { .. }) || self.is_no_account()
+    }
+
+    /// Whether the server may accept the order without some of its names.
+    pub fn is_about_names(&self) -> bool {
+        self.is_refusal() && !self.is_general()
     }
 
     /// Whether the server said something, so that the order is lost.
@@ -191,7 +196,7 @@ impl Acme {
         }
         let is_lost = order.state().status == OrderStatus::Invalid;
         let mut error = order.state().error.as_ref().map(words);
-        let mut proofs = Vec::new();
+        let (mut proofs, mut names) = (Vec::new(), Names::new());
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization.map_err(&failed)?;
@@ -202,6 +207,7 @@ impl Acme {
                 .find_map(|challenge| challenge.error.as_ref());
             if let Some(problem) = refused {
                 error = Some(format!("{domain}: {}", words(problem)));
+                names.insert(domain.clone());
             }
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
@@ -213,16 +219,18 @@ impl Acme {
                     authorization: challenge.key_authorization().as_str().to_string(),
                 }),
                 None => {
-                    return Ok(Stand::Failed(format!(
-                        "{domain}: the server takes neither http-01 nor tls-alpn-01 as a proof"
-                    )));
+                    return Ok(Stand::Failed(Refusal {
+                        text: format!(
+                            "{domain}: the server takes neither http-01 nor tls-alpn-01 as a proof"
+                        ),
+                        names: Names::from([domain]),
+                    }));
                 }
             }
         }
         if is_lost {
-            return Ok(Stand::Failed(
-                error.unwrap_or_else(|| "the server gives no reason".to_string()),
-            ));
+            let text = error.unwrap_or_else(|| "the server gives no reason".to_string());
+            return Ok(Stand::Failed(Refusal { text, names }));
         }
         Ok(Stand::Open(proofs))
     }

@@ -234,7 +234,7 @@ fn a_certificate_that_ends_is_named() {
         version: 1,
         spec: PayloadSpec::default(),
         names: from_title("a.example.com"),
-        progress: Progress::begun("https://ca", 0).failed("port 80 is closed", 0, None),
+        progress: Progress::begun("https://ca").failed("port 80 is closed", 0, None),
     };
     let stock = Stock {
         certificates: vec![

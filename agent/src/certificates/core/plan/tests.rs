@@ -7,7 +7,6 @@ use skep_control::model::PayloadSpec;
 
 use super::*;
 use crate::certificates::core::names::{covers, from_title};
-use crate::certificates::core::progress::Progress;
 use crate::certificates::core::renewal::Renewal;
 use crate::certificates::core::stock::{Answer, IMPORTED};
 
@@ -40,9 +39,23 @@ fn order(id: &str, names: &str, url: &str) -> Order {
         names: from_title(names),
         progress: Progress {
             url: url.to_string(),
-            ..Progress::begun(SERVER, 0)
+            ..Progress::begun(SERVER)
         },
     }
+}
+
+/// Sets of names. What follows the last dot of the first name is the stack.
+fn wishes_for(wanted: &[&str]) -> Vec<Wish> {
+    let wish = |names: &&str| Wish {
+        names: from_title(names),
+        owners: names
+            .split(',')
+            .take(1)
+            .filter_map(|name| name.rsplit('.').next())
+            .map(Into::into)
+            .collect(),
+    };
+    wanted.iter().map(wish).collect()
 }
 
 /// Steps in words.
@@ -50,7 +63,8 @@ fn planned(scene: &Scene<'_>) -> Vec<String> {
     let word = |step: Step<'_>| match step {
         Step::Remove { id, .. } => format!("remove {id}"),
         Step::Begin { names } => format!("begin {}", names.into_iter().collect::<Vec<_>>().join(",")),
-        Step::Place { order, replaces } => format!("place {} {}", order.id, replaces.unwrap_or("-")),
+        Step::Split { order, .. } => format!("split {}", order.id),
+        Step::Place { order, replaces, .. } => format!("place {} {}", order.id, replaces.unwrap_or("-")),
         Step::Advance { order } => format!("advance {}", order.id),
         Step::Ask { secret, .. } => format!("ask {secret}"),
     };
@@ -59,7 +73,7 @@ fn planned(scene: &Scene<'_>) -> Vec<String> {
 
 /// What is planned on this day for these sets of names.
 fn on(day: i64, server: Option<&str>, wanted: &[&str], stock: &Stock) -> Vec<String> {
-    let wanted: Vec<Names> = wanted.iter().map(|names| from_title(names)).collect();
+    let wanted = wishes_for(wanted);
     let renewal = Renewal {
         window: None,
         ask_at: i64::MAX,
@@ -72,6 +86,7 @@ fn on(day: i64, server: Option<&str>, wanted: &[&str], stock: &Stock) -> Vec<Str
         now: day * DAY,
         server,
         wanted: &wanted,
+        tries: &[],
         stock,
         renewals: &asked.collect(),
         followed: Some(5),
@@ -207,7 +222,9 @@ fn answers_go_with_their_order() {
 
 #[test]
 fn a_first_start_with_many_names_is_spread() {
-    let names: Vec<String> = (0..300).map(|number| format!("n{number}.example.com")).collect();
+    let names: Vec<String> = (0..300)
+        .map(|number| format!("n{number}.stack{number}"))
+        .collect();
     let wanted: Vec<&str> = names.iter().map(String::as_str).collect();
     let mut swarm = Swarm::default();
     let mut begun = Vec::new();
@@ -221,25 +238,105 @@ fn a_first_start_with_many_names_is_spread() {
     assert_eq!(swarm.settle(&wanted, &[]), 20);
 }
 
+#[test]
+fn a_name_that_fails_waits_alone() {
+    let wanted = ["a.x,b.x,bad.x,c.x"];
+    for (is_curt, certified) in [(false, &["a.x,b.x,c.x"][..]), (true, &["a.x,b.x", "c.x"])] {
+        let mut swarm = Swarm {
+            is_curt,
+            ..Swarm::default()
+        };
+        swarm.settle(&wanted, &["bad.x"]);
+        assert!(swarm.certified().is_empty(), "the other port is tried first");
+        swarm.now = 60;
+        swarm.settle(&wanted, &["bad.x"]);
+        assert_eq!(swarm.certified(), certified);
+        assert_eq!(swarm.settle(&wanted, &["bad.x"]), 0);
+        swarm.now = 61 * DAY;
+        swarm.settle(&wanted, &["bad.x"]);
+        assert_eq!(
+            swarm.certified(),
+            ["a.x,b.x,c.x"],
+            "renewed without the name that fails"
+        );
+        swarm.now += DAY;
+        swarm.settle(&wanted, &[]);
+        assert_eq!(swarm.certified(), ["a.x,b.x,c.x", "bad.x"]);
+    }
+}
+
+#[test]
+fn a_stack_whose_names_fail_holds_up_no_other() {
+    let names: Vec<String> = (0..500).map(|number| format!("n{number}.bad")).collect();
+    let failing: Vec<&str> = names.iter().map(String::as_str).collect();
+    for is_curt in [false, true] {
+        let mut swarm = Swarm {
+            is_curt,
+            ..Swarm::default()
+        };
+        let others: Vec<String> = (0..20).map(|number| format!("n{number}.good")).collect();
+        let mut wanted = failing.clone();
+        for (minute, other) in (0..).zip(&others) {
+            swarm.now = minute * 60;
+            wanted.push(other);
+            assert!(swarm.settle(&wanted, &failing) <= 20, "minute {minute}");
+            assert!(swarm.certified().contains(&other.as_str()), "minute {minute}");
+        }
+    }
+}
+
+#[test]
+fn a_new_leader_goes_on_where_the_last_one_stopped() {
+    let wanted = wishes_for(&["a.x,b.x"]);
+    let first_pass = |stock: &Stock| {
+        planned(&Scene {
+            now: DAY,
+            server: Some(SERVER),
+            wanted: &wanted,
+            tries: &[],
+            stock,
+            renewals: &Renewals::new(),
+            followed: Some(5),
+        })
+    };
+    // The server had asked the last leader for an early renewal.
+    let mut stock = Stock {
+        certificates: vec![stored("old", "a.x,b.x", Some(SERVER), 0)],
+        orders: vec![order("o", "a.x,b.x", "https://ca/1")],
+        answers: Vec::new(),
+    };
+    stock.orders[0].version = 2;
+    assert_eq!(first_pass(&stock), ["advance o", "ask old"]);
+    // The last leader stored only one part of a split order.
+    stock.certificates.clear();
+    stock.orders = vec![order("o", "a.x,b.x", ""), order("part", "a.x", "")];
+    assert_eq!(first_pass(&stock), ["remove o", "place part -", "begin b.x"]);
+}
+
 /// A swarm and an ACME server in one: each order takes two steps.
 #[derive(Default)]
 struct Swarm {
     now: i64,
     stock: Stock,
     made: usize,
+    tries: Vec<Try>,
+    /// The server refuses an order with a failing name at once, and does not say which name it means.
+    is_curt: bool,
 }
 
 impl Swarm {
     /// Plans and does until nothing is left to do now; how many orders were placed.
     fn settle(&mut self, wanted: &[&str], failing: &[&str]) -> usize {
-        let wanted: Vec<Names> = wanted.iter().map(|names| from_title(names)).collect();
+        let wanted = wishes_for(wanted);
         let mut placed = 0;
         for _ in 0..100 {
             let (stock, renewals) = (self.stock.clone(), Renewals::new());
+            let tries = self.tries.clone();
             let steps = plan(&Scene {
                 now: self.now,
                 server: Some(SERVER),
                 wanted: &wanted,
+                tries: &tries,
                 stock: &stock,
                 renewals: &renewals,
                 followed: Some(u64::MAX),
@@ -262,6 +359,13 @@ impl Swarm {
         self.made += 1;
         let (id, now) = (format!("{:06}", self.made), self.now);
         let mut orders = self.stock.orders.iter_mut();
+        let refused = |order: &Order| -> Names {
+            let names = order.names.iter();
+            names
+                .filter(|name| failing.contains(&name.as_str()))
+                .cloned()
+                .collect()
+        };
         match step {
             Step::Remove { id, .. } => {
                 self.stock.orders.retain(|order| order.id != id);
@@ -269,17 +373,42 @@ impl Swarm {
             }
             Step::Begin { names } => self.stock.orders.push(Order {
                 names,
-                progress: Progress::begun(SERVER, now),
+                progress: Progress::begun(SERVER),
                 ..order(&id, "", "")
             }),
-            Step::Place { order, .. } => {
+            Step::Split { order: old, parts } => {
+                self.stock.orders.retain(|order| order.id != old.id);
+                for (number, (names, progress)) in parts.into_iter().enumerate() {
+                    let new = order(&format!("{id}.{number}"), "", "");
+                    self.stock.orders.push(Order {
+                        names,
+                        progress,
+                        ..new
+                    });
+                }
+            }
+            Step::Place { order, owner, .. } => {
                 let order = orders.find(|known| known.id == order.id).unwrap();
-                order.progress = order.progress.placed(&id, now);
+                self.tries.push(Try {
+                    at: now,
+                    owner: owner.to_string(),
+                    names: order.names.clone(),
+                });
+                order.progress = match self.is_curt && !refused(order).is_empty() {
+                    true => Progress {
+                        refused: Some(Names::new()),
+                        ..order.progress.failed("no", now, None)
+                    },
+                    false => order.progress.placed(&id, now),
+                };
             }
             Step::Advance { order } => {
                 let order = orders.find(|known| known.id == order.id).unwrap();
-                if order.names.iter().any(|name| failing.contains(&name.as_str())) {
-                    order.progress = order.progress.failed("no", now, None);
+                if !refused(order).is_empty() {
+                    order.progress = Progress {
+                        refused: Some(refused(order)),
+                        ..order.progress.failed("no", now, None)
+                    };
                 } else {
                     let names = order.names.iter().cloned().collect::<Vec<_>>().join(",");
                     self.stock
@@ -289,6 +418,14 @@ impl Swarm {
             }
             Step::Ask { .. } => {}
         }
+    }
+
+    fn certified(&self) -> Vec<&str> {
+        self.stock
+            .certificates
+            .iter()
+            .map(|stored| stored.title.as_str())
+            .collect()
     }
 
     fn check(&self) {

@@ -1,0 +1,123 @@
+//! How many orders may be sent to the ACME server now, and whose turn it is. All stacks share the swarm's account and its limits, so
+//! each stack has a share. A stack whose names fail has a smaller one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::names::Names;
+use super::stock::{IMPORTED, Stock};
+use super::wanted::Wish;
+
+/// So many orders may be sent within so many seconds.
+const BURST: (usize, i64) = (20, 60);
+/// Let's Encrypt allows 300 in three hours.
+const BUDGET: (usize, i64) = (250, 3 * 3600);
+/// A stack must leave the others one order of [`BUDGET`] for so many that it has sent: alone, it can send 200.
+const SENT_FOR_ONE_LEFT: usize = 4;
+/// A stack must leave the others so many orders for each that brought no certificate: alone, it can fail 84 times.
+const LEFT_FOR_ONE_FAILED: usize = 2;
+
+/// An order that was sent to the server, whether the server took it or not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Try {
+    /// Unix seconds.
+    pub at: i64,
+    /// The stack in whose share it counts.
+    pub owner: String,
+    pub names: Names,
+}
+
+/// An order that could be sent now.
+#[derive(Debug)]
+pub struct Waiting<'a, T> {
+    /// See [`Wish::owners`].
+    pub owners: &'a BTreeSet<String>,
+    pub failures: u32,
+    /// Its names have had a certificate.
+    pub is_renewal: bool,
+    /// It was chosen before, and has its key.
+    pub is_stored: bool,
+    pub what: T,
+}
+
+/// What one stack has used of [`BUDGET`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Used {
+    /// Orders that have brought no certificate so far.
+    failed: usize,
+    sent: usize,
+}
+
+impl Try {
+    pub fn counts(&self, now: i64) -> bool {
+        self.at > now - BUDGET.1
+    }
+}
+
+/// The tries that a new leader can still see: the last one of each order, and one for each certificate.
+pub fn recalled(stock: &Stock, wanted: &[Wish]) -> Vec<Try> {
+    let owners = wanted
+        .iter()
+        .flat_map(|wish| wish.names.iter().map(|name| (name, wish.owners.first())));
+    let owners: BTreeMap<&String, Option<&String>> = owners.collect();
+    let orders = stock
+        .orders
+        .iter()
+        .map(|order| (order.progress.tried_at, &order.names));
+    let certificates = stock.certificates.iter().filter_map(|stored| {
+        stored.acme.as_deref().filter(|acme| *acme != IMPORTED)?;
+        Some((stored.created_at, &stored.read.as_deref().ok()?.names))
+    });
+    let tries = orders.chain(certificates).map(|(at, names)| Try {
+        at,
+        owner: names
+            .iter()
+            .find_map(|name| *owners.get(name)?)
+            .cloned()
+            .unwrap_or_default(),
+        names: names.clone(),
+    });
+    tries.collect()
+}
+
+/// Those of `waiting` that may be sent now, each with the stack in whose share it counts. The stack that has used least comes first.
+pub fn turns<'a, T>(
+    mut waiting: Vec<Waiting<'a, T>>,
+    tries: &[Try],
+    has_failed: impl Fn(&Try) -> bool,
+    now: i64,
+) -> Vec<(&'a str, T)> {
+    let mut used: BTreeMap<&str, Used> = BTreeMap::new();
+    let (mut left, mut burst) = (BUDGET.0, BURST.0);
+    for tried in tries.iter().filter(|tried| tried.counts(now)) {
+        let own = used.entry(&tried.owner).or_default();
+        own.sent += 1;
+        own.failed += usize::from(has_failed(tried));
+        left = left.saturating_sub(1);
+        burst = burst.saturating_sub(usize::from(tried.at > now - BURST.1));
+    }
+    let mut chosen = Vec::new();
+    while chosen.len() < burst {
+        let has_room =
+            |own: &Used| own.sent < left * SENT_FOR_ONE_LEFT && own.failed * LEFT_FOR_ONE_FAILED < left;
+        let ranked = waiting.iter().enumerate().filter_map(|(position, order)| {
+            let owners: &'a BTreeSet<String> = order.owners;
+            let owners = owners
+                .iter()
+                .map(|owner| (used.get(owner.as_str()).copied().unwrap_or_default(), owner));
+            let (own, owner) = owners.filter(|(own, _)| has_room(own)).min()?;
+            Some((
+                (own, order.failures, !order.is_renewal, !order.is_stored),
+                position,
+                owner,
+            ))
+        });
+        let Some((_, position, owner)) = ranked.min() else {
+            break;
+        };
+        let own = used.entry(owner).or_default();
+        (own.sent, own.failed) = (own.sent + 1, own.failed + 1);
+        left -= 1;
+        chosen.push((owner.as_str(), waiting.remove(position).what));
+    }
+    chosen
+}
