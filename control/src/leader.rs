@@ -22,6 +22,7 @@
 pub mod audit;
 pub mod clocks;
 pub mod dispatcher;
+pub mod joins;
 pub mod liveness;
 pub mod members;
 pub mod newcomers;
@@ -67,6 +68,7 @@ pub struct Lead {
     news: tokio::sync::Mutex<mpsc::Receiver<News>>,
     /// One change of the Raft membership at a time.
     changes: tokio::sync::Mutex<()>,
+    attempts: joins::Attempts,
     audit: audit::Audit,
 }
 
@@ -78,6 +80,7 @@ impl Lead {
             group,
             news: tokio::sync::Mutex::new(news),
             changes: tokio::sync::Mutex::new(()),
+            attempts: joins::Attempts::default(),
             audit: audit::Audit::default(),
         }
     }

@@ -96,6 +96,18 @@ pub trait Propose: Send + Sync + 'static {
     ) -> Result<Option<Line>, ControlError>;
     /// Whether the leader hears the member (`ManagerStatus.Reachability`).
     fn reachable(&self, raft_id: RaftId) -> bool;
+    /// Whether other managers vote, as far as this manager knows.
+    fn has_peers(&self) -> bool {
+        false
+    }
+    /// The percentage of the swarm's data that a joining manager has copied. `None`: the manager is not joining.
+    fn joining(&self, _raft_id: RaftId) -> Option<u32> {
+        None
+    }
+    /// Asks the managers now whether the swarm can go on without one of them. [`ControlError::Refused`] says why not.
+    async fn check_removal(&self, _raft_id: RaftId) -> Result<(), ControlError> {
+        Ok(())
+    }
     fn log_figures(&self) -> LogFigures {
         LogFigures::default()
     }
@@ -103,7 +115,7 @@ pub trait Propose: Send + Sync + 'static {
     fn notice(&self) -> Option<String> {
         None
     }
-    /// The address of another manager in reach that hears a leader, or leads.
+    /// The address of another manager in reach that leads, or hears a leader that has a quorum.
     async fn led_elsewhere(&self) -> Option<String> {
         None
     }
@@ -190,6 +202,21 @@ impl Manager {
     /// See [`Propose::reachable`].
     pub fn reachable(&self, raft_id: RaftId) -> bool {
         self.proposer.reachable(raft_id)
+    }
+
+    /// See [`Propose::has_peers`].
+    pub fn has_peers(&self) -> bool {
+        self.proposer.has_peers()
+    }
+
+    /// See [`Propose::joining`].
+    pub fn joining(&self, raft_id: RaftId) -> Option<u32> {
+        self.proposer.joining(raft_id)
+    }
+
+    /// See [`Propose::check_removal`].
+    pub async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError> {
+        self.proposer.check_removal(raft_id).await
     }
 
     /// See [`LogFigures`].

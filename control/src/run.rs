@@ -195,10 +195,31 @@ pub struct RunningManager {
     /// `host:port`.
     pub advertise: String,
     group: Arc<Group>,
+    #[cfg(test)]
+    lead: Arc<crate::leader::Lead>,
     renewed: watch::Sender<Identity>,
     gate: Arc<Gate>,
-    stop: CancellationToken,
     tasks: TaskTracker,
+    life: Life,
+}
+
+/// Ends a manager that is dropped without [`RunningManager::stop`], so that its port and its store become free.
+struct Life {
+    group: Arc<Group>,
+    gate: Arc<Gate>,
+    stop: CancellationToken,
+}
+
+impl Drop for Life {
+    fn drop(&mut self) {
+        self.gate.shut();
+        self.stop.cancel();
+        // Without a runtime the Raft core is gone already.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let group = self.group.clone();
+            runtime.spawn(async move { group.shut_down().await });
+        }
+    }
 }
 
 /// Makes a swarm: CA, tokens, keys, a single-member Raft, and the first command. Fails if this node is in a swarm already. On

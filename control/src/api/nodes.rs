@@ -5,13 +5,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::StatusCode;
 use hyper::body::Incoming;
+use hyper::header::USER_AGENT;
+use hyper::{HeaderMap, StatusCode};
 
 use super::Api;
-use super::answer::{
-    Answer, bad_request, empty, filters, look_up, manager, ok, read_json, rpc_error, version_index,
-};
+use super::answer::{Answer, bad_request, empty, filters, look_up, manager, ok, read_json, version_index};
 use super::core::find;
 use super::core::query::Query;
 use super::core::shape::Labels;
@@ -19,7 +18,7 @@ use super::core::shape::node::{ManagerStatus, NodeShape, node_shape};
 use crate::core::address::overlaps;
 use crate::core::state::ClusterState;
 use crate::manager::Manager;
-use crate::model::{Change, Code, Node, NodeSpec, NodeState, RemoveNode, Role, UpdateNode, Word};
+use crate::model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, UpdateNode, Word};
 
 /// How long a promotion waits for the end of a demotion.
 const DEMOTION: Duration = Duration::from_secs(15);
@@ -34,34 +33,45 @@ fn is_reachable(manager: &Manager, node: &Node) -> bool {
     !node.manager_address.is_empty() && manager.reachable(node.raft_id)
 }
 
-/// swarmkit manager/state/raft CanRemoveMember: those that remain need a majority in reach.
-fn keeps_quorum(manager: &Manager, state: &ClusterState, leaving: &Node) -> bool {
-    let others = state
-        .nodes
-        .values()
-        .filter(|n| n.raft_id != 0 && n.raft_id != leaving.raft_id && !n.manager_address.is_empty());
-    let (all, reachable) = others.fold((0, 0), |(all, reachable), node| {
-        (all + 1, reachable + usize::from(manager.reachable(node.raft_id)))
-    });
-    // None: the last manager, which apply refuses.
-    all == 0 || leaving.manager_address.is_empty() || reachable > all / 2
+/// Who asks about nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reader {
+    /// The `docker` command, which prints any word as a manager's status.
+    Cli,
+    /// A program, which may know only Swarm's three words.
+    Program,
 }
 
-fn shape(manager: &Manager, state: &ClusterState, node: &Node) -> NodeShape {
+impl Reader {
+    pub fn of(headers: &HeaderMap) -> Reader {
+        match headers.get(USER_AGENT) {
+            Some(agent) if agent.as_bytes().starts_with(b"Docker-Client/") => Reader::Cli,
+            _ => Reader::Program,
+        }
+    }
+}
+
+fn shape(manager: &Manager, state: &ClusterState, node: &Node, reader: Reader) -> NodeShape {
     let leader = manager.leader().borrow().clone();
+    let joining = manager.joining(node.raft_id);
     let status = is_manager(node).then(|| ManagerStatus {
         leader: leader.is_some_and(|leader| leader.raft_id == node.raft_id),
-        reachability: if is_reachable(manager, node) {
-            "reachable"
-        } else {
-            "unreachable"
+        reachability: match joining {
+            Some(percent) if reader == Reader::Cli => format!("joining ({percent}%)"),
+            Some(_) => "unknown".to_string(),
+            None if is_reachable(manager, node) => "reachable".to_string(),
+            None => "unreachable".to_string(),
         },
         addr: node.manager_address.clone(),
     });
-    node_shape(node, state.cluster.as_deref(), status, overlaps(state, node))
+    let mut notes = overlaps(state, node);
+    notes.extend(
+        joining.map(|percent| format!("joins as a manager, and has copied {percent}% of the swarm's data")),
+    );
+    node_shape(node, state.cluster.as_deref(), status, notes)
 }
 
-pub fn list(api: &Api, query: &Query) -> Answer {
+pub fn list(api: &Api, query: &Query, reader: Reader) -> Answer {
     let manager = manager(api.daemon.membership())?;
     let filters = filters(
         query,
@@ -86,27 +96,24 @@ pub fn list(api: &Api, query: &Query) -> Answer {
             && filters.exact("role", node.spec.role().word())
             && filters.exact("membership", "accepted")
     });
-    let shapes: Vec<NodeShape> = nodes.map(|node| shape(&manager, &state, node)).collect();
+    let shapes: Vec<NodeShape> = nodes.map(|node| shape(&manager, &state, node, reader)).collect();
     ok(&shapes)
 }
 
-pub async fn inspect(api: &Api, reference: &str) -> Answer {
+pub async fn inspect(api: &Api, reference: &str, reader: Reader) -> Answer {
     let manager = manager(api.daemon.membership())?;
     let (state, node) = look_up(&manager, |state| find::node(state, reference)).await?;
-    ok(&shape(&manager, &state, &node))
+    ok(&shape(&manager, &state, &node, reader))
 }
 
 pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -> Answer {
     let spec: NodeSpec = read_json(body).await?;
     let version = version_index(query, "node")?;
     let manager = manager(api.daemon.membership())?;
-    let (state, node) = look_up(&manager, |state| find::node(state, reference)).await?;
+    let (_, node) = look_up(&manager, |state| find::node(state, reference)).await?;
     let role = spec.role();
-    if role == Role::Worker && node.spec.role() == Role::Manager && !keeps_quorum(&manager, &state, &node) {
-        return Err(rpc_error(
-            Code::FailedPrecondition,
-            "can't remove member from the raft: this would result in a loss of quorum",
-        ));
+    if role == Role::Worker && node.spec.role() == Role::Manager {
+        manager.check_removal(node.raft_id).await?;
     }
     if role == Role::Manager && node.spec.role() == Role::Worker {
         demoted(&manager, &node.id).await;

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::Lead;
-use super::members::keeps_quorum;
 use crate::rpc::wire::StateHash;
 
 const LOOK: Duration = Duration::from_secs(5);
@@ -57,7 +56,7 @@ impl Lead {
     /// voter then any more.
     pub async fn audit(self: &Arc<Self>, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
         let index = self.compare(raft_id, hashes)?;
-        if !keeps_quorum(&self.voters(), raft_id, &self.group.answering()) {
+        if !self.group.keeps_quorum(raft_id, &self.group.answering()) {
             tracing::error!(
                 raft_id,
                 index,

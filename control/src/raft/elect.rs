@@ -13,6 +13,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
 use super::group::{Group, Timing};
+use super::rounds::is_quorum;
 use super::types::*;
 use crate::rpc::channel::within;
 use crate::rpc::wire::{Candidate, PreVoteRequest};
@@ -36,6 +37,10 @@ pub struct Hearing {
 struct Heard {
     /// Who spoke last, by its term, and when.
     leader: Option<(u64, Instant)>,
+    /// The term of a leader that said in its last pulse that no quorum hears it.
+    lacks_quorum: Option<u64>,
+    /// When this member started again. The member may have promised a leader its lease just before.
+    restarted: Option<Instant>,
     /// When the election timer last started anew.
     timer: Option<Instant>,
     /// This member voted or stood in this term: leaders of earlier ones are none any more.
@@ -49,10 +54,37 @@ struct Heard {
 }
 
 impl Hearing {
+    /// For a member that starts with `vote` on its disk. The promises of its last run still bind the member.
+    pub fn after_start(vote: Option<Vote>) -> Hearing {
+        let heard = Heard {
+            restarted: vote.map(|_| Instant::now()),
+            given_up_before: vote.map_or(0, |vote| vote.leader_id.term),
+            ..Heard::default()
+        };
+        Hearing {
+            heard: Mutex::new(heard),
+        }
+    }
+
+    /// Notes what the leader of a term says about its quorum. A leader without a quorum does not count as the swarm's leader.
+    pub fn note_quorum(&self, term: u64, lacks_quorum: bool) {
+        self.lock().lacks_quorum = lacks_quorum.then_some(term);
+    }
+
+    /// Whether this member has voted or stood in no term after `term`.
+    pub fn stays_with(&self, term: u64) -> bool {
+        self.lock().stays_with(term)
+    }
+
+    /// Whether this member may have promised a leader to vote for nobody else now.
+    pub fn is_bound(&self, lease: Duration) -> bool {
+        self.lock().is_bound(lease)
+    }
+
     /// The leader of a term spoke. False: this member has given it up.
     pub fn heard(&self, term: u64) -> bool {
         let mut heard = self.lock();
-        if heard.stands || term < heard.given_up_before {
+        if !heard.stays_with(term) {
             return false;
         }
         let now = Instant::now();
@@ -65,7 +97,7 @@ impl Hearing {
     /// To be asked before this member votes in a term. False: a leader spoke within the lease, and this member stays with it.
     pub fn gives_up(&self, term: u64, lease: Duration) -> bool {
         let mut heard = self.lock();
-        if heard.within(lease) {
+        if heard.is_bound(lease) {
             return false;
         }
         heard.given_up_before = heard.given_up_before.max(term);
@@ -114,11 +146,11 @@ impl Hearing {
         self.lock().within(period)
     }
 
-    /// The term of the leader that spoke last, if that was not longer ago.
+    /// The term of the leader that spoke last, if that was not longer ago and the leader has a quorum.
     pub fn leader_within(&self, period: Duration) -> Option<u64> {
         let heard = self.lock();
         let (term, _) = heard.leader.filter(|_| heard.within(period))?;
-        Some(term)
+        (heard.lacks_quorum != Some(term)).then_some(term)
     }
 
     fn timer(&self) -> Option<Instant> {
@@ -133,6 +165,14 @@ impl Hearing {
 }
 
 impl Heard {
+    fn stays_with(&self, term: u64) -> bool {
+        !self.stands && term >= self.given_up_before
+    }
+
+    fn is_bound(&self, lease: Duration) -> bool {
+        self.within(lease) || self.restarted.is_some_and(|at| at.elapsed() < lease)
+    }
+
     fn within(&self, period: Duration) -> bool {
         self.leader.is_some_and(|(_, at)| at.elapsed() < period)
     }
@@ -154,9 +194,7 @@ pub fn may_stand(own: u64, own_last: Option<LogId>, voters: &[BTreeSet<u64>], an
         .map(|answer| answer.raft_id)
         .chain([own])
         .collect();
-    voters
-        .iter()
-        .all(|set| set.intersection(&willing).count() > set.len() / 2)
+    is_quorum(voters, &willing)
 }
 
 /// When this member stands next.
@@ -386,6 +424,17 @@ mod tests {
         hearing.stands_in(5);
         assert!(!hearing.heard(4) && hearing.heard(5));
         assert_eq!(hearing.leader_within(lease), Some(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn promises_outlast_a_restart() {
+        let lease = Timing::default().lease;
+        let hearing = Hearing::after_start(Some(Vote::new(5, 2)));
+        assert!(!hearing.heard(4), "the member has voted in term 5");
+        assert!(!hearing.gives_up(6, lease), "a leader may rely on the lease");
+        tokio::time::advance(lease).await;
+        assert!(hearing.gives_up(6, lease));
+        assert!(Hearing::after_start(None).gives_up(1, lease));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use super::machine::{Machine, MachineError};
 use super::network::{Network, Peers};
 use super::past::Past;
 use super::propose::member_of;
+use super::rounds::Rounds;
 use super::seal::{SealError, Sealer};
 use super::tickets::Tickets;
 use super::types::*;
@@ -31,7 +32,7 @@ use crate::manager::{Leader, LogError as NodeLogError};
 use crate::rpc::channel::within;
 use crate::rpc::inbox::Inbox;
 use crate::rpc::line::Line;
-use crate::rpc::wire::HealthRequest;
+use crate::rpc::wire::{HealthReply, HealthRequest};
 
 /// A member that did not answer the leader for that long is unreachable.
 const REACHABLE: Duration = Duration::from_secs(3);
@@ -147,8 +148,10 @@ pub struct Group {
     halt: Halt,
     peers: Arc<Peers>,
     pub(super) tickets: Tickets,
-    /// Members in the leader's reach, as it told this follower.
-    told_reachable: Mutex<BTreeSet<u64>>,
+    pub(super) rounds: Rounds,
+    snapshot_bytes: Arc<AtomicU64>,
+    /// What the leader last told this follower about the members.
+    told: Mutex<HealthReply>,
     /// Logs that nodes were asked to send here.
     logs: Arc<Inbox<NodeLog>>,
     /// Connections that nodes were asked to open to this manager.
@@ -181,7 +184,7 @@ impl Group {
             node_id.to_string(),
         );
         let whole = directory.clone();
-        let opening = move || -> Result<(LogStore, Machine, Past), GroupError> {
+        let opening = move || -> Result<(LogStore, Machine, Past, Hearing), GroupError> {
             let unlock = store.unlock.as_ref();
             let (keys, path) = (directory.join(KEYS), directory.join(LOG));
             if (store.must_exist || store.alone_at.is_some()) && !keys.exists() {
@@ -206,12 +209,13 @@ impl Group {
             if log.purged()? > machine.lineage().borrow().last() {
                 return Err(LogError::Missing { path: snapshot }.into());
             }
-            Ok((log, machine, past))
+            let hearing = Hearing::after_start(log.vote()?);
+            Ok((log, machine, past, hearing))
         };
         let opened = tokio::task::spawn_blocking(opening).await;
         let opened = opened.map_err(GroupError::Task).flatten();
-        let (log, machine, past) = opened.map_err(|error| damage::explain(&whole, error))?;
-        let state = machine.subscribe();
+        let (log, machine, past, hearing) = opened.map_err(|error| damage::explain(&whole, error))?;
+        let (state, snapshot_bytes) = (machine.subscribe(), machine.snapshot_bytes());
         let guard = Guard::new(past, &machine, log.peek());
         let halt = log.halt();
         #[cfg(test)]
@@ -231,11 +235,13 @@ impl Group {
             began: Instant::now(),
             led_at: Mutex::new(Instant::now()),
             core_seen: Mutex::new(Instant::now()),
-            hearing: Hearing::default(),
+            hearing,
             halt,
             peers,
             tickets: Tickets::default(),
-            told_reachable: Mutex::new(BTreeSet::new()),
+            rounds: Rounds::default(),
+            snapshot_bytes,
+            told: Mutex::default(),
             logs: Arc::default(),
             visits: Arc::default(),
             writing: RwLock::default(),
@@ -252,6 +258,11 @@ impl Group {
     /// Stops this member for good, until the agent starts it again. `reason` is shown to users.
     pub async fn halt(&self, reason: String) {
         self.halt.because(reason);
+        self.shut_down().await;
+    }
+
+    /// Ends the Raft core, if it still runs.
+    pub async fn shut_down(&self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
@@ -361,6 +372,15 @@ impl Group {
         self.leads() || self.hearing.within(self.timing.lease)
     }
 
+    pub fn term(&self) -> u64 {
+        self.raft.metrics().borrow().current_term
+    }
+
+    /// The size of this member's snapshot; 0 without one.
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Ordering::Relaxed)
+    }
+
     pub fn last_log_id(&self) -> Option<LogId> {
         self.raft.data_metrics().borrow().last_log
     }
@@ -433,25 +453,25 @@ impl Group {
             if self.leads() {
                 continue;
             }
-            let reachable = self.ask_reachable().await.unwrap_or_default();
-            *self.told() = reachable;
+            let told = self.ask_reachable().await.unwrap_or_default();
+            *self.told() = told;
         }
     }
 
-    async fn ask_reachable(&self) -> Option<BTreeSet<u64>> {
+    async fn ask_reachable(&self) -> Option<HealthReply> {
         let leader = self.leader.borrow().clone()?;
         let mut client = self.peers.control(&member_of(&leader)).ok()?;
-        let call = client.health(within(HealthRequest {}, REACHABLE));
+        let call = client.health(within(HealthRequest::default(), REACHABLE));
         let reply = tokio::time::timeout(REACHABLE, call)
             .await
             .ok()?
             .ok()?
             .into_inner();
-        reply.leads.then(|| reply.reachable.into_iter().collect())
+        reply.leads.then_some(reply)
     }
 
-    pub(super) fn told(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        lock(&self.told_reachable)
+    pub(super) fn told(&self) -> MutexGuard<'_, HealthReply> {
+        lock(&self.told)
     }
 
     /// Since this member was started.

@@ -10,12 +10,31 @@ use tokio::time::{Instant, timeout};
 
 use super::group::{CORE_LEASE, Group};
 use super::types::*;
+use crate::model::Role;
 use crate::rpc::channel::within;
 use crate::rpc::wire::Nothing;
 
 /// How long each step may take: writes that are under way, a member that catches up, its election.
 const STEP: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(10);
+
+/// Keeps a leader quiet while it hands over. The future of a hand-over may be dropped at any step: the leader's loops end as
+/// soon as the successor leads.
+struct Quiet<'a>(&'a Group);
+
+impl<'a> Quiet<'a> {
+    fn begin(group: &'a Group) -> Quiet<'a> {
+        group.raft().runtime_config().heartbeat(false);
+        Quiet(group)
+    }
+}
+
+impl Drop for Quiet<'_> {
+    fn drop(&mut self) {
+        self.0.has_yielded.store(false, Ordering::Release);
+        self.0.raft().runtime_config().heartbeat(true);
+    }
+}
 
 impl Group {
     /// Returns once another member leads; false where this one does not lead, or nobody took over.
@@ -30,24 +49,33 @@ impl Group {
         let Some((raft_id, successor)) = self.successor().await else {
             return false;
         };
-        let config = self.raft().runtime_config();
-        config.heartbeat(false);
+        let _quiet = Quiet::begin(self);
         tokio::time::sleep(CORE_LEASE).await;
-        let term = self.raft().metrics().borrow().current_term;
-        self.yielded_term.store(term, Ordering::Release);
+        self.yielded_term.store(self.term(), Ordering::Release);
         self.has_yielded.store(true, Ordering::Release);
         let is_done = self.ask_successor(raft_id, &successor).await;
-        self.has_yielded.store(false, Ordering::Release);
-        config.heartbeat(true);
         tracing::info!(to = successor.node_id, is_done, "handed the lead over");
         is_done
     }
 
-    /// A voter in reach that has the whole log. Nobody is waited for where none is in reach.
+    /// Whether a successor was asked, and the hand-over has not ended yet.
+    pub fn is_yielding(&self) -> bool {
+        self.has_yielded.load(Ordering::Acquire)
+    }
+
+    /// Whether a member is to stay a manager. A successor that leaves or is demoted would only hand the lead back.
+    fn stays(&self, raft_id: u64) -> bool {
+        let state = self.state().borrow().clone();
+        let mut nodes = state.nodes.values();
+        nodes.any(|node| node.raft_id == raft_id && node.spec.role() == Role::Manager && !node.has_left)
+    }
+
+    /// A voter in reach that stays and has the whole log. Nobody is waited for where none is in reach.
     async fn successor(&self) -> Option<(u64, Member)> {
         let deadline = Instant::now() + STEP;
         while Instant::now() < deadline {
-            let answering = self.peers().answering(self.timing().lease);
+            let mut answering = self.peers().answering(self.timing().lease);
+            answering.retain(|raft_id| self.stays(*raft_id));
             if answering.is_empty() {
                 return None;
             }

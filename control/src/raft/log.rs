@@ -6,6 +6,7 @@
 
 mod offline;
 mod peek;
+mod sizes;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,11 +28,14 @@ use super::record::*;
 use super::seal::{SealError, Sealer};
 use super::types::*;
 pub use peek::Peek;
+use sizes::Sizes;
 use writer::{Op, Writer};
 
 /// How often is looked whether a stopped member has let go of its store, and the pause between: twenty seconds.
 const LOOKS: u32 = 400;
 const PAUSE: Duration = Duration::from_millis(50);
+/// Bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
+const APPEND: u64 = 1 << 20;
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 const LOG_NAME: &str = "log";
@@ -71,6 +75,8 @@ pub enum LogError {
     },
     #[error("the writer of the Raft log is gone")]
     WriterGone,
+    #[error("the task that reads the Raft log failed")]
+    Task(#[source] tokio::task::JoinError),
 }
 
 impl LogError {
@@ -103,6 +109,7 @@ struct Shared {
     committed: Mutex<Option<LogId>>,
     /// The last entry that was appended, on disk or not; one that was truncated counts until another takes its place.
     tip: Mutex<Option<LogId>>,
+    sizes: Mutex<Sizes>,
     /// Stops the manager when a write fails.
     halt: Halt,
     #[cfg(test)]
@@ -163,6 +170,7 @@ impl LogStore {
             pending: RwLock::new(BTreeMap::new()),
             committed: Mutex::new(None),
             tip: Mutex::new(None),
+            sizes: Mutex::default(),
             halt: Halt::default(),
             #[cfg(test)]
             delay: Delay::default(),
@@ -195,6 +203,11 @@ impl LogStore {
     /// The last entry that only the snapshot holds. Blocking.
     pub fn purged(&self) -> Result<Option<LogId>, LogError> {
         self.shared.purged()
+    }
+
+    /// What this member voted for last. Blocking.
+    pub fn vote(&self) -> Result<Option<Vote>, LogError> {
+        Ok(self.shared.meta::<VoteRecord>(VOTE)?.map(Vote::from))
     }
 
     /// Says when this log stops its manager.
@@ -232,33 +245,53 @@ impl LogStore {
         })
     }
 
-    fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<LogEntry>, LogError> {
-        let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
+    /// The first entries of a range that fit into `limit` bytes, and one entry at least. The disk is read on another thread.
+    async fn entries(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         if is_empty(bounds) {
             return Ok(Vec::new());
         }
-        // Pending before stored: what leaves the one in between is in the other already.
-        let pending: Vec<LogEntry> = read(&self.shared.pending)
-            .range(bounds)
-            .map(|(_, e)| e.clone())
-            .collect();
-        let before = match pending.first() {
+        // Pending before stored: an entry that leaves `pending` meanwhile is stored already.
+        let mut entries = Vec::new();
+        fill(
+            &mut entries,
+            limit,
+            read(&self.shared.pending).range(bounds).map(|(_, entry)| entry),
+        );
+        let before = match entries.first() {
             Some(first) => (bounds.0, Bound::Excluded(first.log_id.index)),
             None => bounds,
         };
         // The leader sends most entries before they are on its own disk.
-        let mut entries = if is_empty(before) {
-            Vec::new()
-        } else {
-            self.shared.stored(before)?
-        };
-        entries.extend(pending);
-        Ok(entries)
+        if is_empty(before) {
+            return Ok(entries);
+        }
+        let shared = self.shared.clone();
+        let stored = tokio::task::spawn_blocking(move || shared.stored(before, limit)).await;
+        let mut stored = stored.map_err(LogError::Task)??;
+        let next = stored.last().map(|last| last.log_id.index + 1);
+        if next.is_none() || next == entries.first().map(|first| first.log_id.index) {
+            fill(&mut stored, limit, entries.iter());
+        }
+        Ok(stored)
+    }
+}
+
+type Bounds = (Bound<u64>, Bound<u64>);
+
+/// Adds entries while all fit into `limit` bytes. The first entry always fits.
+fn fill<'a>(entries: &mut Vec<LogEntry>, limit: u64, more: impl Iterator<Item = &'a LogEntry>) {
+    let mut bytes: u64 = entries.iter().map(entry_bytes).sum();
+    for entry in more {
+        bytes += entry_bytes(entry);
+        if bytes > limit && !entries.is_empty() {
+            return;
+        }
+        entries.push(entry.clone());
     }
 }
 
 /// `BTreeMap::range` and redb panic or fail on a range that ends before it starts.
-fn is_empty(bounds: (Bound<u64>, Bound<u64>)) -> bool {
+fn is_empty(bounds: Bounds) -> bool {
     let start = match bounds.0 {
         Bound::Included(index) => index,
         Bound::Excluded(index) => index.saturating_add(1),
@@ -334,7 +367,8 @@ impl Shared {
             if expected.is_some_and(|expected| expected != index) {
                 return Err(LogError::Hole { index });
             }
-            self.entry(index, value.value())?;
+            let entry = self.entry(index, value.value())?;
+            lock(&self.sizes).note(index, entry_bytes(&entry));
             expected = Some(index + 1);
         }
         Ok(())
@@ -387,17 +421,23 @@ impl Shared {
             .transpose()
     }
 
-    fn stored(&self, bounds: (Bound<u64>, Bound<u64>)) -> Result<Vec<LogEntry>, LogError> {
+    /// Stops before the first entry that does not fit into `limit` bytes, without opening that entry. Blocking.
+    fn stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
         let transaction = self.database.begin_read().map_err(database("begin"))?;
         let log = transaction
             .open_table(LOG)
             .map_err(database("open the log table"))?;
         let rows = log.range::<u64>(bounds).map_err(database("read entries"))?;
-        rows.map(|row| {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        for row in rows {
             let (key, value) = row.map_err(database("read entries"))?;
-            self.entry(key.value(), value.value())
-        })
-        .collect()
+            bytes += value.value().len() as u64;
+            if bytes > limit && !entries.is_empty() {
+                break;
+            }
+            entries.push(self.entry(key.value(), value.value())?);
+        }
+        Ok(entries)
     }
 }
 
@@ -414,7 +454,19 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<LogEntry>, StorageError> {
-        self.entries(range).map_err(reading)
+        let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
+        self.entries(bounds, u64::MAX).await.map_err(reading)
+    }
+
+    /// Reads what one append to another member carries.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError> {
+        let bounds = (Bound::Included(start), Bound::Excluded(end));
+        let mut entries = self.entries(bounds, APPEND).await.map_err(reading)?;
+        // The log may have been purged meanwhile. Later entries must not be sent in place of the first ones.
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 }
 
@@ -437,9 +489,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let record = self.shared.meta::<VoteRecord>(VOTE);
-        record
-            .map(|vote| vote.map(Vote::from))
+        self.vote()
             .map_err(|error| StorageIoError::read_vote(&error).into())
     }
 
@@ -459,8 +509,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
         {
-            let mut pending = write(&self.shared.pending);
+            let (mut pending, mut sizes) = (write(&self.shared.pending), lock(&self.shared.sizes));
             for entry in &entries {
+                sizes.note(entry.log_id.index, entry_bytes(entry));
                 pending.insert(entry.log_id.index, entry.clone());
             }
         }
@@ -474,6 +525,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let from = log_id.index;
+        lock(&self.shared.sizes).truncate(from);
         self.submit(|done| Op::Truncate { from, done })
             .await
             .map_err(writing)
@@ -484,6 +536,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let mut tip = lock(&self.shared.tip);
             *tip = (*tip).max(Some(log_id));
         }
+        lock(&self.shared.sizes).purge(log_id.index);
         self.submit(|done| Op::Purge { upto: log_id, done })
             .await
             .map_err(writing)

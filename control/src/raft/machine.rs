@@ -7,6 +7,7 @@
 use std::io::Cursor;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
@@ -48,7 +49,7 @@ pub enum MachineError {
         "the swarm works at level {level}, and this version of Skep knows level {newest} at most: install a newer version on this node"
     )]
     Level { level: u32, newest: u32 },
-    #[error("the task that writes the snapshot failed")]
+    #[error("the task that reads or writes the snapshot failed")]
     Task(#[source] tokio::task::JoinError),
 }
 
@@ -59,6 +60,8 @@ struct SnapshotFile {
     sealer: Arc<Sealer>,
     /// Stops the manager when the file cannot be written, or nothing can be applied any more.
     halt: Halt,
+    /// The size of the file; 0 while there is none.
+    bytes: Arc<AtomicU64>,
 }
 
 /// openraft's state machine.
@@ -88,6 +91,7 @@ impl Machine {
             path: path.to_path_buf(),
             sealer,
             halt,
+            bytes: Arc::default(),
         };
         let mut machine = Machine {
             state: Arc::new(ClusterState::default()),
@@ -101,7 +105,8 @@ impl Machine {
             newest_level,
         };
         if let Some(record) = machine.file.load()? {
-            machine.restore(record)?;
+            let (state, applied) = read(&record)?;
+            machine.restore(state, applied, &record.meta.into());
             machine.check_level(&machine.state)?;
         }
         Ok(machine)
@@ -138,18 +143,21 @@ impl Machine {
         self.due.subscribe()
     }
 
+    /// The size of the snapshot, now and later.
+    pub fn snapshot_bytes(&self) -> Arc<AtomicU64> {
+        self.file.bytes.clone()
+    }
+
     fn publish(&self) {
         self.lineage.send_replace(self.applied.clone());
         self.published.send_replace(self.state.clone());
     }
 
-    fn restore(&mut self, record: SnapshotRecord) -> Result<(), MachineError> {
-        let (state, applied) = read(&record)?;
+    fn restore(&mut self, state: ClusterState, applied: Lineage, meta: &SnapshotMeta) {
         self.state = Arc::new(state);
         self.applied = applied;
-        self.membership = SnapshotMeta::from(record.meta).last_membership;
+        self.membership = meta.last_membership.clone();
         self.publish();
-        Ok(())
     }
 
     fn apply_one(&mut self, entry: LogEntry) -> Result<Answer, MachineError> {
@@ -203,6 +211,7 @@ impl SnapshotFile {
                 });
             }
         };
+        self.bytes.store(bytes.len() as u64, Ordering::Relaxed);
         let (_, plain) = self.sealer.unseal(SNAPSHOT, 0, &bytes)?;
         SnapshotRecord::decode(plain.as_slice())
             .map(Some)
@@ -217,15 +226,18 @@ impl SnapshotFile {
         if let Err(IdentityError::Write { source, .. }) = &written {
             self.halt.for_now(unwritable(source));
         }
-        written.map_err(MachineError::Write)
+        written.map_err(MachineError::Write)?;
+        self.bytes.store(sealed.len() as u64, Ordering::Relaxed);
+        Ok(())
     }
+}
 
-    async fn store_in_background(&self, record: SnapshotRecord) -> Result<SnapshotRecord, MachineError> {
-        let file = self.clone();
-        tokio::task::spawn_blocking(move || file.store(&record).map(|()| record))
-            .await
-            .map_err(MachineError::Task)?
-    }
+/// Does work that grows with the state on another thread.
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, MachineError> + Send + 'static,
+) -> Result<T, MachineError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(MachineError::Task)?
 }
 
 fn reading(error: MachineError) -> StorageError {
@@ -290,17 +302,24 @@ impl RaftStateMachine<TypeConfig> for Machine {
             meta: meta.into(),
             body: snapshot.into_inner(),
         };
-        let (state, _) = read(&record).map_err(reading)?;
+        let decoded = in_background(move || Ok((read(&record)?, record))).await;
+        let ((state, applied), record) = decoded.map_err(reading)?;
         if let Err(error) = self.check_level(&state) {
             self.halted(&error);
             return Err(writing(error));
         }
-        let record = self.file.store_in_background(record).await.map_err(writing)?;
-        self.restore(record).map_err(reading)
+        let file = self.file.clone();
+        in_background(move || file.store(&record))
+            .await
+            .map_err(writing)?;
+        self.restore(state, applied, meta);
+        Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, StorageError> {
-        Ok(self.file.load().map_err(reading)?.map(snapshot))
+        let file = self.file.clone();
+        let record = in_background(move || file.load()).await;
+        Ok(record.map_err(reading)?.map(snapshot))
     }
 }
 
@@ -324,15 +343,16 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             last_membership: self.membership.clone(),
             snapshot_id: format!("{at}-{:08x}", rand::random::<u32>()),
         };
-        let body = BodyRecord {
-            state: encode(&self.state),
-            firsts: self.applied.firsts().iter().copied().map(Into::into).collect(),
-        };
-        let record = SnapshotRecord {
-            meta: (&meta).into(),
-            body: body.encode_to_vec(),
-        };
-        let record = self.file.store_in_background(record).await.map_err(writing)?;
-        Ok(snapshot(record))
+        let firsts = self.applied.firsts().iter().copied().map(Into::into).collect();
+        let (state, file) = (self.state.clone(), self.file.clone());
+        let stored = in_background(move || {
+            let state = encode(&state);
+            let record = SnapshotRecord {
+                meta: (&meta).into(),
+                body: BodyRecord { state, firsts }.encode_to_vec(),
+            };
+            file.store(&record).map(|()| record)
+        });
+        stored.await.map(snapshot).map_err(writing)
     }
 }

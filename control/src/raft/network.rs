@@ -1,5 +1,5 @@
-//! Sends log entries, snapshots and votes to the other managers: how long a slow manager or link may take, how much one message
-//! carries, and how long a manager that cannot be reached is left alone. The receiving side: `rpc/server/raft.rs`.
+//! Sends log entries, snapshots and votes to the other managers: how long a slow manager or link may take, and how long a
+//! manager that cannot be reached is left alone. How much one append carries: `log.rs`. The receiving side: `rpc/server/raft.rs`.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use openraft::error::{
     Fatal, InstallSnapshotError, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError,
     Unreachable,
@@ -17,7 +17,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EntryPayload, OptionalSend, Snapshot};
+use openraft::{OptionalSend, Snapshot};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -32,14 +32,12 @@ use crate::rpc::wire::service::raft_client::RaftClient;
 use crate::rpc::wire::service::visits_client::VisitsClient;
 use crate::rpc::wire::{self, AppendOutcome, MAX_MESSAGE};
 
-/// Bytes of a snapshot in one message.
-const CHUNK: usize = 1 << 20;
-/// Bytes of entries in one append, unless a single one is larger.
-const APPEND: usize = 1 << 20;
+/// Bytes of a snapshot in one message. The slowest link takes one message in a second.
+const CHUNK: usize = 64 << 10;
 /// How long a member may take for a call that carries nothing: its disk may be busy.
 const SLOWEST_ANSWER: Duration = Duration::from_secs(10);
 /// Bytes that a member must be able to take in a second.
-const SLOWEST_LINK: usize = 64 << 10;
+const SLOWEST_LINK: u64 = 64 << 10;
 /// A member that answers nothing for so long, no pulse either, has lost what is under way.
 const SILENT: Duration = Duration::from_secs(3);
 /// How long a member that cannot be reached is left alone.
@@ -55,6 +53,8 @@ pub struct Peers {
     answered: Mutex<BTreeMap<u64, Instant>>,
     /// Of each member that hears this leader: in which term, and when the pulse was sent that it answered.
     hearing: Mutex<BTreeMap<u64, (u64, Instant)>>,
+    /// Of each member that gets a snapshot: how many bytes its connection has taken, and when the last ones.
+    snapshots: Mutex<BTreeMap<u64, (u64, Instant)>>,
     /// The term in which this member stands because the leader asked it to; 0 before.
     asked_term: AtomicU64,
     confirmed: Confirmed,
@@ -101,6 +101,7 @@ impl Peers {
             pulses: Channels::new(dialer.of_kind(Kind::Pulses)),
             answered: Mutex::new(BTreeMap::new()),
             hearing: Mutex::new(BTreeMap::new()),
+            snapshots: Mutex::default(),
             asked_term: AtomicU64::default(),
             confirmed: Confirmed::default(),
         }
@@ -179,11 +180,22 @@ impl Peers {
         lock(&self.answered).insert(raft_id, Instant::now());
     }
 
+    /// When a member last answered, or took a part of a snapshot. Pulses may get lost on a link that a snapshot fills.
+    pub fn last_sign(&self, raft_id: u64) -> Option<Instant> {
+        let answered = lock(&self.answered).get(&raft_id).copied();
+        answered.max(lock(&self.snapshots).get(&raft_id).map(|(_, at)| *at))
+    }
+
+    /// The bytes of the last snapshot that were sent to a member.
+    pub(super) fn snapshot_sent(&self, raft_id: u64) -> u64 {
+        lock(&self.snapshots).get(&raft_id).map_or(0, |(bytes, _)| *bytes)
+    }
+
     /// Returns when the member has answered nothing for [`SILENT`], no pulse either.
     async fn silence(&self, raft_id: u64) {
         let start = Instant::now();
         loop {
-            let last = lock(&self.answered).get(&raft_id).copied();
+            let last = self.last_sign(raft_id);
             let silent = last.map_or(start, |last| last.max(start)).elapsed();
             if silent >= SILENT {
                 return;
@@ -258,26 +270,8 @@ async fn timely<T>(
 }
 
 /// How long a member may take for so many bytes.
-fn patience(bytes: usize) -> Duration {
-    SLOWEST_ANSWER + Duration::from_secs((bytes / SLOWEST_LINK) as u64)
-}
-
-/// How many of the entries one append carries: as many as fit, and one at least.
-fn fitting(entries: &[LogEntry]) -> usize {
-    let mut bytes = 0;
-    let fit = entries.iter().take_while(|entry| {
-        bytes += size(entry);
-        bytes <= APPEND
-    });
-    fit.count().max(1).min(entries.len())
-}
-
-/// All but commands are small.
-fn size(entry: &LogEntry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(proposal) => proposal.0.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    }
+pub fn patience(bytes: u64) -> Duration {
+    SLOWEST_ANSWER + Duration::from_secs(bytes / SLOWEST_LINK)
 }
 
 impl Connection {
@@ -303,14 +297,13 @@ impl Connection {
 }
 
 impl RaftNetwork<TypeConfig> for Connection {
-    /// Sends the first of many entries only; openraft goes on behind them.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let entries = &rpc.entries[..fitting(&rpc.entries)];
-        let bytes = entries.iter().map(size).sum();
+        let entries = &rpc.entries;
+        let bytes = entries.iter().map(entry_bytes).sum();
         let term = rpc.vote.leader_id().term;
         let last = entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         let request = wire::AppendRequest {
@@ -329,11 +322,7 @@ impl RaftNetwork<TypeConfig> for Connection {
         match reply.outcome {
             Some(AppendOutcome::Success(_)) => {
                 self.peers.confirmed.note(self.target, term, last);
-                if entries.len() < rpc.entries.len() {
-                    Ok(AppendEntriesResponse::PartialSuccess(last))
-                } else {
-                    Ok(AppendEntriesResponse::Success)
-                }
+                Ok(AppendEntriesResponse::Success)
             }
             Some(AppendOutcome::Partial(partial)) => Ok(AppendEntriesResponse::PartialSuccess(
                 partial.matching.map(Into::into),
@@ -362,27 +351,28 @@ impl RaftNetwork<TypeConfig> for Connection {
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let meta = SnapshotMetaRecord::from(&snapshot.meta);
         let data = snapshot.snapshot.into_inner();
-        let deadline = patience(data.len());
+        let deadline = patience(data.len() as u64);
         let first = wire::SnapshotChunk {
             vote: Some(vote.into()),
             meta: Some(meta),
             data: Vec::new(),
         };
-        let chunks: Vec<wire::SnapshotChunk> = std::iter::once(first)
-            .chain(data.chunks(CHUNK).map(|part| wire::SnapshotChunk {
-                data: part.to_vec(),
+        let (peers, target) = (self.peers.clone(), self.target);
+        // The connection asks for the next chunk when the member has made room for it.
+        let rest = stream::iter((0..data.len()).step_by(CHUNK)).map(move |start| {
+            lock(&peers.snapshots).insert(target, (start as u64, Instant::now()));
+            wire::SnapshotChunk {
+                data: data[start..data.len().min(start + CHUNK)].to_vec(),
                 ..Default::default()
-            }))
-            .collect();
+            }
+        });
+        let chunks = stream::iter([first]).chain(rest);
         let failed = |status: &Status| match rpc_error::<Fatal<u64>>(status) {
             RPCError::Unreachable(error) => StreamingError::Unreachable(error),
             _ => StreamingError::Network(NetworkError::new(status)),
         };
         let mut client = self.peers.bulk(&self.member).map_err(|s| failed(&s))?;
-        let call = self.answer(
-            deadline,
-            client.install_snapshot(within(stream::iter(chunks), deadline)),
-        );
+        let call = self.answer(deadline, client.install_snapshot(within(chunks, deadline)));
         let reply = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             reply = call => reply.map_err(|s| failed(&s))?,
@@ -421,25 +411,7 @@ impl RaftNetwork<TypeConfig> for Connection {
 
 #[cfg(test)]
 mod tests {
-    use openraft::CommittedLeaderId;
-
     use super::*;
-
-    fn entry(index: u64, bytes: usize) -> LogEntry {
-        LogEntry {
-            log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
-            payload: EntryPayload::Normal(Proposal(vec![0; bytes])),
-        }
-    }
-
-    #[test]
-    fn an_append_carries_what_fits_and_one_entry_at_least() {
-        assert_eq!(fitting(&[]), 0);
-        assert_eq!(fitting(&[entry(1, 3 * APPEND), entry(2, 1)]), 1);
-        let entries: Vec<LogEntry> = (0..9).map(|index| entry(index, APPEND / 4)).collect();
-        assert_eq!(fitting(&entries), 4);
-        assert_eq!(fitting(&entries[..2]), 2);
-    }
 
     #[test]
     fn a_large_append_may_take_longer() {

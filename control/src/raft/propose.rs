@@ -26,12 +26,12 @@ use crate::rpc::wire::{
 
 /// How long a request may take, the wait for a new leader included: as long as in Swarm (moby daemon/cluster,
 /// `swarmRequestTimeout`).
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Once there was no leader for so long, nobody begins to wait for one (swarmkit manager/state/raft, `lostQuorumTimeout`).
 const LONG_WITHOUT: Duration = Duration::from_secs(10);
 /// How long the leader may take to give a node an order.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY: Duration = Duration::from_millis(50);
+pub(super) const RETRY: Duration = Duration::from_millis(50);
 /// A manager that has started knows by then who leads and who answers.
 const SETTLING: Duration = Duration::from_secs(6);
 
@@ -103,30 +103,29 @@ impl Group {
         }
     }
 
-    /// Whether no other member can lead now: a quorum heard this leader so lately that it refuses all others still
-    /// ([`super::group::Timing::lease`]), and what earlier leaders committed is applied here. A quarter of the lease is
-    /// left for clocks that run apart.
-    fn holds_lease(&self) -> bool {
-        let (term, applied) = {
+    /// The term in which this member leads, if answers to pulses can confirm the lead and all that earlier leaders committed is
+    /// applied here. Pulses confirm nothing once a successor was asked, because the successor answers them while it stands.
+    fn settled_term(&self) -> Option<u64> {
+        let term = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow();
-            (metrics.current_term, metrics.last_applied)
+            let leads = metrics.running_state.is_ok() && metrics.state.is_leader();
+            let applied = metrics.last_applied?.leader_id.term;
+            (leads && applied == metrics.current_term).then_some(applied)?
         };
-        if applied.is_none_or(|id| id.leader_id.term != term) {
-            return false;
-        }
         let has_yielded = self.yielded_term.load(Ordering::Acquire) == term;
-        !has_yielded && self.is_heard(self.timing().lease * 3 / 4)
+        (!has_yielded && self.hearing().stays_with(term)).then_some(term)
     }
 
     /// The index that a read has to wait for, confirmed by a quorum, if this member leads; `None` if it does not.
     pub async fn read_index_here(&self) -> Result<Option<u64>, ControlError> {
-        if self.has_yielded.load(Ordering::Acquire) {
+        if self.is_yielding() {
             return Ok(None);
         }
-        if self.holds_lease() {
+        if let Some(term) = self.settled_term() {
             // Whatever was answered to anybody is applied here.
-            return Ok(Some(self.state().borrow().index));
+            let index = self.state().borrow().index;
+            return Ok(self.is_confirmed(term).await.then_some(index));
         }
         match self.raft().get_read_log_id().await {
             Ok((read, _)) => Ok(Some(read.map_or(0, |id| id.index))),
@@ -219,7 +218,7 @@ impl Group {
     }
 
     /// Waits for a leader until then, or not at all where there has been none for long.
-    async fn wait_leader(&self, deadline: Instant) -> Result<Leader, ControlError> {
+    pub(super) async fn wait_leader(&self, deadline: Instant) -> Result<Leader, ControlError> {
         let mut leader = self.leader();
         if let Some(leader) = &*leader.borrow() {
             return Ok(leader.clone());
@@ -400,7 +399,20 @@ impl Propose for Group {
         if self.leads() {
             return self.answering().contains(&raft_id);
         }
-        self.told().contains(&raft_id)
+        self.told().reachable.contains(&raft_id)
+    }
+
+    fn has_peers(&self) -> bool {
+        self.membership().voter_ids().any(|id| id != self.raft_id())
+    }
+
+    fn joining(&self, raft_id: u64) -> Option<u32> {
+        Group::joining(self, raft_id)
+    }
+
+    async fn check_removal(&self, raft_id: u64) -> Result<(), ControlError> {
+        self.check_able()?;
+        Group::check_removal(self, raft_id).await
     }
 
     fn notice(&self) -> Option<String> {

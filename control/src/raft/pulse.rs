@@ -4,6 +4,7 @@
 //! It has its own thread and connections, so it never waits for data, disks or planning, and a leader that is merely slow keeps
 //! its place. Elections run on the same thread.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::group::{Group, lock};
+use super::rounds::{Round, is_quorum};
 use super::types::*;
 use crate::rpc::channel::within;
 use crate::rpc::wire::PulseRequest;
@@ -20,7 +22,7 @@ use crate::rpc::wire::PulseRequest;
 /// A leader whose Raft core has not answered for so long lets others be elected. Swarm's followers wait as long for theirs.
 const STUCK: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_secs(1);
-/// Of so many pulses a member that does not answer gets one.
+/// A member that does not answer gets one pulse in this many periods.
 const SELDOM: u32 = 2;
 
 /// Runs the work on a thread of its own, until it ends or is stopped; what is returned ends with the thread.
@@ -48,49 +50,88 @@ pub fn on_thread(
     })
 }
 
-/// Tells all members that this one lives, while it leads. Runs until the Raft core stops.
+/// What the sender of pulses remembers during one term.
+struct Beating {
+    term: u64,
+    /// When a quorum last heard this leader; at first, when the term began.
+    heard: Instant,
+    /// When the members that do not answer last got a pulse.
+    told_all: Option<Instant>,
+}
+
+/// Tells all members that this one lives, while it leads: after each period, and when a roll call asks for a round. Runs until
+/// the Raft core stops.
 pub async fn beat(group: Arc<Group>) {
     let mut changes = group.raft().server_metrics();
-    // In which term, and how often.
-    let mut beats = (0, 0_u32);
+    let mut beating: Option<Beating> = None;
     loop {
-        if let Some((term, members)) = group.leading() {
-            beats = if beats.0 == term {
-                (term, beats.1 + 1)
-            } else {
-                (term, 0)
-            };
-            let answering = group.peers().answering(group.timing().lease);
-            for (raft_id, member) in members {
-                // One that is away, or refuses us, is not dialled all the time.
-                if answering.contains(&raft_id) || beats.1.is_multiple_of(SELDOM) {
-                    // Not one after the other: a member that is away must not hold the others up.
-                    tokio::spawn(tell(group.clone(), term, raft_id, member));
-                }
+        let round = group.leading().map(|(term, members)| {
+            beating.take_if(|beating| beating.term != term);
+            let beating = beating.get_or_insert_with(|| Beating {
+                term,
+                heard: Instant::now(),
+                told_all: None,
+            });
+            send_round(&group, beating, members)
+        });
+        let asked = async {
+            group.rounds.asked().await;
+            // Whoever asks while a round is under way shares the next round.
+            if let Some(round) = round {
+                group.answered(round, |present| group.is_quorum(present)).await;
             }
-        }
-        // A new leader speaks at once.
-        if let Ok(Err(_)) = timeout(group.timing().pulse, changes.changed()).await {
-            return;
+        };
+        tokio::select! {
+            // A new leader speaks at once.
+            changed = changes.changed() => if changed.is_err() {
+                return;
+            },
+            () = asked => {}
+            () = tokio::time::sleep(group.timing().pulse) => {}
         }
     }
 }
 
+fn send_round(group: &Arc<Group>, beating: &mut Beating, members: Vec<(u64, Member)>) -> Round {
+    let timing = group.timing();
+    if group.leads() {
+        beating.heard = Instant::now();
+    }
+    let request = PulseRequest {
+        term: beating.term,
+        leader: group.raft_id(),
+        lacks_quorum: beating.heard.elapsed() > timing.lease,
+    };
+    // A member that is away, or refuses this leader, is not dialled all the time.
+    let tells_all = beating
+        .told_all
+        .is_none_or(|at| at.elapsed() >= timing.pulse * SELDOM);
+    if tells_all {
+        beating.told_all = Some(Instant::now());
+    }
+    let answering = group.peers().answering(timing.lease);
+    let round = group.rounds.begin(beating.term);
+    for (raft_id, member) in members {
+        if tells_all || answering.contains(&raft_id) {
+            // Not one after the other: a member that is away must not hold the others up.
+            tokio::spawn(tell(group.clone(), request, round, raft_id, member));
+        }
+    }
+    round
+}
+
 /// A member that does not answer is missed by [`Group::is_heard`].
-async fn tell(group: Arc<Group>, term: u64, raft_id: u64, member: Member) {
+async fn tell(group: Arc<Group>, request: PulseRequest, round: Round, raft_id: u64, member: Member) {
     let Ok(mut client) = group.peers().pulse(&member) else {
         return;
     };
     let (sent, lease) = (Instant::now(), group.timing().lease);
-    let request = PulseRequest {
-        term,
-        leader: group.raft_id(),
-    };
     let call = client.pulse(within(request, lease));
     if let Ok(Ok(reply)) = timeout(lease, call).await {
         group.peers().note_answer(raft_id);
         if reply.into_inner().hears {
-            group.peers().note_hearing(raft_id, term, sent);
+            group.peers().note_hearing(raft_id, request.term, sent);
+            group.rounds.note(raft_id, round);
         }
     }
 }
@@ -106,12 +147,12 @@ impl Group {
         {
             return false;
         }
-        let mut hearers = self.peers().hearing(metrics.current_term, period);
-        hearers.push(self.raft_id());
-        let configs = metrics.membership_config.membership().get_joint_config();
-        configs
-            .iter()
-            .all(|members| hearers.iter().filter(|id| members.contains(id)).count() > members.len() / 2)
+        let hearers = self.peers().hearing(metrics.current_term, period);
+        let present: BTreeSet<u64> = hearers.into_iter().chain([self.raft_id()]).collect();
+        is_quorum(
+            metrics.membership_config.membership().get_joint_config(),
+            &present,
+        )
     }
 
     /// The term in which this member leads, and whom it leads. Nobody where its Raft core has not answered for long: a leader whose

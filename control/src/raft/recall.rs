@@ -87,7 +87,7 @@ async fn ask(group: &Group, raft_id: u64, member: &Member) -> Option<u64> {
     Some(raft_id)
 }
 
-/// The address of another member in reach that hears a leader, or leads. Also for a manager that has stopped.
+/// The address of another member in reach that leads, or hears a leader that has a quorum. Also for a manager that has stopped.
 pub async fn led_elsewhere(group: &Group) -> Option<String> {
     let membership = group.membership();
     let others = membership.voter_ids().filter(|id| *id != group.raft_id());
@@ -98,7 +98,7 @@ pub async fn led_elsewhere(group: &Group) -> Option<String> {
         let mut client = group.peers().raft(member).ok()?;
         let call = client.pre_vote(within(PreVoteRequest::default(), ASK_TIMEOUT));
         let reply = timeout(ASK_TIMEOUT, call).await.ok()?.ok()?.into_inner();
-        reply.hears_leader.then(|| member.address.clone())
+        (reply.hears_leader && !reply.leader_lacks_quorum).then(|| member.address.clone())
     });
     join_all(asked).await.into_iter().flatten().next()
 }

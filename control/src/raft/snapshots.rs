@@ -1,5 +1,6 @@
-//! When a Raft snapshot is made: after as many log entries as `docker swarm update --snapshot-interval` says. The
-//! default, and how many entries are kept for slow managers: `group.rs`.
+//! When a Raft snapshot is made: after as many log entries as `docker swarm update --snapshot-interval` says, or when the
+//! entries since the last snapshot are large. The default interval, and how many entries are kept for slow managers:
+//! `group.rs`. How many bytes are kept is decided here.
 //!
 //! openraft purges the log behind a snapshot.
 
@@ -9,6 +10,15 @@ use std::time::Duration;
 use super::group::Group;
 
 const LOOK: Duration = Duration::from_secs(1);
+/// Entries of fewer bytes are never a reason for a snapshot.
+const SMALL_LOG: u64 = 16 << 20;
+
+/// How many bytes the log may have after the snapshot, and again before the snapshot's end. The limit grows with the
+/// snapshot: a large state is not written anew for every few changes, and a slow manager gets entries while they are
+/// less than a snapshot.
+fn byte_limit(snapshot_bytes: u64) -> u64 {
+    snapshot_bytes.max(SMALL_LOG)
+}
 
 fn is_due(applied: u64, snapshot: u64, interval: u64) -> bool {
     applied.saturating_sub(snapshot) >= interval.max(1)
@@ -32,12 +42,22 @@ pub async fn snapshots(group: Arc<Group>) {
         let interval = asked.unwrap_or(group.timing().snapshot_every);
         let applied = metrics.last_applied.map_or(0, |id| id.index);
         let snapshot = metrics.snapshot.map_or(0, |id| id.index);
-        if is_due(applied, snapshot, interval)
-            && let Err(error) = group.raft().trigger().snapshot().await
-        {
+        let (log, limit) = (&group.guard().log, byte_limit(group.snapshot_bytes()));
+        let since = log
+            .bytes_from(snapshot + 1)
+            .saturating_sub(log.bytes_from(applied + 1));
+        let trigger = group.raft().trigger();
+        let mut asked = Ok(());
+        if is_due(applied, snapshot, interval) || since >= limit {
+            asked = trigger.snapshot().await;
+        }
+        if let Some(index) = log.excess(snapshot, limit) {
+            asked = asked.and(trigger.purge_log(index).await);
+        }
+        if let Err(error) = asked {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
-                "cannot ask for a snapshot"
+                "cannot shorten the Raft log"
             );
         }
     }

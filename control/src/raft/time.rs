@@ -41,7 +41,7 @@ impl Group {
 
     async fn ask_time(&self, member: &Member) -> Option<Timestamp> {
         let mut client = self.peers().control(member).ok()?;
-        let call = client.health(within(HealthRequest {}, ANSWER_TIMEOUT));
+        let call = client.health(within(HealthRequest::default(), ANSWER_TIMEOUT));
         let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?;
         Some(reply.into_inner().now)
     }

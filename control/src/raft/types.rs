@@ -3,7 +3,7 @@
 
 use std::io::Cursor;
 
-use openraft::Entry;
+use openraft::{Entry, EntryPayload};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,14 @@ openraft::declare_raft_types!(
         SnapshotData = Cursor<Vec<u8>>,
         AsyncRuntime = Runtime,
 );
+
+/// The bytes of an entry's command. Other entries are small, and count as empty.
+pub fn entry_bytes(entry: &LogEntry) -> u64 {
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.0.len() as u64,
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
 
 pub type Raft = openraft::Raft<TypeConfig>;
 pub type LogId = openraft::LogId<u64>;

@@ -3,6 +3,8 @@
 //!
 //! Tags are part of the wire format and never change.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
@@ -113,6 +115,9 @@ pub struct PulseRequest {
     /// Raft id of the sender.
     #[prost(uint64, tag = "2")]
     pub leader: u64,
+    /// No quorum has heard the sender for a while: the sender cannot commit.
+    #[prost(bool, tag = "3")]
+    pub lacks_quorum: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -145,6 +150,9 @@ pub struct PreVoteReply {
     /// The last entry that the sender knows to be committed.
     #[prost(message, optional, tag = "3")]
     pub committed: Option<LogIdRecord>,
+    /// The leader that the sender hears cannot commit.
+    #[prost(bool, tag = "4")]
+    pub leader_lacks_quorum: bool,
 }
 
 // --- Control
@@ -174,7 +182,11 @@ pub struct ReadIndexReply {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct HealthRequest {}
+pub struct HealthRequest {
+    /// Raft id of a manager that is to be demoted. The leader then asks the members anew, and names those that answer.
+    #[prost(uint64, optional, tag = "1")]
+    pub leaving: Option<u64>,
+}
 
 #[derive(Clone, PartialEq, Message)]
 pub struct HealthReply {
@@ -186,6 +198,9 @@ pub struct HealthReply {
     /// The manager's own clock.
     #[prost(int64, tag = "3")]
     pub now: Timestamp,
+    /// By Raft id of each joining manager: the percentage of the swarm's data that the manager has copied.
+    #[prost(btree_map = "uint64, uint32", tag = "4")]
+    pub copied: BTreeMap<u64, u32>,
 }
 
 /// A manager's state at one entry.
@@ -288,11 +303,14 @@ pub struct LeaveRequest {}
 
 #[derive(Clone, PartialEq, Message)]
 pub struct MembershipReply {
-    /// False: the one asked does not lead, nothing was done.
+    /// False: ask again, here or at another manager.
     #[prost(bool, tag = "1")]
     pub done: bool,
     #[prost(message, optional, tag = "2")]
     pub refused: Option<Refused>,
+    /// The leader answers, and the new manager is still copying the swarm's data.
+    #[prost(bool, tag = "3")]
+    pub is_catching_up: bool,
 }
 
 // --- Dispatcher

@@ -1,26 +1,30 @@
 //! `docker swarm join`: gets a certificate, starts a manager if the token says so, and undoes everything on an error.
-//! Decides how long the swarm's state may take to arrive. The node's addresses: `agent/src/daemon/join.rs`; calls to the
+//! Decides when a new manager may give up; the leader's side: `leader/joins.rs`. The node's addresses: `agent/src/daemon/join.rs`; calls to the
 //! managers: `rpc/join.rs`.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
+use tokio::sync::watch;
 
 use super::whole::{self, Step};
 use super::{JoinParams, Joined, ManagerConfig, RunError, RunningManager, files, start};
 use crate::ca::authority::make_request;
 use crate::ca::{Identity, token};
+use crate::clock::Clock;
 use crate::model::*;
 use crate::raft::group::Store;
+use crate::rpc::channel::Credentials;
 use crate::rpc::client::{ClientError, NodeClient};
 use crate::rpc::join::{JoinCallError, fetch_root, issue};
 use crate::rpc::server::{ServerError, bind};
 use crate::rpc::wire::IssueRequest;
 
-/// How long the first copy of the state may take.
-const COPY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a new voter may take to apply the log that it has copied.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a manager that gives up tries to tell the others.
+const TELL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
@@ -87,21 +91,32 @@ pub async fn join(
             advertise: advertise.to_string(),
             managers: managers.addresses.clone(),
         };
-        // Before the others count on this node: if it crashes now, it goes on with the join when it starts.
-        files::store(state_dir, &identity, &facts)?;
-        let running = match identity.role {
-            Role::Worker => None,
-            Role::Manager => {
-                let config = ManagerConfig {
-                    newest_level,
-                    told: managers.roster.clone(),
-                    clock,
-                    ..facts.manager_config(state_dir, identity.clone(), None)
-                };
-                Some(start_member(listener?, config, &managers).await?)
+        let begun = async {
+            // Before the others count on this node: if it crashes now, it goes on with the join when it starts.
+            files::store(state_dir, &identity, &facts)?;
+            if identity.role == Role::Worker {
+                return whole::finish(state_dir).map(|()| None).map_err(JoinError::from);
+            }
+            let config = ManagerConfig {
+                newest_level,
+                told: managers.roster.clone(),
+                clock: clock.clone(),
+                ..facts.manager_config(state_dir, identity.clone(), None)
+            };
+            let running = start::assemble_on(listener?, config, Store::new(newest_level)).await?;
+            become_member(state_dir, running, without(&managers, advertise))
+                .await
+                .map(Some)
+        };
+        let running = match begun.await {
+            Ok(running) => running,
+            // The leader has removed the node.
+            Err(error @ JoinError::NotMember(ClientError::Refused(_))) => return Err(error),
+            Err(error) => {
+                give_up(&identity, without(&managers, advertise), clock).await;
+                return Err(error);
             }
         };
-        whole::finish(state_dir)?;
         Ok(Joined {
             node_id: identity.node_id.clone(),
             role: identity.role,
@@ -120,23 +135,22 @@ pub async fn join(
     }
 }
 
-/// Starts the manager of a node that joins, and has it made a Raft member.
-async fn start_member(
-    listener: TcpListener,
-    config: ManagerConfig,
-    managers: &Managers,
-) -> Result<RunningManager, JoinError> {
-    let advertise = config.advertise.clone();
-    let store = Store::new(config.newest_level);
-    let running = start::assemble_on(listener, config, store).await?;
+fn without(managers: &Managers, own: &str) -> Managers {
     let mut others = managers.clone();
-    others.addresses.retain(|address| *address != advertise);
-    match become_member(&running, others).await {
-        Ok(()) => Ok(running),
-        Err(error) => {
-            running.stop().await;
-            Err(error)
-        }
+    others.addresses.retain(|address| address != own);
+    others
+}
+
+/// Tells the managers that this node does not join after all. Without this word, they clean up later.
+async fn give_up(identity: &Identity, managers: Managers, clock: Clock) {
+    let client = NodeClient::new(Credentials {
+        identity: watch::Sender::new(identity.clone()).subscribe(),
+        managers: watch::Sender::new(managers).subscribe(),
+        clock,
+    });
+    if let Err(error) = client.leave_within(TELL).await {
+        let error = &error as &dyn std::error::Error;
+        tracing::warn!(error, "tell the managers that the join failed");
     }
 }
 
@@ -197,17 +211,43 @@ async fn first_certificate(
     Err(last)
 }
 
-/// Asks the leader to be made a voter, and waits until this member has the swarm's state.
-async fn become_member(running: &RunningManager, others: Managers) -> Result<(), JoinError> {
+/// Asks the leader to be made a voter, and waits until this member has the swarm's state. On an error the manager is stopped.
+///
+/// A manager that may be a voter never gives up, because the quorum may need it. Its join counts as done, and the agent
+/// goes on asking ([`super::enter`]).
+async fn become_member(
+    state_dir: &Path,
+    running: RunningManager,
+    others: Managers,
+) -> Result<RunningManager, JoinError> {
     let client = NodeClient::new(running.credentials(others));
-    client.join("").await.map_err(JoinError::NotMember)?;
+    // Before this manager can be a voter: no later step may fail.
+    let asked = match whole::finish(state_dir) {
+        Ok(()) => client.join("").await.map_err(JoinError::NotMember),
+        Err(error) => Err(error.into()),
+    };
+    if let Err(error) = asked {
+        // No entry may arrive between the look at the log and the stop.
+        running.gate.shut();
+        let may_vote = match &error {
+            JoinError::NotMember(ClientError::Refused(_)) => running.is_voter(),
+            _ => running.group.is_listed().await,
+        };
+        if !may_vote {
+            running.stop().await;
+            return Err(error);
+        }
+        running.gate.open();
+        let error = &error as &dyn std::error::Error;
+        tracing::warn!(error, "this manager may be a voter already: it stays");
+    }
     let mut state = running.manager.state();
     let own = running.identity.node_id.clone();
-    let arrived = state.wait_for(|state| state.cluster.is_some() && state.nodes.contains_key(&own));
-    match tokio::time::timeout(COPY_TIMEOUT, arrived).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) | Err(_) => Err(JoinError::NoState),
+    let arrived = state.wait_for(|state| state.nodes.contains_key(&own) && running.is_voter());
+    if !matches!(tokio::time::timeout(APPLY_TIMEOUT, arrived).await, Ok(Ok(_))) {
+        tracing::warn!("this manager does not have the swarm's state yet");
     }
+    Ok(running)
 }
 
 impl From<ServerError> for JoinError {

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{Facts, ManagerConfig, RunError, RunningManager, files, whole};
+use super::{Facts, Life, ManagerConfig, RunError, RunningManager, files, whole};
 use crate::ca::Identity;
 use crate::clock::Clock;
 use crate::leader::Lead;
@@ -100,6 +100,11 @@ pub(super) async fn assemble_on(
     let manager = Manager::new(group.clone(), group.state(), group.leader());
     let manager = manager.with_sessions(lead.dispatcher().clone());
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+    let life = Life {
+        group: group.clone(),
+        gate: gate.clone(),
+        stop: stop.clone(),
+    };
     let spawn = |work: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>| {
         let stop = stop.clone();
         tasks.spawn(async move {
@@ -134,7 +139,7 @@ pub(super) async fn assemble_on(
     spawn(Box::pin(group.clone().keep_time()));
     spawn(Box::pin(snapshots(group.clone())));
     spawn(Box::pin(keep_past(group.clone())));
-    spawn(Box::pin(lead.run()));
+    spawn(Box::pin(lead.clone().run()));
     tasks.close();
     Ok(RunningManager {
         manager,
@@ -142,10 +147,12 @@ pub(super) async fn assemble_on(
         raft_id: config.raft_id,
         advertise: config.advertise,
         group,
+        #[cfg(test)]
+        lead,
         renewed,
         gate,
-        stop,
         tasks,
+        life,
     })
 }
 
@@ -193,19 +200,14 @@ impl RunningManager {
     pub async fn stop(self) {
         self.group.hand_over().await;
         self.gate.shut();
-        self.stop.cancel();
+        self.life.stop.cancel();
         if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait())
             .await
             .is_err()
         {
             tracing::warn!("the manager's loops did not end in time");
         }
-        if let Err(error) = self.group.raft().shutdown().await {
-            tracing::warn!(
-                error = &error as &dyn std::error::Error,
-                "the Raft core did not end well"
-            );
-        }
+        self.group.shut_down().await;
         self.group.remember().await;
     }
 

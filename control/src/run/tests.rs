@@ -286,7 +286,13 @@ async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_cut_off_returns_as_follower() {
     let [one, two, three] = three().await;
+    let reads = (0..100).map(|_| one.running.group().read_index_here());
+    for index in futures_util::future::join_all(reads).await {
+        assert!(index.unwrap().is_some());
+    }
     one.running.cut_off(true);
+    // By its own clock the leader still has its lease, as after a pause of its virtual machine.
+    assert_eq!(one.running.group().read_index_here().await.unwrap(), None);
     until("another leads", || two.leads() || three.leads()).await;
     until("it knows that it does not", || !one.leads()).await;
     two.write("after").await.unwrap();
@@ -492,6 +498,7 @@ mod attacks;
 mod chance;
 mod clocks;
 mod disk;
+mod joins;
 mod leading;
 mod load;
 mod members;

@@ -9,7 +9,7 @@ impl LogStore {
     /// Appends a membership of this member alone, in a term of its own. What the log holds counts as committed from then
     /// on, and no other member is asked (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
     pub fn go_on_alone(&self, raft_id: u64, member: Member) -> Result<(), LogError> {
-        let vote = self.shared.meta::<VoteRecord>(VOTE)?.map(Vote::from);
+        let vote = self.vote()?;
         let last = self.state()?.last_log_id;
         let term = vote
             .map_or(0, |vote| vote.leader_id.term)
@@ -36,7 +36,7 @@ impl LogStore {
     /// A leader begins as a follower: it may have lost entries that it sent before they were on its own disk, and would
     /// write others under the same ids. Blocking.
     pub fn step_down(&self, raft_id: u64, known: Option<Vote>) -> Result<(), LogError> {
-        let stored = self.shared.meta::<VoteRecord>(VOTE)?.map(Vote::from);
+        let stored = self.vote()?;
         let higher = known.filter(|known| stored.is_none_or(|stored| known.leader_id > stored.leader_id));
         let led = stored.filter(|vote| vote.committed && vote.leader_id.node_id == raft_id);
         let vote = higher.or(led.map(|vote| Vote::new(vote.leader_id.term, raft_id)));

@@ -27,10 +27,25 @@ impl Peek {
         })
     }
 
+    /// The bytes of the entries from `index` on.
+    pub fn bytes_from(&self, index: u64) -> u64 {
+        self.0
+            .upgrade()
+            .map_or(0, |shared| lock(&shared.sizes).bytes_from(index))
+    }
+
+    /// The last entry that has to go, so that the entries up to `end` have no more than `limit` bytes. `None`: they fit.
+    pub fn excess(&self, end: u64, limit: u64) -> Option<u64> {
+        lock(&self.0.upgrade()?.sizes).excess(end, limit)
+    }
+
     /// The entries of a range that are there still. Blocking.
     pub fn entries(&self, range: std::ops::RangeInclusive<u64>) -> Result<Vec<LogEntry>, LogError> {
         match self.0.upgrade() {
-            Some(shared) => shared.stored((Bound::Included(*range.start()), Bound::Included(*range.end()))),
+            Some(shared) => shared.stored(
+                (Bound::Included(*range.start()), Bound::Included(*range.end())),
+                u64::MAX,
+            ),
             None => Ok(Vec::new()),
         }
     }

@@ -168,3 +168,37 @@ fn a_torn_tail_is_refused_or_harmless() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_append_reads_what_fits_and_one_entry_at_least() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut log = open(directory.path(), false).unwrap();
+    let sized = |index: u64, bytes: u64| LogEntry {
+        payload: EntryPayload::Normal(Proposal(vec![0; bytes as usize])),
+        ..entry(index)
+    };
+    let part = APPEND * 3 / 10;
+    log.blocking_append([sized(0, 2 * APPEND)]).await.unwrap();
+    for index in 1..6 {
+        log.blocking_append([sized(index, part)]).await.unwrap();
+    }
+    // These entries are not on the disk yet.
+    write(&log.shared.pending).extend((6..12).map(|index| (index, sized(index, part))));
+    for (start, end, expected) in [
+        (0, 12, 0..1),
+        (1, 12, 1..4),
+        (1, 3, 1..3),
+        (4, 12, 4..7),
+        (7, 12, 7..10),
+    ] {
+        let entries = log.limited_get_log_entries(start, end).await.unwrap();
+        let indexes: Vec<u64> = entries.iter().map(|entry| entry.log_id.index).collect();
+        assert_eq!(indexes, expected.collect::<Vec<_>>());
+    }
+    assert_eq!(log.try_get_log_entries(0..12).await.unwrap().len(), 12);
+    log.purge(entry(1).log_id).await.unwrap();
+    assert!(log.limited_get_log_entries(1, 12).await.unwrap().is_empty());
+    drop(log);
+    let log = open(directory.path(), true).unwrap();
+    assert_eq!(log.peek().bytes_from(0), 4 * part);
+}

@@ -29,7 +29,7 @@ use crate::rpc::wire::{
 
 /// As long as a manager waits for a new leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// A membership change waits for a new member to catch up.
+/// How long a new manager looks for a leader, and waits for one answer of the leader.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -229,36 +229,55 @@ impl NodeClient {
     }
 
     /// Tells the managers that this node leaves: it goes down, and a manager is taken out of Raft. Fails if the others would
-    /// lose their quorum.
+    /// lose their quorum, or if this node is a copy of another node's disk (`AlreadyExists`).
     pub async fn leave(&self) -> Result<(), ClientError> {
-        let reply = self.call(CALL_TIMEOUT, |channel, left| {
+        self.leave_within(CALL_TIMEOUT).await
+    }
+
+    /// As [`Self::leave`], and waits that long for a leader.
+    pub async fn leave_within(&self, patience: Duration) -> Result<(), ClientError> {
+        let reply = self.call(patience, |channel, left| {
             let request = within(LeaveRequest {}, left);
-            async move {
-                Ok(done(
-                    MembershipClient::new(channel).leave(request).await?.into_inner(),
-                ))
-            }
+            async move { of_leader(MembershipClient::new(channel).leave(request).await) }
         });
         granted(reply.await?)
     }
 
-    /// Asks to be made a Raft member. `promoted_at`: the address of a manager that was a worker before, else empty.
+    /// Asks to be made a voter, for as long as a leader says that this manager is catching up. The leader limits that time.
+    /// `promoted_at`: the address of a manager that was a worker before, else empty.
     pub(crate) async fn join(&self, promoted_at: &str) -> Result<(), ClientError> {
-        let reply = self.call(MEMBERSHIP_TIMEOUT, |channel, left| {
-            let manager_address = promoted_at.to_string();
-            let request = within(JoinRequest { manager_address }, left);
-            async move {
-                Ok(done(
-                    MembershipClient::new(channel).join(request).await?.into_inner(),
-                ))
+        loop {
+            let reply = self.call(MEMBERSHIP_TIMEOUT, |channel, left| {
+                let manager_address = promoted_at.to_string();
+                let request = within(JoinRequest { manager_address }, left);
+                async move { of_leader(MembershipClient::new(channel).join(request).await) }
+            });
+            let reply = reply.await?;
+            if reply.done {
+                return granted(reply);
             }
-        });
-        granted(reply.await?)
+            tokio::time::sleep(RETRY).await;
+        }
     }
 }
 
-fn done(reply: MembershipReply) -> Option<MembershipReply> {
-    reply.done.then_some(reply)
+/// The leader's answer to a join or leave; `None` from other managers. Both requests may be repeated, so a call that broke
+/// counts as one that did not arrive.
+fn of_leader(
+    answer: Result<tonic::Response<MembershipReply>, Status>,
+) -> Result<Option<MembershipReply>, Status> {
+    match answer.map(tonic::Response::into_inner) {
+        Ok(reply) => Ok((reply.done || reply.is_catching_up).then_some(reply)),
+        Err(status) if status.code() == Code::AlreadyExists => Ok(Some(MembershipReply {
+            done: true,
+            refused: Some(Refused {
+                code: crate::model::Code::AlreadyExists as i32,
+                message: status.message().to_string(),
+            }),
+            is_catching_up: false,
+        })),
+        Err(status) => Err(Status::unavailable(described(&status))),
+    }
 }
 
 fn granted(reply: MembershipReply) -> Result<(), ClientError> {

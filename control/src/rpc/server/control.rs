@@ -70,18 +70,19 @@ impl Control for Desk {
         Ok(Response::new(ReadIndexReply { index }))
     }
 
-    async fn health(&self, _request: Request<HealthRequest>) -> Result<Response<HealthReply>, Status> {
-        let leads = self.group.leads();
-        let reachable = if leads {
-            self.group.answering().into_iter().collect()
-        } else {
-            Vec::new()
-        };
-        Ok(Response::new(HealthReply {
-            leads,
-            reachable,
-            now: self.group.clock().own().now(),
-        }))
+    async fn health(&self, request: Request<HealthRequest>) -> Result<Response<HealthReply>, Status> {
+        let mut reply = HealthReply::default();
+        if self.group.leads() {
+            let reachable = match request.into_inner().leaving {
+                Some(leaving) => self.group.present_for(leaving).await,
+                None => self.group.answering(),
+            };
+            reply.leads = self.group.leads();
+            reply.reachable = reachable.into_iter().collect();
+            reply.copied = self.group.copied();
+        }
+        reply.now = self.group.clock().own().now();
+        Ok(Response::new(reply))
     }
 
     async fn audit(&self, request: Request<AuditRequest>) -> Result<Response<AuditReply>, Status> {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::{Either, Ready, ready};
+use futures_util::future::{BoxFuture, Either, Ready, ready};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -29,6 +29,27 @@ const GRACE: Duration = Duration::from_secs(1);
 const LOOK: Duration = Duration::from_millis(100);
 /// The Raft membership changes without the state.
 const RELOOK: Duration = Duration::from_secs(1);
+
+/// No answer takes longer, whatever deadline its caller sets.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The one method without that limit. A snapshot takes as long as its size and the link need, and its sender sets the deadline.
+const SNAPSHOT: &str = "/skep.v1.Raft/InstallSnapshot";
+
+/// Ends an answer that takes too long.
+fn in_time<E>(
+    path: &str,
+    answer: impl Future<Output = Result<http::Response<Body>, E>> + Send + 'static,
+) -> BoxFuture<'static, Result<http::Response<Body>, E>> {
+    if path == SNAPSHOT {
+        return Box::pin(answer);
+    }
+    Box::pin(async {
+        let late = |_| Ok(Status::deadline_exceeded("the answer took too long").into_http());
+        tokio::time::timeout(ANSWER_TIMEOUT, answer)
+            .await
+            .unwrap_or_else(late)
+    })
+}
 
 fn access_of(path: &str) -> Option<Access> {
     let method = METHODS.iter().find(|(method, _)| *method == path);
@@ -200,10 +221,12 @@ impl<S> Layer<S> for Guard {
 impl<S> Service<http::Request<Body>> for Guarded<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>>,
+    S::Future: Send + 'static,
 {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = Either<S::Future, Ready<Result<S::Response, S::Error>>>;
+    type Future =
+        Either<BoxFuture<'static, Result<S::Response, S::Error>>, Ready<Result<S::Response, S::Error>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -216,9 +239,28 @@ where
                 if let Some(caller) = caller {
                     request.extensions_mut().insert(caller);
                 }
-                Either::Left(self.inner.call(request))
+                let uri = request.uri().clone();
+                Either::Left(in_time(uri.path(), self.inner.call(request)))
             }
             Err(status) => Either::Right(ready(Ok(status.into_http()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_snapshot_may_take_long() {
+        for (path, _) in METHODS {
+            let slow = async {
+                tokio::time::sleep(10 * ANSWER_TIMEOUT).await;
+                Ok::<_, Status>(http::Response::new(Body::empty()))
+            };
+            let answer = in_time(path, slow).await.unwrap();
+            let is_cut = Status::from_header_map(answer.headers()).is_some();
+            assert_eq!(is_cut, !path.ends_with("/InstallSnapshot"), "{path}");
         }
     }
 }

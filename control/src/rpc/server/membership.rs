@@ -1,30 +1,36 @@
 //! Receives the calls by which a manager joins Raft, or a node says that it leaves the swarm. It only passes
 //! them on, unless the caller is a copy of another node's disk. The rules, time limits and error texts:
-//! `leader/members.rs`.
+//! `leader/{joins,members}.rs`.
 
 use tonic::{Request, Response, Status};
 
 use super::Desk;
 use super::guard::{caller, source};
+use crate::leader::joins::Joining;
 use crate::leader::members::MemberError;
 use crate::model::{Code, Refused};
 use crate::rpc::wire::service::membership_server::Membership;
 use crate::rpc::wire::*;
 
-fn reply(result: Result<bool, MemberError>) -> Result<Response<MembershipReply>, Status> {
+fn done() -> MembershipReply {
+    MembershipReply {
+        done: true,
+        ..Default::default()
+    }
+}
+
+fn reply(result: Result<MembershipReply, MemberError>) -> Result<Response<MembershipReply>, Status> {
     match result {
-        Ok(done) => Ok(Response::new(MembershipReply { done, refused: None })),
-        Err(MemberError::Stopped) => Err(Status::unavailable("the Raft core does not run")),
-        Err(error) => {
-            let refused = Refused {
+        Ok(reply) => Ok(Response::new(reply)),
+        Err(MemberError::NotLeading) => Ok(Response::new(MembershipReply::default())),
+        Err(error) if error.is_passing() => Err(Status::unavailable(error.to_string())),
+        Err(error) => Ok(Response::new(MembershipReply {
+            refused: Some(Refused {
                 code: Code::FailedPrecondition as i32,
                 message: error.to_string(),
-            };
-            Ok(Response::new(MembershipReply {
-                done: true,
-                refused: Some(refused),
-            }))
-        }
+            }),
+            ..done()
+        })),
     }
 }
 
@@ -33,11 +39,13 @@ impl Membership for Desk {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<MembershipReply>, Status> {
         let node_id = caller(&request)?.node_id;
         let address = request.into_inner().manager_address;
-        if address.is_empty() {
-            reply(self.lead.add_member(&node_id).await)
-        } else {
-            reply(self.lead.add_promoted(&node_id, &address).await)
-        }
+        let address = Some(address.as_str()).filter(|address| !address.is_empty());
+        let joining = self.lead.join(&node_id, address).await;
+        reply(joining.map(|joining| MembershipReply {
+            done: joining == Joining::Voter,
+            refused: None,
+            is_catching_up: joining == Joining::CatchingUp,
+        }))
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<MembershipReply>, Status> {
@@ -46,6 +54,6 @@ impl Membership for Desk {
         if let Err(copied) = self.lead.dispatcher().check_source(&node_id, source) {
             return Err(Status::already_exists(copied.to_string()));
         }
-        reply(self.lead.leave(&node_id).await)
+        reply(self.lead.leave(&node_id).await.map(|()| done()))
     }
 }

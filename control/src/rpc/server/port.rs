@@ -39,8 +39,6 @@ use crate::rpc::wire::service::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Deadline of every answer whose caller set none.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a connection without a certificate may last. A join waits for the leader that long.
 const STRANGER_LIFE: Duration = Duration::from_secs(30);
 /// Largest message without a certificate.
@@ -134,7 +132,6 @@ async fn serve_nodes(
     Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .timeout(ANSWER_TIMEOUT)
         .layer(Guard(desk.clone()))
         .add_service(sized!(RaftServer))
         .add_service(sized!(ControlServer))

@@ -165,27 +165,35 @@ impl Raft for Desk {
     }
 
     async fn pulse(&self, request: Request<PulseRequest>) -> Result<Response<PulseReply>, Status> {
-        let PulseRequest { term, leader } = *request.get_ref();
+        let PulseRequest {
+            term,
+            leader,
+            lacks_quorum,
+        } = *request.get_ref();
         speaks_as(&caller(&request)?, leader)?;
         let works = self.group.raft().metrics().borrow().running_state.is_ok();
-        Ok(Response::new(PulseReply {
-            hears: works && self.group.hearing().heard(term),
-        }))
+        let hears = works && self.group.hearing().heard(term);
+        if hears {
+            self.group.hearing().note_quorum(term, lacks_quorum);
+        }
+        Ok(Response::new(PulseReply { hears }))
     }
 
     async fn pre_vote(&self, request: Request<PreVoteRequest>) -> Result<Response<PreVoteReply>, Status> {
-        let (hears_leader, last) = (self.group.hears_leader(), self.group.last_log_id());
+        let (hearing, lease) = (self.group.hearing(), self.group.timing().lease);
+        // A candidate must not begin an election in which this member would refuse its vote.
+        let refuses = request.get_ref().stands.is_some() && hearing.is_bound(lease);
+        let (hears_leader, last) = (self.group.hears_leader() || refuses, self.group.last_log_id());
         if let Some(candidate) = request.get_ref().stands
             && !hears_leader
         {
             let other = (candidate.last_log_id.map(Into::into), caller(&request)?.raft_id);
-            self.group
-                .hearing()
-                .lets_stand(other, (last, self.group.raft_id()));
+            hearing.lets_stand(other, (last, self.group.raft_id()));
         }
         Ok(Response::new(PreVoteReply {
             hears_leader,
             last_log_id: last.map(Into::into),
+            leader_lacks_quorum: !self.group.leads() && hearing.leader_within(lease).is_none(),
             committed: self.group.guard().lineage.borrow().last().map(Into::into),
         }))
     }

@@ -101,3 +101,30 @@ async fn writes_outlast_the_time_without_a_leader_and_are_applied_once() {
     until("the old leader has them, too", || one.has("n19")).await;
     stop_all([one, two, three]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_of_few_large_entries_is_shortened() {
+    let one = first().await;
+    let group = one.running.group();
+    for number in 0..20 {
+        let change = config(&format!("c{number}"), 900 << 10);
+        let Change::CreatePayload(CreatePayload { id, kind, .. }) = change.clone() else {
+            unreachable!()
+        };
+        one.running.manager.propose(change).await.unwrap();
+        let remove = Change::RemovePayload(RemovePayload { kind, id });
+        one.running.manager.propose(remove).await.unwrap();
+    }
+    one.running
+        .manager
+        .propose(config("kept", 900 << 10))
+        .await
+        .unwrap();
+    until("the log is purged", || {
+        group.raft().metrics().borrow().purged.is_some()
+    })
+    .await;
+    let late = one.join_manager().await;
+    assert_eq!(late.running.manager.state().borrow().configs.len(), 1);
+    stop_all([one, late]).await;
+}

@@ -1,4 +1,4 @@
-//! Managers that leave, and managers that cannot join.
+//! Managers that leave, are demoted or hand over, and managers that cannot join.
 
 use super::*;
 use crate::rpc::client::NodeClient;
@@ -86,4 +86,105 @@ async fn a_manager_that_the_leader_cannot_reach_does_not_join() {
     let joined = join(directory.path(), listen, &wrong, &remotes, &token, join_params()).await;
     assert!(matches!(joined, Err(JoinError::Unreachable { .. })));
     stop_all([one]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn managers_that_leave_together_leave_a_leader_behind() {
+    let [one, two, three] = three().await;
+    let four = one.join_manager().await;
+    let five = one.join_manager().await;
+    let all = [&one, &two, &three, &four, &five];
+    let clients = all.map(|node| client(node, &all));
+    let leaving = [one, two, three, four].into_iter().zip(clients);
+    let leaving = leaving.map(|(node, client)| {
+        tokio::spawn(async move {
+            client.leave_within(PATIENCE).await.unwrap();
+            node.running.stop().await;
+        })
+    });
+    for left in futures_util::future::join_all(leaving).await {
+        left.unwrap();
+    }
+    until("the last one leads alone", || {
+        five.leads() && voters(&five) == [5]
+    })
+    .await;
+    five.write("after").await.unwrap();
+    stop_all([five]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manager_that_died_a_moment_ago_does_not_count() {
+    let [one, two, three] = three().await;
+    one.running.manager.check_removal(2).await.unwrap();
+    three.running.cut_off(true);
+    let leaver = client(&two, &[&one]);
+    let (on_leader, on_follower, left) = tokio::join!(
+        one.running.manager.check_removal(2),
+        two.running.manager.check_removal(2),
+        leaver.leave(),
+    );
+    let refusals = [
+        on_leader.unwrap_err().to_string(),
+        on_follower.unwrap_err().to_string(),
+        left.unwrap_err().to_string(),
+    ];
+    assert!(
+        refusals.iter().all(|text| text.ends_with("loss of quorum")),
+        "{refusals:?}"
+    );
+    two.running.manager.check_removal(3).await.unwrap();
+    two.write("after").await.unwrap();
+
+    // As if the third manager had died between the question and the change.
+    let raft = one.running.group().raft().clone();
+    let out = openraft::ChangeMembers::RemoveVoters([2].into());
+    let stuck = tokio::spawn(async move { raft.change_membership(out, false).await });
+    until("the follower knows that its leader cannot commit", || {
+        two.running.manager.leader().borrow().is_none()
+    })
+    .await;
+    until("the follower still hears pulses", || {
+        two.running.group().hears_leader()
+    })
+    .await;
+    for node in [&one, &two] {
+        assert_eq!(node.running.manager.led_elsewhere().await, None);
+    }
+    stuck.abort();
+    stop_all([one, two, three]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
+    let one = first().await;
+    let two = one.join_manager().await;
+    let group = one.running.group();
+    // The successor's vote waits for its disk, so the hand-over is still under way when it is dropped.
+    two.running.group().slow_disk(Duration::from_millis(500));
+    let yielding = async {
+        while !group.is_yielding() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let handing_over = async {
+        while !group.hand_over().await {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = yielding => {}
+        _ = timeout(PATIENCE, handing_over) => panic!("the hand-over was not cut short"),
+    }
+    two.running.group().slow_disk(Duration::ZERO);
+    two.write("meanwhile").await.unwrap();
+    let end = Instant::now() + PATIENCE;
+    while !one.leads() {
+        assert!(Instant::now() < end, "the first manager leads again");
+        two.running.group().hand_over().await;
+        sleep(Duration::from_millis(20)).await;
+    }
+    one.running.manager.barrier().await.unwrap();
+    stop_all([one, two]).await;
 }

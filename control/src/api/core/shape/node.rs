@@ -70,7 +70,7 @@ struct Status {
 pub struct ManagerStatus {
     #[serde(skip_serializing_if = "is_empty")]
     pub leader: bool,
-    pub reachability: &'static str,
+    pub reachability: String,
     #[serde(skip_serializing_if = "is_empty")]
     pub addr: String,
 }
@@ -99,12 +99,12 @@ pub fn message(node: &model::Node, overlaps: Vec<String>) -> String {
     wrong.collect::<Vec<_>>().join("; ")
 }
 
-/// `manager` is what Raft says of a manager node, `overlaps` which of its own networks the swarm's have addresses of.
+/// `manager` is what Raft says of a manager node, `notes` are added to the node's message.
 pub fn node_shape(
     node: &model::Node,
     cluster: Option<&model::Cluster>,
     manager: Option<ManagerStatus>,
-    overlaps: Vec<String>,
+    notes: Vec<String>,
 ) -> NodeShape {
     let description = node.description.clone().unwrap_or_default();
     let plugins = description.plugins.iter().filter_map(|text| {
@@ -135,7 +135,7 @@ pub fn node_shape(
         },
         status: Status {
             state: node.state().word(),
-            message: message(node, overlaps),
+            message: message(node, notes),
             addr: node.address.clone(),
         },
         manager_status: manager,

@@ -1,0 +1,270 @@
+//! Makes a manager that joins, or that was promoted, a voter of the Raft group. Decides how long the newcomer may take to
+//! answer at its address and to copy the swarm's data, and cleans up after a join that failed. When a newcomer has caught up:
+//! `raft/catch_up.rs`. The newcomer's side: `run/join.rs`.
+//!
+//! The newcomer is a learner first, which counts in no quorum. It asks again and again, and becomes a voter only while it
+//! asks. A refusal promises that the newcomer is no voter, so that it can remove its data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use tokio::time::{Instant, timeout};
+
+use super::Lead;
+use super::members::MemberError;
+use crate::model::{Node, ReportNode, Role};
+use crate::raft::network::patience;
+use crate::raft::types::Member;
+use crate::rpc::channel::within;
+use crate::rpc::wire::PreVoteRequest;
+
+/// How long a new manager may take to answer at its advertised address.
+const REACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long one request waits for the learner to catch up.
+const WAIT: Duration = Duration::from_secs(3);
+/// A join has failed when the newcomer has not asked, or has not answered, for this long.
+const ABANDONED: Duration = Duration::from_secs(30);
+
+/// What became of one request to join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Joining {
+    Voter,
+    CatchingUp,
+    /// This manager does not lead, or cannot commit now. The newcomer asks again.
+    Undecided,
+}
+
+#[derive(Clone, Copy)]
+struct Attempt {
+    term: u64,
+    began: Instant,
+    asked: Instant,
+}
+
+/// The joins that are under way, by Raft id.
+#[derive(Default)]
+pub(super) struct Attempts(Mutex<BTreeMap<u64, Attempt>>);
+
+impl Attempts {
+    /// Notes that a newcomer asks. Returns how long its join has taken in this term.
+    fn ask(&self, raft_id: u64, term: u64) -> Duration {
+        let mut attempts = self.of_term(term);
+        let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
+        attempt.asked = Instant::now();
+        attempt.began.elapsed()
+    }
+
+    /// Whether a newcomer has not asked for long. The time counts from this term's first look at the newcomer.
+    fn is_abandoned(&self, raft_id: u64, term: u64) -> bool {
+        let mut attempts = self.of_term(term);
+        let attempt = attempts.entry(raft_id).or_insert_with(|| Attempt::new(term));
+        attempt.asked.elapsed() >= ABANDONED
+    }
+
+    fn end(&self, raft_id: u64, term: u64) {
+        self.of_term(term).remove(&raft_id);
+    }
+
+    fn of_term(&self, term: u64) -> MutexGuard<'_, BTreeMap<u64, Attempt>> {
+        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        attempts.retain(|_, attempt| attempt.term == term);
+        attempts
+    }
+}
+
+impl Attempt {
+    fn new(term: u64) -> Attempt {
+        let now = Instant::now();
+        Attempt {
+            term,
+            began: now,
+            asked: now,
+        }
+    }
+}
+
+fn not_in_reach(member: &Member) -> MemberError {
+    MemberError::NotInReach {
+        address: member.address.clone(),
+    }
+}
+
+impl Lead {
+    /// Takes a manager's join one step further. `address` is where a promoted or restarted manager listens; a voter moves
+    /// there. `None`: the manager joins by token, and its node is removed if the join fails.
+    ///
+    /// # Errors
+    /// The join has failed and was undone, or a voter cannot be reached at its new address.
+    pub async fn join(&self, node_id: &str, address: Option<&str>) -> Result<Joining, MemberError> {
+        if !self.group.leads() {
+            return Ok(Joining::Undecided);
+        }
+        let node = self.node(node_id);
+        let node = node.ok_or_else(|| MemberError::NotManager(node_id.to_string()))?;
+        let member = Member {
+            node_id: node.id.clone(),
+            address: address.unwrap_or(&node.manager_address).to_string(),
+        };
+        let is_voter = self.voters().contains(&node.raft_id);
+        let step = if is_voter {
+            self.place(&node, &member).await.map(|()| Joining::Voter)
+        } else {
+            self.add(&node, &member).await
+        };
+        let failure = match step {
+            Ok(joining) => return Ok(joining),
+            Err(error) if error.is_passing() => error,
+            Err(error) if is_voter => return Err(error),
+            Err(error) => match self.undo_join(&node, address.is_none()).await {
+                Ok(()) => return Err(error),
+                Err(failure) => failure,
+            },
+        };
+        let error = &failure as &dyn std::error::Error;
+        tracing::warn!(node_id, error, "a join has to be tried again");
+        Ok(Joining::Undecided)
+    }
+
+    async fn add(&self, node: &Node, member: &Member) -> Result<Joining, MemberError> {
+        self.check_wanted(node)?;
+        let (raft_id, term) = (node.raft_id, self.group.term());
+        let taken = self.attempts.ask(raft_id, term);
+        self.place(node, member).await?;
+        if timeout(WAIT, self.group.caught_up(raft_id)).await == Ok(true) {
+            let _turn = self.changes.lock().await;
+            self.check_wanted(node)?;
+            if self.group.can_add(raft_id).await {
+                self.change(ChangeMembers::AddVoterIds(BTreeSet::from([raft_id])))
+                    .await?;
+                self.attempts.end(raft_id, term);
+                return Ok(Joining::Voter);
+            }
+        }
+        let last_sign = self.group.peers().last_sign(raft_id);
+        if last_sign.map_or(taken, |at| at.elapsed().min(taken)) > ABANDONED {
+            return Err(not_in_reach(member));
+        }
+        let bytes = self.group.copy_bytes();
+        if taken > ABANDONED + patience(bytes) {
+            return Err(MemberError::TooSlow {
+                mib: bytes.div_ceil(1 << 20),
+                seconds: taken.as_secs(),
+            });
+        }
+        Ok(Joining::CatchingUp)
+    }
+
+    /// A node may be demoted, or may leave, while it catches up.
+    fn check_wanted(&self, asking: &Node) -> Result<(), MemberError> {
+        let is_wanted = self.node(&asking.id).is_some_and(|node| {
+            let stays = node.spec.role() == Role::Manager && !node.has_left;
+            stays && node.raft_id != 0 && node.raft_id == asking.raft_id
+        });
+        if is_wanted {
+            Ok(())
+        } else {
+            Err(MemberError::NotManager(asking.id.clone()))
+        }
+    }
+
+    /// Has the Raft group and the state look for a manager at its address. A manager that is no member becomes a learner.
+    ///
+    /// The Raft group hears first, because any other commit may need this member. The entry counts as soon as it is in the
+    /// leader's log.
+    async fn place(&self, node: &Node, member: &Member) -> Result<(), MemberError> {
+        if self.group.membership().get_node(&node.raft_id) != Some(member) {
+            if node.raft_id != self.group.raft_id() {
+                self.reach(member).await?;
+            }
+            let _turn = self.changes.lock().await;
+            let placed = BTreeMap::from([(node.raft_id, member.clone())]);
+            self.change(ChangeMembers::SetNodes(placed)).await?;
+        }
+        self.report_address(node, &member.address).await
+    }
+
+    async fn reach(&self, member: &Member) -> Result<(), MemberError> {
+        let mut client = self
+            .group
+            .peers()
+            .raft(member)
+            .map_err(|_| not_in_reach(member))?;
+        let call = client.pre_vote(within(PreVoteRequest::default(), REACH_TIMEOUT));
+        match timeout(REACH_TIMEOUT, call).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(not_in_reach(member)),
+        }
+    }
+
+    async fn report_address(&self, node: &Node, address: &str) -> Result<(), MemberError> {
+        let known = self.node(&node.id);
+        if known.is_none_or(|known| known.manager_address == address) {
+            return Ok(());
+        }
+        let report = ReportNode {
+            id: node.id.clone(),
+            manager_address: Some(address.to_string()),
+            ..Default::default()
+        };
+        self.report(report).await
+    }
+
+    /// Takes a newcomer out of the Raft group and out of the list of managers. `forgets`: the node is removed, too. Fails if
+    /// the newcomer has become a voter meanwhile.
+    async fn undo_join(&self, node: &Node, forgets: bool) -> Result<(), MemberError> {
+        tracing::warn!(node_id = node.id, "a manager could not join: taking it out again");
+        let _turn = self.changes.lock().await;
+        self.remove_learner(node.raft_id).await?;
+        self.attempts.end(node.raft_id, self.group.term());
+        if forgets {
+            self.forget(&node.id).await
+        } else {
+            self.report_address(node, "").await
+        }
+    }
+
+    /// Undoes the joins of managers that ask no more. Their nodes stay, because a manager that crashed goes on with its join
+    /// when it is back. [`super::newcomers`] removes the nodes that never return.
+    pub(super) async fn undo_abandoned(&self) -> Result<(), MemberError> {
+        let (membership, voters) = (self.group.membership(), self.voters());
+        let state = self.group.state().borrow().clone();
+        for node in state.nodes.values() {
+            let is_listed = membership.get_node(&node.raft_id).is_some();
+            let is_announced = !node.had_session && !node.manager_address.is_empty();
+            let joins = !voters.contains(&node.raft_id) && (is_listed || is_announced);
+            if joins && self.attempts.is_abandoned(node.raft_id, self.group.term()) {
+                self.undo_join(node, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// For tests: the newcomers have not asked for long.
+    #[cfg(test)]
+    pub(crate) fn age_joins(&self) {
+        for attempt in self.attempts.of_term(self.group.term()).values_mut() {
+            attempt.asked -= ABANDONED;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_join_is_abandoned_when_nobody_asks_and_each_term_counts_anew() {
+        let attempts = Attempts::default();
+        assert!(!attempts.is_abandoned(2, 1));
+        tokio::time::advance(ABANDONED / 2).await;
+        assert_eq!(attempts.ask(2, 1), ABANDONED / 2);
+        tokio::time::advance(ABANDONED / 2).await;
+        assert!(!attempts.is_abandoned(2, 1));
+        tokio::time::advance(ABANDONED / 2).await;
+        assert!(attempts.is_abandoned(2, 1));
+        assert!(!attempts.is_abandoned(2, 3));
+        assert_eq!(attempts.ask(2, 3), Duration::ZERO);
+    }
+}

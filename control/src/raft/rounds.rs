@@ -1,0 +1,115 @@
+//! Numbers the leader's rounds of pulses, and remembers the last round that each member answered. Also says which members are
+//! a quorum. Who asks for a round: `roll_call.rs`; who sends the pulses: `pulse.rs`.
+//!
+//! Numbers order questions and answers without a clock. The clock of a paused virtual machine stands still, and old answers
+//! look fresh afterwards.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::{Notify, watch};
+
+/// One round of pulses. Later rounds are greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Round {
+    term: u64,
+    number: u64,
+}
+
+#[derive(Default)]
+pub struct Rounds {
+    /// The number of the last round that began.
+    begun: AtomicU64,
+    wanted: Notify,
+    /// By Raft id: the last round in which the member said that it hears this leader.
+    answered: watch::Sender<BTreeMap<u64, Round>>,
+}
+
+impl Rounds {
+    /// Asks for a round that begins after this call. All callers get the same round until that round begins.
+    pub fn ask(&self, term: u64) -> Round {
+        let number = self.begun.load(Ordering::SeqCst) + 1;
+        self.wanted.notify_one();
+        Round { term, number }
+    }
+
+    /// Returns when somebody has asked for a round.
+    pub async fn asked(&self) {
+        self.wanted.notified().await;
+    }
+
+    /// Must be called before the first pulse of the round is sent.
+    pub fn begin(&self, term: u64) -> Round {
+        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        Round { term, number }
+    }
+
+    /// Notes that a member hears this leader. Answers may overtake each other.
+    pub fn note(&self, raft_id: u64, round: Round) {
+        self.answered.send_modify(|answered| {
+            let last = answered.entry(raft_id).or_insert(round);
+            *last = round.max(*last);
+        });
+    }
+
+    /// The members that answered this round, or a later round of the same term.
+    pub fn hearers(&self, round: Round) -> BTreeSet<u64> {
+        let answered = self.answered.borrow();
+        let fresh = answered
+            .iter()
+            .filter(|(_, last)| last.term == round.term && last.number >= round.number);
+        fresh.map(|(id, _)| *id).collect()
+    }
+
+    /// Changes with every answer.
+    pub fn answers(&self) -> watch::Receiver<BTreeMap<u64, Round>> {
+        self.answered.subscribe()
+    }
+}
+
+/// Whether `present` holds a majority of every set of voters. There are two sets while the members change.
+pub fn is_quorum(voters: &[BTreeSet<u64>], present: &BTreeSet<u64>) -> bool {
+    voters
+        .iter()
+        .all(|set| set.intersection(present).count() > set.len() / 2)
+}
+
+/// Whether `present` can commit the removal of a voter, and is a quorum afterwards.
+pub fn keeps_quorum(voters: &[BTreeSet<u64>], leaving: u64, present: &BTreeSet<u64>) -> bool {
+    let mut remaining = voters.last().cloned().unwrap_or_default();
+    remaining.remove(&leaving);
+    is_quorum(voters, present) && is_quorum(&[remaining], present)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_answers_to_pulses_after_the_question_count() {
+        let rounds = Rounds::default();
+        let earlier = rounds.begin(4);
+        let (asked, shared) = (rounds.ask(4), rounds.ask(4));
+        assert_eq!(asked, shared);
+        rounds.note(2, earlier);
+        assert!(rounds.hearers(asked).is_empty());
+        rounds.note(2, rounds.begin(4));
+        rounds.note(2, earlier);
+        rounds.note(3, rounds.begin(5));
+        assert_eq!(rounds.hearers(asked), BTreeSet::from([2]));
+    }
+
+    #[test]
+    fn a_removal_needs_a_quorum_before_and_after() {
+        let keeps = |count: u64, present: &[u64]| {
+            keeps_quorum(
+                &[(1..=count).collect()],
+                count,
+                &present.iter().copied().collect(),
+            )
+        };
+        assert!(keeps(3, &[1, 2]) && keeps(3, &[1, 2, 3]) && keeps(4, &[1, 2, 4]));
+        assert!(!keeps(3, &[1, 3]) && !keeps(1, &[1]));
+        assert!(!keeps(4, &[1, 2]), "two of four cannot commit the removal");
+    }
+}

@@ -1,0 +1,123 @@
+//! Managers whose join is slow, fails or is cut short. The swarm keeps its quorum, and nothing is left behind.
+
+use tokio::task::JoinHandle;
+
+use super::*;
+
+const HANGS: Duration = Duration::from_secs(3600);
+
+impl Node {
+    fn members(&self) -> (Vec<u64>, Vec<u64>) {
+        let membership = self.running.group().membership();
+        (
+            membership.voter_ids().collect(),
+            membership.learner_ids().collect(),
+        )
+    }
+
+    /// A promoted worker whose manager runs and has not asked to be a member yet.
+    async fn newcomer(&self) -> (TempDir, Arc<RunningManager>) {
+        let (directory, _, joined) = self.join_as(&self.cluster().worker_token).await;
+        let worker = joined.unwrap();
+        self.ask_for(&worker.node_id, Role::Manager).await.unwrap();
+        let renewed = self.client_of(&worker.identity).renew().await.unwrap();
+        let (roster, clock) = (worker.managers.roster, Clock::default());
+        let running = promote(directory.path(), &renewed, renewed.raft_id, None, roster, clock).await;
+        (directory, Arc::new(running.unwrap()))
+    }
+
+    fn let_in(&self, newcomer: &Arc<RunningManager>) -> JoinHandle<Result<(), JoinError>> {
+        let (newcomer, managers) = (newcomer.clone(), vec![self.listen.to_string()]);
+        tokio::spawn(async move { enter(&newcomer, managers.into()).await })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newcomer_votes_only_when_it_has_caught_up() {
+    let one = first().await;
+    let (_directory, two) = one.newcomer().await;
+    let two_id = two.identity.node_id.clone();
+    two.group().slow_disk(HANGS);
+    let entering = one.let_in(&two);
+    until("it is a member", || one.members() != (vec![1], vec![])).await;
+    // Longer than the leader lets one request wait.
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(one.members(), (vec![1], vec![2]));
+    assert!(one.running.manager.joining(2).is_some() && !entering.is_finished());
+    one.write("meanwhile").await.unwrap();
+    let refused = one.running.manager.check_removal(1).await.unwrap_err();
+    assert!(refused.to_string().contains("the last manager"), "{refused}");
+
+    // The newcomer crashes, and the leader cleans up.
+    entering.abort();
+    until("it is taken out", || {
+        one.running.lead.age_joins();
+        one.members() == (vec![1], vec![]) && one.record(&two_id).manager_address.is_empty()
+    })
+    .await;
+
+    two.group().slow_disk(Duration::ZERO);
+    one.let_in(&two).await.unwrap().unwrap();
+    assert_eq!(one.members(), (vec![1, 2], vec![]));
+    assert_eq!(one.running.manager.joining(2), None);
+    one.write("after").await.unwrap();
+    stop_all([one]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newcomer_that_is_demoted_while_it_catches_up_never_votes() {
+    let one = first().await;
+    let (_directory, two) = one.newcomer().await;
+    two.group().slow_disk(HANGS);
+    let entering = one.let_in(&two);
+    until("it is a learner", || one.members() == (vec![1], vec![2])).await;
+    until("its address is known", || {
+        !one.record(&two.identity.node_id).manager_address.is_empty()
+    })
+    .await;
+    one.ask_for(&two.identity.node_id, Role::Worker).await.unwrap();
+    two.group().slow_disk(Duration::ZERO);
+    until("it is out", || {
+        assert_eq!(one.members().0, [1]);
+        one.members().1.is_empty()
+    })
+    .await;
+    entering.abort();
+    stop_all([one]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manager_whose_port_is_taken_leaves_no_node_behind() {
+    let one = first().await;
+    let directory = tempfile::tempdir().unwrap();
+    let (remotes, token) = ([one.listen.to_string()], one.cluster().manager_token.clone());
+    let own = free_address().to_string();
+    let joined = join(
+        directory.path(),
+        one.listen,
+        &own,
+        &remotes,
+        &token,
+        join_params(),
+    )
+    .await;
+    assert!(matches!(joined, Err(JoinError::Run(RunError::Server(_)))));
+    assert_eq!(one.running.manager.state().borrow().nodes.len(), 1);
+    stop_all([one]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manager_that_is_dropped_frees_its_port_and_its_store() {
+    let Node {
+        directory,
+        listen,
+        running,
+    } = first().await;
+    drop(running);
+    until("the port is free", || std::net::TcpListener::bind(listen).is_ok()).await;
+    let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
+    let again = start_again(facts.manager_config(directory.path(), identity, None));
+    let running = timeout(PATIENCE, again).await.unwrap().unwrap();
+    running.manager.propose(network("again")).await.unwrap();
+    running.stop().await;
+}
