@@ -318,8 +318,9 @@ fn spawn(
         clock: common.clock.clone(),
         is_unsaved: false,
         storage_problem: view.storage_problem.clone(),
+        shutdown: shutdown.clone(),
     });
-    tasks.spawn(until(shutdown.clone(), role));
+    tasks.spawn(role);
     let up = network_up(
         common.clone(),
         identity,

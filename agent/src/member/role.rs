@@ -18,6 +18,7 @@ use skep_control::rpc::client::{ClientError, NodeClient};
 use skep_control::run::{self, JoinError, RunError, RunningManager};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use crate::common::Duty;
 use crate::core::backoff::Backoff;
@@ -51,6 +52,8 @@ pub struct Setup {
     pub is_unsaved: bool,
     /// Why the state directory cannot be written; empty: it can.
     pub storage_problem: watch::Receiver<String>,
+    /// The membership ends.
+    pub shutdown: CancellationToken,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -79,14 +82,16 @@ enum RoleError {
     Lock(#[source] RunError),
 }
 
-/// Runs until it is dropped.
+/// Runs until the membership ends. Only waits are cut short then. A step that starts or stops the manager, or that writes files,
+/// runs to its end: the next step of the node may remove those files, or start another manager.
 pub async fn run(mut setup: Setup) {
     let mut backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(15));
     let mut chance: f64 = rand::random();
     let started = Instant::now();
     let mut renewed = None;
     let mut is_refused = false;
-    loop {
+    let shutdown = setup.shutdown.clone();
+    while !shutdown.is_cancelled() {
         // Before anything is decided by it: what changes from now on is looked at again.
         let state = setup.state();
         let due_in = setup.due_in(chance, started, renewed);
@@ -105,7 +110,10 @@ pub async fn run(mut setup: Setup) {
                 Ok(())
             }
             Step::Start(raft_id) => setup.start(raft_id).await,
-            Step::Enter => setup.enter().await,
+            Step::Enter => shutdown
+                .run_until_cancelled(setup.enter())
+                .await
+                .unwrap_or(Ok(())),
             Step::Stop => setup.stop().await,
             Step::Rest => setup.keep().await,
         };
@@ -115,13 +123,16 @@ pub async fn run(mut setup: Setup) {
             (Ok(()), Step::Rest) => {
                 backoff.reset();
                 let look = if own.raft_id.is_some() { DISK } else { LOOK };
-                setup.changed(state, due_in.min(look)).await;
+                shutdown
+                    .run_until_cancelled(setup.changed(state, due_in.min(look)))
+                    .await;
             }
             (Ok(()), Step::Renew) => (chance, renewed) = (rand::random(), Some(Instant::now())),
             (Ok(()), _) => {}
             (Err(error), _) => {
                 tracing::warn!(error = %chain(&error), "role of this node");
-                tokio::time::sleep(backoff.next(rand::random())).await;
+                let pause = tokio::time::sleep(backoff.next(rand::random()));
+                shutdown.run_until_cancelled(pause).await;
             }
         }
     }
@@ -201,7 +212,8 @@ impl Setup {
         }
     }
 
-    async fn renew(&mut self) -> Result<(), RoleError> {
+    /// A new certificate that has worked once.
+    async fn fetch(&self) -> Result<Identity, RoleError> {
         let renewed = self.client.renew().await.map_err(RoleError::Renew)?;
         let now = self.clock.now_s();
         let old = self.identity.borrow().names();
@@ -213,6 +225,18 @@ impl Setup {
         }
         // Until it has worked, a crash leaves the old one.
         self.client.prove(&renewed).await.map_err(RoleError::Prove)?;
+        Ok(renewed)
+    }
+
+    async fn renew(&mut self) -> Result<(), RoleError> {
+        let Some(renewed) = self
+            .shutdown
+            .run_until_cancelled(self.fetch())
+            .await
+            .transpose()?
+        else {
+            return Ok(());
+        };
         if let Some(running) = &*self.running.lock().await {
             running.renewed(renewed.clone());
         }

@@ -59,6 +59,7 @@ impl Node {
                 clock,
                 is_unsaved: false,
                 storage_problem: watch::Sender::new(String::new()).subscribe(),
+                shutdown: CancellationToken::new(),
             }))),
             directory,
         }
