@@ -28,6 +28,7 @@ mod attach;
 mod broken;
 mod dial;
 mod errors;
+mod farewell;
 mod findings;
 mod join;
 mod leave;
@@ -54,6 +55,8 @@ enum State {
     Starting,
     Inactive,
     Pending(String),
+    /// What a manager that leaves is waiting for.
+    Leaving(String),
     /// Node id: what this manager stored needs the unlock key.
     Locked(String),
     /// Why this node cannot be what it was, and what goes on of it.
@@ -181,7 +184,7 @@ impl NodeDaemon for Daemon {
         match &*self.state.borrow() {
             State::Starting => Membership::Pending { error: String::new() },
             State::Inactive => Membership::Inactive,
-            State::Pending(error) => Membership::Pending { error: error.clone() },
+            State::Pending(error) | State::Leaving(error) => Membership::Pending { error: error.clone() },
             State::Locked(node_id) => Membership::Locked {
                 node_id: node_id.clone(),
             },

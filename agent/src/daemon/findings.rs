@@ -31,6 +31,11 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
             format!("this node does not get back into its swarm: {error}"),
             LOG,
         )],
+        State::Leaving(text) => vec![Finding::warning(
+            "membership",
+            text,
+            "Start the managers that are down",
+        )],
         State::Locked(_) => vec![Finding::error(
             "locked",
             "the manager of this node is locked",

@@ -1,5 +1,5 @@
-//! `docker swarm leave`: when a manager needs `--force`, with the warning. How long it waits for the managers, how often it tries
-//! to remove containers, and which files are deleted. Firewall, interfaces and networks: `network/remove.rs`.
+//! `docker swarm leave`: when a manager needs `--force`, with the warning. How often it tries to remove containers, and which
+//! files are deleted. Telling the managers: `farewell.rs`. Firewall, interfaces and networks: `network/remove.rs`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 
 use super::broken::mark_leave;
 use super::errors::{error, not_in_a_swarm};
+use super::farewell::tell;
 use super::{Daemon, State};
 use crate::common::View;
 use crate::core::causes::chain;
@@ -17,8 +18,6 @@ use crate::io::docker::Engine;
 use crate::io::docker::create::label;
 use crate::io::memory;
 
-/// The managers are told, but a leave does not hang on them.
-const TELL: Duration = Duration::from_secs(5);
 /// Other nodes take this node's ingress addresses in less.
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// A container that the Engine is removing already refuses to be removed until it is gone: it is looked at again so often,
@@ -60,13 +59,21 @@ impl Daemon {
                 remove_containers(&self.common.engine, label::TASK_ID).await,
             )
         };
-        let ((quiet, removed), ()) = tokio::join!(ending, tell(&view));
+        let progress = |text| drop(self.state.send_replace(State::Leaving(text)));
+        let ((quiet, removed), told) = tokio::join!(ending, tell(&view, progress));
+        self.state.send_replace(State::Inactive);
         drop(view);
         let mut errors: Vec<String> = self.common.files.clear().iter().map(|e| chain(e)).collect();
         errors.extend(quiet.stop(true).await);
         let left = self.forget(errors, removed);
         memory::trim();
-        left
+        let Err(advice) = told else { return left };
+        tracing::warn!("{advice}");
+        // The docker command prints nothing but errors.
+        Err(match left {
+            Ok(()) => error(500, advice),
+            Err(failure) => error(500, format!("{failure}. Also, {advice}")),
+        })
     }
 
     /// A manager that cannot be unlocked can tell nobody that it leaves, nor can one that is half gone.
@@ -94,21 +101,6 @@ impl Daemon {
             self.state.send_replace(State::Broken(text.clone(), None));
             error(500, text)
         })
-    }
-}
-
-/// The managers forget a node that leaves at once, if one of them can be told.
-async fn tell(view: &View) {
-    let is_alone = view
-        .manager()
-        .is_some_and(|manager| manager.leader().borrow().is_none());
-    if is_alone {
-        return tracing::warn!("there is no leader to tell");
-    }
-    match tokio::time::timeout(TELL, view.client.leave()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(failure)) => tracing::warn!(error = %chain(&failure), "tell the managers"),
-        Err(_) => tracing::warn!("the managers do not answer"),
     }
 }
 

@@ -217,7 +217,7 @@ async fn status(daemon: &Daemon) -> Value {
         State::Starting => json!({"state": "starting"}),
         State::Inactive => json!({"state": "inactive"}),
         State::Locked(node_id) => json!({"state": "locked", "node_id": node_id}),
-        State::Pending(failure) => json!({"state": "pending", "error": failure}),
+        State::Pending(failure) | State::Leaving(failure) => json!({"state": "pending", "error": failure}),
         State::Broken(failure, _) => json!({"state": "broken", "error": failure}),
         State::Member(view) => member(view),
     };

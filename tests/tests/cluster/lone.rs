@@ -5,6 +5,7 @@ use std::io::Write;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until};
 
@@ -165,7 +166,7 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
         ensure!(managers == 2, "{rows:?}");
         Ok(Some(()))
     })?;
-    two.docker_ok(&["swarm", "leave", "--force"])?;
+    leaves_while_nobody_leads(one, two)?;
     let row = [two.name(), "Down", "Unreachable"].map(ToString::to_string);
     until("the one that left as down and unreachable", PATIENCE, || {
         let rows = swarm::nodes(one)?;
@@ -174,6 +175,29 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
     })?;
     one.docker_ok(&["node", "rm", two.name()])?;
     ensure!(swarm::nodes(one)?.len() == 1);
+    Ok(())
+}
+
+/// A manager that leaves waits for the next leader. Without its vote the other manager would never lead again.
+fn leaves_while_nobody_leads(one: &Node, two: &Node) -> Result<()> {
+    one.stop_agent(Signal::SIGKILL)?;
+    let says = |text: &str| {
+        until(text, PATIENCE, || {
+            let error = two.docker_ok(&["info", "--format", "{{.Swarm.Error}}"])?;
+            ensure!(error.contains(text), "{error}");
+            Ok(Some(()))
+        })
+    };
+    says("does not have a leader")?;
+    let mut leave = two.docker_command(&["swarm", "leave", "--force"]);
+    let mut leaving = leave
+        .stdout(Stdio::null())
+        .spawn()
+        .context("start docker swarm leave")?;
+    let back = says("is leaving its swarm").and_then(|_| one.start_agent());
+    let left = leaving.wait().context("wait for docker swarm leave")?;
+    back?;
+    ensure!(left.success(), "docker swarm leave: {left}");
     Ok(())
 }
 
