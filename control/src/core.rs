@@ -5,6 +5,7 @@
 //! [`template`] is expanded on nodes. [`level`] says by which rules commands are applied.
 
 pub mod address;
+pub mod affinity;
 pub mod allow;
 pub mod answers;
 pub mod apply;
@@ -30,6 +31,7 @@ pub mod newest;
 pub mod payload;
 mod placement;
 pub mod plan;
+mod ports;
 pub mod probe_key;
 pub mod reach;
 pub mod rollout;

@@ -39,6 +39,8 @@ pub fn table(items: &Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
 struct Known<'a> {
     items: &'a Items,
     containers: BTreeMap<String, Container<'a>>,
+    /// The addresses of the endpoints that do not drain, by the ids of their service and network.
+    tasks: BTreeMap<(&'a str, &'a str), Vec<IpAddr>>,
 }
 
 /// A local container.
@@ -73,7 +75,16 @@ impl<'a> Known<'a> {
             container.attachments.push(&attachment.network);
             container.asks_docker = true;
         }
-        Self { items, containers }
+        let mut tasks: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
+        for endpoint in items.endpoints.values().filter(|endpoint| !endpoint.draining) {
+            let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
+            tasks.entry(key).or_default().extend(ips(&endpoint.addresses));
+        }
+        Self {
+            items,
+            containers,
+            tasks,
+        }
     }
 
     /// The network's endpoints, except those that drain: names do not resolve to them.
@@ -106,11 +117,8 @@ impl<'a> Known<'a> {
     }
 
     fn add_service(&self, zone: &mut Zone, service: &ServiceItem) {
-        let tasks: Vec<IpAddr> = self
-            .endpoints(&service.network_id)
-            .filter(|endpoint| endpoint.service_id == service.service_id)
-            .flat_map(|endpoint| ips(&endpoint.addresses))
-            .collect();
+        let key = (service.service_id.as_str(), service.network_id.as_str());
+        let tasks = self.tasks.get(&key).cloned().unwrap_or_default();
         let vips = ips(&service.vips);
         let itself = if vips.is_empty() { &tasks } else { &vips };
         for name in std::iter::once(&service.name).chain(&service.aliases) {

@@ -34,7 +34,7 @@ use crate::ingress::io::raw;
 use crate::network::core::firewall::{FirewallInputs, dedicated, script};
 use crate::network::core::fixed::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
 use crate::network::core::links::{Snapshot, other_addresses, overlay_mtu, stand, uplinks};
-use crate::network::core::ports::{Port, published_ports};
+use crate::network::core::ports::{Port, by_cause, protocol_name, published_ports};
 use crate::network::core::probe_keys::probe_keys;
 use crate::network::core::problems::{Problem, Problems};
 use crate::network::core::records::Local;
@@ -300,7 +300,7 @@ impl Keeper {
         problems.extend(built.problems);
         let report = block_in_place(|| self.datapath.sync(&built.tables))?;
         problems.extend(
-            report.refused.iter().map(|(port, reason)| {
+            by_cause(report.refused).map(|(port, reason)| {
                 format!("published port {port} is not up to date on this node: {reason}")
             }),
         );
@@ -452,11 +452,10 @@ impl Keeper {
             .flat_map(|uplink| uplink.addresses.iter().copied())
             .collect();
         let failed = self.guards.hold(&published_ports(items), &own);
-        for (port, error) in &failed {
-            let text = format!(
-                "published port {port} does not work on this node: {}",
-                chain(error)
-            );
+        let causes = failed.iter();
+        let causes = causes.map(|(port, error)| (port.number, (protocol_name(port.protocol), chain(error))));
+        for (ports, (protocol, error)) in by_cause(causes) {
+            let text = format!("published port {ports}/{protocol} does not work on this node: {error}");
             problems.push(Problem::new(text, problems::PORT));
         }
         failed.into_keys().collect()

@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use super::state::ClusterState;
+use super::ports;
+use super::state::{ClusterState, uses_ingress};
 use super::validate::{invalid, refuse};
 use crate::model::*;
 
@@ -19,6 +20,8 @@ const LEVEL: u32 = 2;
 /// Networks that one label may name, and those of all labels together. The data plane has room for twice as many.
 const MAX_OF_ONE: usize = 1024;
 const MAX: usize = 65_536;
+/// Nodes are told the default with each service that uses it. So many networks make a message of 20 MB, and the largest has 64 MB.
+const MAX_OF_DEFAULTS: usize = 1_000_000;
 
 /// The networks in a label, none where everybody may connect. The error says what is wrong with which of them.
 pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
@@ -88,6 +91,10 @@ pub fn needed(state: &ClusterState, change: &Change) -> u32 {
 /// Checks the label of a service.
 pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
     let networks = check(state, &spec.labels, Some(&spec.name))?;
+    let known = state.service_named(&spec.name);
+    if uses_default(spec) && !known.is_some_and(|known| uses_default(&known.spec)) {
+        check_defaults(state, default(state).len(), 1)?;
+    }
     let mut ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     match ports.find(|port| port.protocol() == Protocol::Sctp) {
         Some(port) if !networks.is_empty() => Err(refuse(
@@ -103,7 +110,34 @@ pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Ref
 
 /// Checks the swarm's own label.
 pub fn check_swarm(state: &ClusterState, spec: &ClusterSpec) -> Result<(), Refused> {
-    check(state, &spec.labels, None).map(drop)
+    let networks = check(state, &spec.labels, None)?.len();
+    if networks > default(state).len() {
+        check_defaults(state, networks, 0)?;
+    }
+    Ok(())
+}
+
+fn uses_default(spec: &ServiceSpec) -> bool {
+    let publishes = spec.endpoint.as_ref().is_some_and(|e| uses_ingress(&e.ports));
+    publishes && !spec.labels.contains_key(LABEL)
+}
+
+/// Checks that nodes can be told a default of so many networks, with so many `more` services that use it.
+fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<(), Refused> {
+    if networks == 0 || state.level() < ports::LEVEL {
+        return Ok(());
+    }
+    let services = more + state.services.values().filter(|s| uses_default(&s.spec)).count();
+    if networks * services <= MAX_OF_DEFAULTS {
+        return Ok(());
+    }
+    let most = MAX_OF_DEFAULTS / services;
+    Err(refuse(
+        Code::FailedPrecondition,
+        format!(
+            "the default of 'skep ingress allow' would have {networks} networks for {services} services, the limit is {most} networks: name fewer, or give services the label {LABEL}"
+        ),
+    ))
 }
 
 /// `service`: whose label it is, if not the swarm's.

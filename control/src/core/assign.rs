@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::allow::Limits;
 use super::encryption::{self, Partners};
 use super::state::*;
-use super::{gateway, ingress, metrics, payload, rollout, root, trust, zones};
+use super::{affinity, gateway, ingress, metrics, payload, rollout, root, trust, zones};
 use crate::model::*;
 
 /// Tasks that left the tables and may still run, as (task id, node id, Raft index at which they left). Such a task may
@@ -208,6 +208,7 @@ fn published(state: &ClusterState) -> Vec<PublishedItem> {
             ingress_address: ingress::scope_of(service).map(Address::from),
             has_ipv6: ingress.ipam.iter().any(|c| c.is_ipv6()),
             allowed: limits.of(&service.spec.labels),
+            by_client: affinity::is_by_client(state, &service.spec),
         };
         items.insert(&service.id, item);
     }

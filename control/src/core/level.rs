@@ -9,7 +9,7 @@
 
 use super::state::{ClusterState, node_name};
 use super::validate::refuse;
-use super::{allow, cron, gateway};
+use super::{affinity, allow, cron, gateway};
 use crate::model::*;
 
 /// The newest level that this version knows. A new swarm starts at it.
@@ -65,6 +65,7 @@ pub fn needed(change: &Change) -> u32 {
 pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
     let needed = needed(change).max(allow::needed(state, change));
     let needed = needed
+        .max(affinity::needed(state, change))
         .max(gateway::needed(change))
         .max(cron::needed(state, change));
     let level = state.level();

@@ -10,6 +10,7 @@ mod ingress;
 mod joining;
 mod level;
 mod pools;
+mod ports;
 mod probe_key;
 mod properties;
 mod script;

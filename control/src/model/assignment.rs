@@ -164,6 +164,9 @@ pub struct PublishedItem {
     /// Networks of the clients that may connect from outside; empty: everybody may.
     #[prost(message, repeated, tag = "10")]
     pub allowed: Vec<Address>,
+    /// All connections of one client reach one task (`skep.ingress.affinity`).
+    #[prost(bool, tag = "11")]
+    pub by_client: bool,
 }
 
 /// How a published port's packets travel (`skep.ingress.mode`).

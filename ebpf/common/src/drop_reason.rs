@@ -69,6 +69,7 @@ drop_reasons! {
     NoWayOut = 53, "IPv6 from a container to the outside, which has IPv4 only";
     /// By the node's stack, which has a route to every container that is here.
     OtherNetwork = 54, "to a container's own address from outside of its network";
+    NotForResolver = 55, "container to 169.254.1.53, but neither to DNS nor to the metrics";
 }
 
 impl DropReason {

@@ -24,6 +24,18 @@ pub fn flow_hash(seed: u64, client: &Address, client_port_be: u16, port_be: u16,
     mix(mix(mix(seed ^ high) ^ low) ^ ports)
 }
 
+/// Hash of a client alone, for ports with `published::BY_CLIENT`. An IPv6 client is its /64, in which a host chooses addresses freely
+/// (RFC 8981).
+#[inline(always)]
+pub fn client_hash(seed: u64, client: &Address) -> u64 {
+    let w = &client.words_be;
+    let high = ((u32::from_be(w[0]) as u64) << 32) | u32::from_be(w[1]) as u64;
+    // The upper half of a mapped IPv4 address is 0. NAT64 puts an IPv4 client behind 64:ff9b::/96 (RFC 6052).
+    let is_v4 = high == 0 || high == 0x0064_ff9b_0000_0000;
+    let low = if is_v4 { u32::from_be(w[3]) as u64 } else { 0 };
+    mix(mix(seed ^ high) ^ low)
+}
+
 /// Weight of a task in a row; the highest wins (rendezvous hashing, Thaler and Ravishankar 1998).
 #[inline(always)]
 pub const fn weight(seed: u64, row: u32, task_hash: u64) -> u64 {
@@ -80,6 +92,19 @@ mod tests {
     }
 
     #[test]
+    fn a_client_is_an_ipv4_address_or_an_ipv6_network() {
+        let hash = |words: [u32; 4]| {
+            let words_be = words.map(u32::to_be);
+            client_hash(42, &Address { words_be })
+        };
+        assert_eq!(hash([0, 0, 0xffff, 0xc000_0207]), GOLDEN_CLIENT);
+        assert_ne!(hash([0, 0, 0xffff, 0xc000_0208]), GOLDEN_CLIENT);
+        assert_eq!(hash([0x2001_0db8, 1, 2, 3]), hash([0x2001_0db8, 1, 4, 5]));
+        assert_ne!(hash([0x2001_0db8, 1, 2, 3]), hash([0x2001_0db8, 2, 2, 3]));
+        assert_ne!(hash([0x64_ff9b, 0, 0, 1]), hash([0x64_ff9b, 0, 0, 2]));
+    }
+
+    #[test]
     fn stand_in_ports_never_change_and_keep_their_kind() {
         let dialed = u32::from_ne_bytes([192, 0, 2, 1]);
         let stand_in =
@@ -92,6 +117,7 @@ mod tests {
     }
 
     const GOLDEN_PORTS: [u16; 2] = [27893, 8860];
+    const GOLDEN_CLIENT: u64 = 0xf7da_967d_7015_3bec;
     const GOLDEN_FLOW: u64 = 0xcdb6_1ad5_e3d3_79b9;
     const GOLDEN_WEIGHT: u64 = 0x250a_4a6c_e158_d587;
 

@@ -1,5 +1,5 @@
 //! What kernel and user space share: the layouts of the eBPF maps with their version number, and the few functions both must
-//! agree on ([`hash`], [`state`]).
+//! agree on ([`hash`], [`ranking`], [`state`]).
 //!
 //! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order carry the
 //! suffix `_be`. Whoever changes a type raises [`LAYOUT`], because each layout has a pin directory of its own.
@@ -9,6 +9,7 @@ mod address;
 mod drop_reason;
 mod flow;
 pub mod hash;
+pub mod ranking;
 mod sample;
 mod sockets;
 pub mod state;
@@ -24,4 +25,4 @@ pub use tables::*;
 pub use verdict::*;
 
 /// Version of the layout of all maps; part of the pin directory's name.
-pub const LAYOUT: u32 = 6;
+pub const LAYOUT: u32 = 7;

@@ -237,7 +237,7 @@ pub struct PublishedKey {
 #[repr(C)]
 pub struct PublishedValue {
     pub seed: u64,
-    /// First row in `ROWS`. Swapped as a whole, so a packet sees the old table or the new one.
+    /// First row in `ROWS`, or [`NO_ROWS`]. Swapped as a whole, so a packet sees the old table or the new one.
     pub rows_base: u32,
     pub rows_mask: u32,
     /// First task in `TASKS`.
@@ -255,6 +255,9 @@ pub struct PublishedValue {
     pub allowed: u32,
 }
 
+/// `PublishedValue::rows_base`: the port has no table, and the programs compute each packet's row from the tasks.
+pub const NO_ROWS: u32 = u32::MAX;
+
 /// How long after a change of rows a flow without handshake (UDP) may be older than they: as long as such a flow is
 /// remembered.
 pub const ROWS_ARE_NEW_S: u32 = 120;
@@ -265,6 +268,10 @@ pub mod published {
     pub const DSR: u32 = 1;
     /// Published by the node's Docker Engine: the programs only check who may connect, and leave the rest to the node's stack.
     pub const HOST: u32 = 2;
+    /// The client's address alone chooses the row, so all connections of one client reach one task.
+    pub const BY_CLIENT: u32 = 4;
+    /// Set by the loader where [`BY_CLIENT`] is or was set: open connections may have begun with the other choice of a row.
+    pub const BOTH_ROWS: u32 = 8;
 }
 
 /// `ALLOWED`: prefixes of clients' addresses, by set. See [`PublishedValue::allowed`].
@@ -299,19 +306,25 @@ pub struct Row {
 /// `TaskValue::flags`: keeps its flows, gets no new ones.
 pub const TASK_DRAINING: u32 = 1;
 
-/// `TASKS`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// `TASKS`: one list for each service and address family, sorted by `task_hash`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C)]
 pub struct TaskValue {
+    pub task_hash: u64,
     pub address: Address,
     pub node: u32,
     pub flags: u32,
 }
 
-/// Rows of all published ports together.
-pub const MAX_ROWS: u32 = 1 << 20;
-/// Tasks of all published ports together.
-pub const MAX_TASKS: u32 = 1 << 16;
+/// Rows of all tables together (8 MiB). Tables only save time: see [`NO_ROWS`].
+pub const MAX_ROWS: u32 = 1 << 19;
+/// Tasks of all lists together (8 MiB): those of a full ingress network (/16) in both address families, and as many again, because a
+/// new list is written beside the old one.
+pub const MAX_TASKS: u32 = 1 << 18;
+/// Entries of `PUBLISHED`. The managers accept 40,000 ports (`control/src/core/ports.rs`), and each has up to two entries.
+pub const MAX_PUBLISHED: u32 = 1 << 17;
+/// The part of `PUBLISHED` that ports with [`published::HOST`] may take.
+pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;
 
 const _: () = assert!(size_of::<Config>() == 44);
 const _: () = assert!(size_of::<InterfaceValue>() == 120);
@@ -319,6 +332,7 @@ const _: () = assert!(size_of::<EndpointKey>() == 20);
 const _: () = assert!(size_of::<EndpointValue>() == 40);
 const _: () = assert!(size_of::<NetworkValue>() == 56);
 const _: () = assert!(size_of::<PublishedValue>() == 48);
+const _: () = assert!(size_of::<TaskValue>() == 32);
 const _: () = assert!(size_of::<Row>() == 12);
 const _: () = assert!(size_of::<OwnAddressValue>() == 16);
 const _: () = assert!(size_of::<HolderValue>() == 16);

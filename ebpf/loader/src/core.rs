@@ -1,10 +1,12 @@
-//! The pure half of the loader. `contents` fills the maps, `rows` ranks the tasks of published ports, `sizes` says how many
-//! flows fit, `sockets` lists the addresses on which a node's own processes find published ports. `regions` and `diff` help
-//! to write the maps.
+//! The pure half of the loader. `contents` fills the maps, `published` groups published ports, `rows` ranks their tasks, `slots` says
+//! where both stand, `sizes` says how many flows fit, `sockets` lists the addresses on which a node's own processes find published
+//! ports. `regions` and `diff` help to write the maps.
 
 pub mod contents;
 pub mod diff;
+pub mod published;
 pub mod regions;
 pub mod rows;
 pub mod sizes;
+pub mod slots;
 pub mod sockets;

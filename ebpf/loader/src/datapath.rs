@@ -19,10 +19,10 @@ use std::sync::Arc;
 use aya::Ebpf;
 pub use foreign::ForeignPackets;
 pub use liveness::Liveness;
-use skep_ebpf_common::{Config, DropReason, LAYOUT, MAX_ROWS, MAX_TASKS, PublishedKey};
+use skep_ebpf_common::{Config, DropReason, LAYOUT};
 
 use crate::core::contents::{Contents, contents};
-use crate::core::regions::Regions;
+use crate::core::slots::Written;
 use crate::core::sockets::local_addresses;
 use crate::io::attach::{self, AttachError, Hook, Place, Program};
 use crate::io::bpffs::{self, BpffsError};
@@ -34,7 +34,7 @@ use crate::io::maps::{self, Maps, MapsError};
 use crate::io::object::{self, OBJECT, ObjectError, Source};
 use crate::io::raw_map::RawMapError;
 use crate::io::test_run::{self, TestOutcome, TestPacket, TestRunError};
-use crate::tables::{Counters, DatapathConfig, PublishedEntry, SyncReport, Tables};
+use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
 pub use flows::FlowTables;
 use places::Before;
@@ -99,11 +99,8 @@ pub struct Datapath {
     older: Vec<PathBuf>,
     /// The one of them whose programs forward until ours have been told what to do.
     before: Option<Before>,
-    /// What the published ports in the kernel were made from; empty after a restart, then they are made anew.
-    published: BTreeMap<PublishedKey, PublishedEntry>,
-    /// Of the arrays that published ports share.
-    rows: Regions,
-    tasks: Regions,
+    /// The tasks and rows of published ports in the kernel; empty after a restart, then they are written anew.
+    written: Written,
     /// Gone when these programs have no part in packets any more.
     life: Arc<()>,
 }
@@ -175,9 +172,7 @@ impl Datapath {
             sockets: BTreeSet::new(),
             older,
             before,
-            published: BTreeMap::new(),
-            rows: Regions::new(MAX_ROWS),
-            tasks: Regions::new(MAX_TASKS),
+            written: Written::default(),
             life: Arc::default(),
         };
         datapath.take_over()?;
@@ -210,6 +205,7 @@ impl Datapath {
         let local = local_addresses(tables, self.config.mesh_address);
         report.written += self.add(&wanted)?;
         report.written += self.maps.local_addresses.add(&local)?;
+        self.maps.set_metrics_port(tables.metrics_port)?;
         self.publish(tables, &mut report)?;
         self.place(tables, &mut report)?;
         report.sockets = self.place_sockets();

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 
@@ -29,7 +30,7 @@ pub struct DatapathConfig {
     pub mesh_vni: u32,
     /// VNI of mesh packets that were forwarded once already.
     pub mesh_vni_forwarded: u32,
-    /// Address of the node's DNS resolver; always reachable from containers.
+    /// Address of the node's DNS resolver; its DNS is always reachable from containers.
     pub resolver: Ipv4Addr,
     /// Link-local address that stands for "a published port of this node" in the node's own traffic.
     pub mesh_address: Ipv4Addr,
@@ -59,6 +60,8 @@ pub struct Tables {
     pub ingress: Vec<IngressEntry>,
     /// Packets of published ports go through the tunnel.
     pub mesh_encrypted: bool,
+    /// TCP port of the node's metrics on the resolver's address. Containers reach nothing else there but DNS.
+    pub metrics_port: Option<u16>,
 }
 
 /// An address of the swarm on which published ports answer on whatever node its packets reach.
@@ -141,7 +144,7 @@ pub struct ServiceEntry {
     pub backends: Vec<IpAddr>,
 }
 
-/// A port published on every node.
+/// A port published on every node. A service may have thousands: they stand side by side in [`Tables`] and share their lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedEntry {
     pub protocol: Protocol,
@@ -160,9 +163,9 @@ pub struct PublishedEntry {
     /// The (dedicated) ingress address it answers on; `None`: own addresses and all ingress addresses that are not dedicated.
     pub ingress_address: Option<IpAddr>,
     /// Networks of the clients that may connect from outside; empty: everybody may.
-    pub allowed: Vec<IpNet>,
+    pub allowed: Arc<[IpNet]>,
     /// Empty: clients are refused at once.
-    pub tasks: Vec<PublishedTask>,
+    pub tasks: Arc<[PublishedTask]>,
 }
 
 /// A task behind a published port.
@@ -208,7 +211,7 @@ pub struct SyncReport {
     pub detached: Vec<u32>,
     /// Interfaces that could not be attached (typically: the veth is gone already), with the reason. Try again with the next sync.
     pub failed: Vec<(u32, String)>,
-    /// Published ports whose tables could not be made, with the reason. What stood for them before stays.
+    /// Published ports that are not as they should be, with the reason.
     pub refused: Vec<(u16, String)>,
     /// What the node's own sockets do without, because programs on them could not be attached. Try again with the next sync.
     pub sockets: Vec<SocketProblem>,

@@ -1,5 +1,5 @@
 //! Tests who may connect to published ports: the label `skep.ingress.allow` and the swarm's default (`skep ingress allow`), with
-//! clients at two addresses outside the swarm, on a VPN of one node, and on the nodes themselves.
+//! clients at two addresses outside the swarm, on a VPN of one node, and on the nodes themselves. Unusual packets: `tricks.py`.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;
@@ -17,6 +17,9 @@ const PORT: u16 = 8092;
 const HOST_PORT: u16 = 8093;
 /// Another address of the client.
 const OTHER: &str = "192.168.50.249";
+const BROADCAST: &str = "192.168.50.255";
+/// IPv6 addresses of the client, the first of which is allowed, and of the third node.
+const V6: [&str; 3] = ["fd00:50::a", "fd00:50::b", "fd00:50::3"];
 /// Ends of a cable between the client and the first node that is no uplink.
 const VPN: [&str; 2] = ["10.99.0.1", "10.99.0.2"];
 
@@ -63,6 +66,13 @@ fn only_clients_that_are_allowed_connect(stage: &Stage) -> Result<()> {
     }
     let drops = stage.node(1).skep(&["net", "drops"])?;
     ensure!(drops.contains("NotAllowed"), "{drops}");
+    let addresses = |source| vec![source, targets[0].as_str(), BROADCAST];
+    no_trick_is_a_way_around(
+        stage,
+        PORT,
+        [own.as_str(), OTHER].map(addresses),
+        "fragments plain tags",
+    )?;
     what_runs_in_the_swarm_may(stage)?;
     // The default counts for services without the label, and only for these.
     manager.skep(&["ingress", "allow", OTHER])?;
@@ -91,6 +101,30 @@ fn only_clients_that_are_allowed_connect(stage: &Stage) -> Result<()> {
     network::configure(space, &routes.collect::<Vec<_>>())?;
     network::configure(space, &[format!("address del {OTHER}/24 dev eth0")])?;
     stage.remove(&["fenced"])
+}
+
+/// `addresses`: the arguments of `tricks.py` for a client that is allowed, and for one that is not. `ways`: the tricks that reach the port.
+fn no_trick_is_a_way_around(stage: &Stage, port: u16, addresses: [Vec<&str>; 2], ways: &str) -> Result<()> {
+    let port = port.to_string();
+    let answered = |addresses: &[&str]| {
+        let script = ["python3", "-c", include_str!("tricks.py"), &port];
+        stage
+            .cluster
+            .client
+            .exec(&[&script[..], addresses].concat())?
+            .ok()
+    };
+    until("answers to the client that is allowed", PATIENCE, || {
+        let answered = answered(&addresses[0])?;
+        ensure!(answered.trim() == ways, "{answered}");
+        Ok(Some(()))
+    })?;
+    let answered = answered(&addresses[1])?;
+    ensure!(
+        answered.trim().is_empty(),
+        "port {port} is reached by: {answered}"
+    );
+    Ok(())
 }
 
 /// Processes of a node, and a container that asks another node.
@@ -137,13 +171,16 @@ fn a_vpn_is_no_way_around(stage: &Stage) -> Result<()> {
 
 fn ports_of_the_host_are_limited(stage: &Stage, own: &str) -> Result<()> {
     let port = format!("mode=host,published={HOST_PORT},target=80");
-    let label = format!("skep.ingress.allow={own}");
+    let udp = format!("{port},protocol=udp");
+    let label = format!("skep.ingress.allow={own},{}", V6[0]);
     let create = ["service", "create", "--quiet", "--detach", "--name", "hosted"];
     let options = [
         "--constraint",
         "node.hostname==node3",
         "--publish",
         &port,
+        "--publish",
+        &udp,
         "--label",
         &label,
     ];
@@ -153,5 +190,18 @@ fn ports_of_the_host_are_limited(stage: &Stage, own: &str) -> Result<()> {
     stage.settled("hosted", 1)?;
     let to = stage.node(3).address().to_string();
     expect(stage, &to, HOST_PORT, [(own, own), (OTHER, "timeout")])?;
+    let (node, client) = (stage.node(3).space()?, stage.cluster.client.space());
+    let change = |verb: &str, flags: &str| {
+        let mut spaces = [client, client, &*node].into_iter().zip(V6);
+        spaces.try_for_each(|(space, address)| {
+            network::configure(space, &[format!("address {verb} {address}/64 dev eth0 {flags}")])
+        })
+    };
+    change("replace", "nodad")?;
+    let addresses =
+        [(own, V6[0]), (OTHER, V6[1])].map(|(v4, v6)| vec![v4, to.as_str(), BROADCAST, v6, V6[2]]);
+    let ways = "broadcast fragments ipv6 ipv6-fragments ipv6-multicast ipv6-options plain tags";
+    no_trick_is_a_way_around(stage, HOST_PORT, addresses, ways)?;
+    change("del", "")?;
     stage.remove(&["hosted"])
 }

@@ -258,12 +258,7 @@ fn item(words: &[&str]) -> Result<Items> {
         ["published", service, port, target, tasks @ ..] => Items::of(PublishedItem {
             service_id: text(service),
             service_name: text(service),
-            ports: vec![PortConfig {
-                protocol: Protocol::Tcp as i32,
-                target_port: target.parse()?,
-                published_port: port.parse()?,
-                ..Default::default()
-            }],
+            ports: ports(port, target.parse()?)?,
             rows: RowsSpec {
                 seed: 42,
                 rows_log2: 12,
@@ -306,6 +301,22 @@ fn tunnel_key(word: &&str) -> Result<TunnelKey> {
         slot: slot.parse()?,
         public_key: bytes.map(byte).collect::<Result<_>>()?,
     })
+}
+
+/// `80`, `53/udp` or `5000-5099`.
+fn ports(word: &str, target_port: u32) -> Result<Vec<PortConfig>> {
+    let (numbers, protocol) = match word.strip_suffix("/udp") {
+        Some(numbers) => (numbers, Protocol::Udp),
+        None => (word, Protocol::Tcp),
+    };
+    let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
+    let port = |published_port| PortConfig {
+        protocol: protocol as i32,
+        target_port,
+        published_port,
+        ..Default::default()
+    };
+    Ok((first.parse::<u32>()?..=last.parse()?).map(port).collect())
 }
 
 /// `ADDRESS@NODE`.

@@ -5,6 +5,7 @@ mod alone;
 mod encrypted;
 mod fixture;
 mod ingress;
+mod ports;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -77,6 +78,11 @@ fn main() -> ExitCode {
                 "published_ports_answer_on_every_node",
                 published_ports_answer_on_every_node,
             ),
+            (
+                "ten_thousand_ports_follow_their_task",
+                ports::ten_thousand_ports_follow_their_task,
+            ),
+            ("the_resolver_has_only_dns", ports::the_resolver_has_only_dns),
             (
                 "an_ingress_address_lives_on_its_holder",
                 an_ingress_address_lives_on_its_holder,

@@ -1,5 +1,6 @@
 //! Tests that no request through the gateway fails while a service is updated, a process of the gateway dies, the gateway itself is
-//! updated, or the agent restarts. Measures how long nobody answers when the ports go to the gateway.
+//! updated, or the agent restarts. Measures how long nobody answers when the ports go to the gateway. Also that a client's rate limit
+//! does not grow with the number of nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,6 +14,10 @@ use super::PATIENCE;
 use super::stage::Stage;
 
 pub const TESTS: &[Test<Stage>] = &[
+    (
+        "a_rate_limit_counts_once_for_all_nodes",
+        a_rate_limit_counts_once_for_all_nodes,
+    ),
     ("an_update_fails_no_request", an_update_fails_no_request),
     (
         "a_worker_that_dies_is_replaced_at_once",
@@ -68,6 +73,32 @@ fn check(replies: &[Reply]) -> Result<()> {
     println!("    {} requests, {} failed", replies.len(), failed.len());
     ensure!(failed.is_empty(), "{} failed: {:?}", failed.len(), failed.first());
     Ok(())
+}
+
+/// From here on, the gateway has its default: all connections of the client reach one gateway.
+fn a_rate_limit_counts_once_for_all_nodes(stage: &Stage) -> Result<()> {
+    check(&under_load(stage, || stage.spread(false))?)?;
+    let labels = [
+        "skep.http.port=80",
+        "skep.http.routers.ready.rule=Host(`ready.example.com`)",
+        "skep.http.routers.ready.middlewares=nobody",
+        "skep.http.middlewares.nobody.basicauth.users=admin:{SHA}2jmj7l5rSw0yVb/vlWAYkK/YBwk=",
+        "skep.http.routers.login.rule=Host(`login.example.com`)",
+        "skep.http.routers.login.middlewares=few",
+        "skep.http.middlewares.few.ratelimit.average=1",
+        "skep.http.middlewares.few.ratelimit.period=1h",
+        "skep.http.middlewares.few.ratelimit.burst=3",
+    ];
+    stage.create("login", 1, &labels, &[])?;
+    // The route of `web` takes every host until this one is there.
+    stage.wait_for("http://ready.example.com/", 401)?;
+    let mut passed = 0;
+    for number in 0..18 {
+        let page = stage.ask(1 + number % 3, "http://login.example.com/", &[])?;
+        passed += usize::from(page.status == 200);
+    }
+    ensure!(passed == 3, "{passed} requests passed a limit of 3");
+    stage.remove(&["login"])
 }
 
 fn an_update_fails_no_request(stage: &Stage) -> Result<()> {

@@ -36,7 +36,19 @@ impl Stage {
         let stage = Self { cluster };
         stage.docker(&["network", "create", "--driver", "overlay", "public"])?;
         stage.node(1).skep(&["gateway", "on"])?;
+        stage.spread(true)?;
         Ok(stage)
+    }
+
+    /// Whether the connections of the tests' one client are spread over all gateways, so that tests reach them all. By default they are not.
+    pub fn spread(&self, is_spread: bool) -> Result<()> {
+        let change = match is_spread {
+            true => ["--label-add", "skep.ingress.affinity=none"],
+            false => ["--label-rm", "skep.ingress.affinity"],
+        };
+        let update = ["service", "update", "--quiet", "--detach"];
+        self.docker(&[&update[..], &change, &["skep-gateway"]].concat())
+            .map(drop)
     }
 
     pub fn node(&self, number: usize) -> &Node {

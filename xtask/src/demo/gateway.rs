@@ -67,6 +67,11 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
 fn switch_on(stage: &Stage<'_>) -> Result<String> {
     let node = stage.cluster.node(1);
     stage.skep(node, &["gateway", "on"])?;
+    println!(
+        "\n# One client stands for many here, so its connections are spread over all gateways. By default they all reach one."
+    );
+    let spread = ["--label-add", "skep.ingress.affinity=none", "skep-gateway"];
+    stage.docker(node, &[&["service", "update", "--detach"], &spread[..]].concat())?;
     stage.skep(node, &["gateway", "ls"])?;
     stage.skep(node, &["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
     for node in &stage.cluster.nodes {

@@ -3,14 +3,14 @@
 //!
 //! The table and the rules are always recomputed as a whole.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use skep_ebpf_loader::{Protocol, STAND_INS, STAND_INS_PREFIX, Tables, published, stand_ins};
 
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME, NAME_PREFIX};
-use crate::network::core::ports::{Port, protocol_name};
+use crate::network::core::ports::{Port, protocol_name, ranges};
 use crate::network::core::records::{Local, PortRecord};
 
 /// Name of our table, in family inet.
@@ -77,6 +77,7 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
 ///   make them dial the mesh address; only their source may have to change, if it is the loopback's.)
 /// - A container that calls a port of another network's container (`docker run -p`) does so under the node's address, too: its own
 ///   means nothing there.
+/// - Nothing is published on the resolver's address: a service on port 53 would get the questions of all containers.
 /// - No container reaches what listens on the node's loopback.
 /// - Nobody outside an overlay opens a connection into it, but by a published port.
 /// - VXLAN packets between nodes are not tracked, which would take longer than their way through the tunnel's device.
@@ -108,6 +109,7 @@ table inet {TABLE} {{
 \t}}
 {limits}\tchain skep_prerouting {{
 \t\ttype nat hook prerouting priority dstnat; policy accept;
+\t\tip daddr {RESOLVER} accept
 {to_mesh}{to_containers}\t}}
 \tchain skep_output {{
 \t\ttype nat hook output priority -100; policy accept;
@@ -139,17 +141,17 @@ table inet {TABLE} {{
 
 /// Ports of single ingress addresses, wherever these are held; nothing else answers there.
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
-    let mut rules = String::new();
+    let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {
-        let Dedicated {
-            address,
-            stand_in,
-            port,
-        } = entry;
-        let (name, number) = (protocol_name(port.protocol), port.number);
-        let rule =
-            format!("\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {number} dnat ip to {stand_in}\n");
-        rules.push_str(&rule);
+        let key = (entry.address, entry.stand_in, entry.port.protocol);
+        numbers.entry(key).or_default().push(entry.port.number);
+    }
+    let mut rules = String::new();
+    for ((address, stand_in, protocol), numbers) in numbers {
+        let (name, list) = (protocol_name(protocol), ranges(numbers).join(", "));
+        rules.push_str(&format!(
+            "\t\tmeta nfproto ipv4 ip daddr {address} {name} dport {{ {list} }} dnat ip to {stand_in}\n"
+        ));
     }
     let addresses: BTreeSet<Ipv4Addr> = inputs.dedicated.iter().map(|entry| entry.address).collect();
     for address in addresses {
@@ -162,12 +164,8 @@ fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
 fn mesh_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut rules = String::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
-        let numbers: Vec<String> = inputs
-            .ports
-            .iter()
-            .filter(|port| port.protocol == protocol)
-            .map(|port| port.number.to_string())
-            .collect();
+        let ports = inputs.ports.iter().filter(|port| port.protocol == protocol);
+        let numbers = ranges(ports.map(|port| port.number));
         if numbers.is_empty() {
             continue;
         }
@@ -367,7 +365,7 @@ mod tests {
         };
         let script = script(&inputs);
         let at = |rule: &str| script.find(rule).unwrap_or_else(|| panic!("{rule} in {script}"));
-        let own = at("ip daddr 192.0.2.50 tcp dport 443 dnat ip to 169.254.2.7");
+        let own = at("ip daddr 192.0.2.50 tcp dport { 443 } dnat ip to 169.254.2.7");
         let nothing_else = at("ip daddr 192.0.2.50 accept");
         let everybodys = at("tcp dport { 80 } dnat ip to 169.254.1.1");
         assert!(own < nothing_else && nothing_else < everybodys, "{script}");

@@ -1,19 +1,20 @@
 //! Limits on who may connect to published ports (`skep.ingress.allow`), as this node enforces them beside the eBPF program on its
-//! uplinks: ports that its Docker Engine publishes (`mode=host`), and the firewall's rules for clients that come in through other
-//! interfaces, such as a VPN's. Who may connect: `control/src/core/allow.rs`.
+//! uplinks: ports that its Docker Engine publishes (`mode=host`), and the firewall's rules for all packets that reach the node's stack,
+//! such as those from a VPN. Who may connect: `control/src/core/allow.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_control::model::{Address, Items, PublishMode, TaskItem};
-use skep_ebpf_loader::{IngressEntry, PublishedEntry, Tables, published, rows};
+use skep_ebpf_loader::{IngressEntry, Protocol, PublishedEntry, PublishedTask, Tables, published, rows};
 
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME};
 use crate::network::core::ports::{Port, protocol_name, protocol_of};
 
 /// The networks in an item.
-pub fn networks(allowed: &[Address]) -> Vec<IpNet> {
+pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
 }
 
@@ -34,9 +35,26 @@ pub fn host_entries(items: &Items, ingress: &[IngressEntry]) -> Vec<PublishedEnt
     let dedicated = dedicated.map(|entry| Some(entry.address));
     let addresses: Vec<Option<IpAddr>> = [None].into_iter().chain(dedicated).collect();
     let limited = tasks.iter().filter(|(_, task)| !task.allowed.is_empty());
-    limited
-        .flat_map(|(port, task)| addresses.iter().map(|address| entry(*port, task, *address)))
-        .collect()
+    let mut lists: BTreeMap<&str, Arc<[IpNet]>> = BTreeMap::new();
+    let no_tasks: Arc<[PublishedTask]> = Arc::new([]);
+    let mut entries = Vec::new();
+    for (port, task) in limited {
+        let allowed = lists.entry(&task.id).or_insert_with(|| networks(&task.allowed));
+        entries.extend(addresses.iter().map(|address| PublishedEntry {
+            protocol: port.protocol,
+            published_port: port.number,
+            target_port: port.number,
+            seed: 0,
+            rows_log2: *rows::ROWS_LOG2.start(),
+            algorithm: rows::ALGORITHM,
+            ingress_vni: 0,
+            flags: published::HOST,
+            ingress_address: *address,
+            allowed: allowed.clone(),
+            tasks: no_tasks.clone(),
+        }));
+    }
+    entries
 }
 
 fn host_ports(task: &TaskItem) -> impl Iterator<Item = Port> {
@@ -50,49 +68,68 @@ fn host_ports(task: &TaskItem) -> impl Iterator<Item = Port> {
     })
 }
 
-fn entry(port: Port, task: &TaskItem, ingress_address: Option<IpAddr>) -> PublishedEntry {
-    PublishedEntry {
-        protocol: port.protocol,
-        published_port: port.number,
-        target_port: port.number,
-        seed: 0,
-        rows_log2: *rows::ROWS_LOG2.start(),
-        algorithm: rows::ALGORITHM,
-        ingress_vni: 0,
-        flags: published::HOST,
-        ingress_address,
-        allowed: networks(&task.allowed),
-        tasks: Vec::new(),
-    }
+/// Where a port answers: on one ingress address, or on all addresses of one family.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Address(IpAddr),
+    V4,
+    V6,
 }
 
-/// The firewall's chain for clients that the program on the uplinks does not check; empty if no port is limited. What runs on this
-/// node may connect: its processes, containers, and whatever is on its bridges.
+/// The firewall's chains for the packets that reach the node's stack; empty if no port is limited. What runs on this node may connect:
+/// its processes, containers, and whatever is on its bridges. So may other nodes.
+///
+/// Packets from uplinks are checked here, too. The program there leaves to the stack what it cannot read, such as long chains of IPv6
+/// headers or stacked VLAN tags, and the stack would deliver that to a port in host mode, or translate it into the mesh.
 pub fn chain(tables: &Tables) -> String {
-    let entries = tables.published.iter().chain(&tables.published_v6);
-    let mut rules: Vec<String> = entries.flat_map(rules).collect();
-    if rules.is_empty() {
-        return rules.concat();
+    let v4 = tables.published.iter().map(|entry| (Place::V4, entry));
+    let v6 = tables.published_v6.iter().map(|entry| (Place::V6, entry));
+    let limited: Vec<_> = v4
+        .chain(v6)
+        .filter(|(_, entry)| !entry.allowed.is_empty())
+        .collect();
+    if limited.is_empty() {
+        return String::new();
     }
-    rules.sort_unstable();
-    rules.dedup();
+    // One chain for each list of clients, and a map from the ports to these chains.
+    let mut lists: BTreeMap<&[IpNet], usize> = BTreeMap::new();
+    let mut ports: BTreeMap<(Place, Protocol), BTreeMap<u16, usize>> = BTreeMap::new();
+    for shared in limited.chunk_by(|(_, one), (_, other)| Arc::ptr_eq(&one.allowed, &other.allowed)) {
+        let next = lists.len();
+        let list = *lists.entry(&shared[0].1.allowed).or_insert(next);
+        for (family, entry) in shared {
+            let place = entry.ingress_address.map_or(*family, Place::Address);
+            let numbers = ports.entry((place, entry.protocol)).or_default();
+            numbers.insert(entry.published_port, list);
+        }
+    }
+    let lists: String = lists
+        .iter()
+        .map(|(allowed, list)| list_chain(*list, allowed))
+        .collect();
+    let rules = |is_dedicated: bool| -> String {
+        let ports = ports.iter();
+        let ports = ports.filter(|((place, _), _)| matches!(place, Place::Address(_)) == is_dedicated);
+        ports.map(|(key, numbers)| rule(*key, numbers)).collect()
+    };
+    let (of_dedicated, of_others) = (rules(true), rules(false));
+    let dedicated = tables.ingress.iter().filter(|entry| entry.dedicated);
+    let dedicated = accept_v4("ip daddr", dedicated.map(|entry| entry.address));
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex.to_string());
     let uplinks = set(uplinks).unwrap_or("{ 0 }".to_string());
-    let checked = [
-        checked(tables, &uplinks, "ip", true),
-        checked(tables, &uplinks, "ip6", false),
-    ];
+    let nodes = tables.nodes.iter().map(|node| node.underlay);
+    let nodes = accept_v4(&format!("iif {uplinks} ip saddr"), nodes);
+    // The reset is a client's answer to that of the program on the uplinks: it tells the task that the connection is over.
     format!(
-        "\tchain skep_limits {{
+        "{lists}\tchain skep_limits {{
 \t\ttype filter hook prerouting priority mangle; policy accept;
 \t\tiifname {{ \"lo\", \"{HOST_NAME}\" }} accept
-{}\t\tiifgroup {ENDPOINT_GROUP} accept
+{nodes}\t\tiifgroup {ENDPOINT_GROUP} accept
 \t\tmeta iifkind \"bridge\" iif != {uplinks} accept
 \t\tct direction reply accept
-{}\t}}
-",
-        checked.concat(),
-        rules.concat()
+\t\ttcp flags & (syn | rst) == rst accept
+{of_dedicated}{dedicated}{of_others}\t}}
+"
     )
 }
 
@@ -103,49 +140,58 @@ fn set(elements: impl Iterator<Item = String>) -> Option<String> {
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }
 
-/// Accepts what the program on the uplinks has checked: packets to the addresses that it knows. Others may have been sent to an
-/// address of another interface.
-fn checked(tables: &Tables, uplinks: &str, word: &str, is_v4: bool) -> String {
-    let own = tables.uplinks.iter().flat_map(|uplink| &uplink.addresses);
-    let addresses = own.chain(tables.ingress.iter().map(|entry| &entry.address));
-    let addresses = addresses.filter(|address| address.is_ipv4() == is_v4);
-    match set(addresses.map(ToString::to_string)) {
-        Some(addresses) => format!("\t\tiif {uplinks} {word} daddr {addresses} accept\n"),
-        None => String::new(),
-    }
+/// The rule that accepts packets with one of the IPv4 addresses in a field; empty if there is no such address.
+fn accept_v4(field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
+    let addresses = set(addresses
+        .filter(IpAddr::is_ipv4)
+        .map(|address| address.to_string()));
+    addresses.map_or_else(String::new, |addresses| {
+        format!("\t\t{field} {addresses} accept\n")
+    })
 }
 
-/// One for each address family.
-fn rules(entry: &PublishedEntry) -> Vec<String> {
-    if entry.allowed.is_empty() {
-        return Vec::new();
-    }
-    let (protocol, number) = (protocol_name(entry.protocol), entry.published_port);
-    // Older versions of nft refuse networks that overlap.
-    let allowed = IpNet::aggregate(&entry.allowed);
-    let rule = |family: &str, word: &str, is_v4: bool| {
-        let destination = match entry.ingress_address {
-            Some(address) => format!("{word} daddr {address}"),
-            None => "fib daddr type local".to_string(),
-        };
-        let networks = allowed.iter().filter(|net| net.addr().is_ipv4() == is_v4);
-        let others = match set(networks.map(ToString::to_string)) {
-            Some(networks) => format!("{word} saddr != {networks} "),
-            None => String::new(),
-        };
-        format!("\t\tmeta nfproto {family} {destination} {protocol} dport {number} {others}counter drop\n")
+/// Leads packets to the chain of their port's list. A UDP socket also takes broadcasts and multicasts to its port.
+fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> String {
+    const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
+    let destination = match place {
+        Place::Address(address) => format!("ip daddr {address}"),
+        Place::V4 => format!("meta nfproto ipv4 {TYPES}"),
+        Place::V6 => format!("meta nfproto ipv6 {TYPES}"),
     };
-    let v4 = rule("ipv4", "ip", true);
-    match entry.ingress_address {
-        Some(_) => vec![v4],
-        None => vec![v4, rule("ipv6", "ip6", false)],
-    }
+    let lists = lists
+        .iter()
+        .map(|(port, list)| format!("{port} : goto skep_allowed_{list}"));
+    let lists: Vec<String> = lists.collect();
+    let protocol = protocol_name(protocol);
+    format!(
+        "\t\t{destination} {protocol} dport vmap {{ {} }}\n",
+        lists.join(", ")
+    )
+}
+
+/// Accepts these clients and drops all others.
+fn list_chain(list: usize, allowed: &[IpNet]) -> String {
+    /// The kernel takes longer for each set than for the one before, so short lists get a rule for each network.
+    const SHORT: usize = 32;
+    // Older versions of nft refuse networks that overlap.
+    let allowed = IpNet::aggregate(&allowed.to_vec());
+    let rules = |(word, is_v4): (&str, bool)| -> String {
+        let networks = allowed.iter().filter(|net| net.addr().is_ipv4() == is_v4);
+        let mut networks: Vec<String> = networks.map(ToString::to_string).collect();
+        if networks.len() > SHORT {
+            networks = set(networks.into_iter()).into_iter().collect();
+        }
+        let rule = |networks: &String| format!("\t\t{word} saddr {networks} accept\n");
+        networks.iter().map(rule).collect()
+    };
+    let rules = [("ip", true), ("ip6", false)].map(rules).concat();
+    format!("\tchain skep_allowed_{list} {{\n{rules}\t\tcounter drop\n\t}}\n")
 }
 
 #[cfg(test)]
 mod tests {
     use skep_control::model::{PortConfig, TaskState};
-    use skep_ebpf_loader::{Protocol, UplinkEntry};
+    use skep_ebpf_loader::UplinkEntry;
 
     use super::*;
 
@@ -183,7 +229,7 @@ mod tests {
         for (entry, address) in entries.iter().zip([None, Some(dedicated.address)]) {
             assert_eq!((entry.published_port, entry.ingress_address), (8090, address));
             assert_eq!(
-                entry.allowed,
+                *entry.allowed,
                 ["10.0.0.0/8", "fd00::/8"].map(|t| t.parse().unwrap())
             );
         }
@@ -191,21 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_there_for_limited_ports_only() {
-        let entry = |allowed: &[&str]| PublishedEntry {
-            protocol: Protocol::Udp,
-            allowed: allowed.iter().map(|text| text.parse().unwrap()).collect(),
-            ..entry(
-                Port {
-                    protocol: Protocol::Udp,
-                    number: 53,
-                },
-                &TaskItem::default(),
-                None,
-            )
-        };
+    fn ports_with_equal_lists_share_a_chain() {
+        let limited = host_entries(&task("a", TaskState::Running, &["10.0.0.0/8"]), &[]).remove(0);
         let mut tables = Tables {
-            published: vec![entry(&[])],
+            published: vec![PublishedEntry {
+                allowed: Arc::new([]),
+                ..limited.clone()
+            }],
             uplinks: vec![UplinkEntry {
                 ifindex: 7,
                 addresses: vec!["192.0.2.1".parse().unwrap()],
@@ -213,14 +251,18 @@ mod tests {
             ..Tables::default()
         };
         assert_eq!(chain(&tables), "");
-        tables.published.push(entry(&["10.0.0.0/8"]));
+        tables
+            .published
+            .extend((1..=10_000).map(|published_port| PublishedEntry {
+                published_port,
+                protocol: Protocol::Udp,
+                allowed: limited.allowed.to_vec().into(),
+                ..limited.clone()
+            }));
         let text = chain(&tables);
-        for rule in [
-            "iif { 7 } ip daddr { 192.0.2.1 } accept",
-            "meta nfproto ipv4 fib daddr type local udp dport 53 ip saddr != { 10.0.0.0/8 } counter drop",
-            "meta nfproto ipv6 fib daddr type local udp dport 53 counter drop",
-        ] {
-            assert!(text.contains(rule), "{text}");
-        }
+        assert!(text.lines().count() < 20);
+        assert!(text.contains("ip saddr 10.0.0.0/8 accept\n\t\tcounter drop"));
+        assert!(text.contains("udp dport vmap { 1 : goto skep_allowed_0, 2 : goto skep_allowed_0,"));
+        assert!(!text.contains("8090 : goto skep_allowed_1") && !text.contains("tcp dport"));
     }
 }

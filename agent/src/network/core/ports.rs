@@ -1,7 +1,7 @@
 //! Which published ports every node answers on: TCP and UDP in ingress mode, but not those of a single ingress address. Which
 //! tasks get the connections: `network/core/tables.rs`. Ports that another process has: `network/io/guard.rs`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use skep_control::model::{Items, Protocol as ModelProtocol, PublishMode};
@@ -55,4 +55,48 @@ pub fn published_ports(items: &Items) -> BTreeSet<Port> {
             })
         })
         .collect()
+}
+
+/// Port numbers as nft and people write them: `80`, `5000-5099`.
+pub fn ranges(numbers: impl IntoIterator<Item = u16>) -> Vec<String> {
+    let numbers: BTreeSet<u16> = numbers.into_iter().collect();
+    let numbers: Vec<u16> = numbers.into_iter().collect();
+    let text = |run: &[u16]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        single => single.iter().map(ToString::to_string).collect(),
+    };
+    numbers.chunk_by(|one, next| one + 1 == *next).map(text).collect()
+}
+
+/// Sorts ports by what is wrong with them, so that thousands of ports make one short message for each cause.
+pub fn by_cause<C: Ord>(ports: impl IntoIterator<Item = (u16, C)>) -> impl Iterator<Item = (String, C)> {
+    const NAMED: usize = 10;
+    let mut causes: BTreeMap<C, Vec<u16>> = BTreeMap::new();
+    for (number, cause) in ports {
+        causes.entry(cause).or_default().push(number);
+    }
+    causes.into_iter().map(|(cause, numbers)| {
+        let mut ranges = ranges(numbers);
+        if ranges.len() > NAMED {
+            ranges.truncate(NAMED);
+            ranges.push("...".to_string());
+        }
+        (ranges.join(","), cause)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_ports_make_few_words() {
+        let ports = (50_000..=u16::MAX)
+            .chain([80, 80, 443])
+            .map(|port| (port, "busy"));
+        let scattered = (1..1000).map(|port| (2 * port, "full"));
+        let texts: Vec<_> = by_cause(ports.chain(scattered)).collect();
+        assert_eq!(texts[0], ("80,443,50000-65535".to_string(), "busy"));
+        assert_eq!(texts[1], ("2,4,6,8,10,12,14,16,18,20,...".to_string(), "full"));
+    }
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use skep_control::model::{Items, PortConfig, PublishMode, TaskItem};
-use skep_ebpf_loader::{IngressEntry, Protocol, Tables, UplinkEntry};
+use skep_ebpf_loader::{IngressEntry, NodeEntry, Protocol, Tables, UplinkEntry};
 
 use crate::network::core::firewall::{Dedicated, FirewallInputs, script};
 use crate::network::core::fixed::RESOLVER;
@@ -85,10 +85,12 @@ fn limited() -> Tables {
         ..PortConfig::default()
     };
     let networks: [IpAddr; 2] = [NODE.into(), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 2])];
+    // Enough for a set.
+    let many = (0..40).map(|number| IpAddr::from([198, 51, 100, 2 * number]));
     let task = TaskItem {
         ports: vec![port],
-        allowed: networks
-            .iter()
+        allowed: many
+            .chain([networks[1]])
             .flat_map(|address| address.to_string().parse())
             .collect(),
         ..TaskItem::default()
@@ -98,8 +100,17 @@ fn limited() -> Tables {
         ifindex: LOOPBACK,
         dedicated: true,
     }];
+    let published = limits::host_entries(&Items::of(task), &ingress);
     Tables {
-        published: limits::host_entries(&Items::of(task), &ingress),
+        published_v6: published.iter().take(1).cloned().collect(),
+        published,
+        nodes: vec![NodeEntry {
+            index: 1,
+            underlay: NODE.into(),
+            mtu: 0,
+            encrypted_mtu: 0,
+            tunnel: Vec::new(),
+        }],
         uplinks: vec![UplinkEntry {
             ifindex: LOOPBACK,
             addresses: networks.to_vec(),
@@ -133,11 +144,14 @@ mod tests {
     fn every_kind_of_rule_is_there() {
         let scripts = scripts().concat();
         for rule in [
-            "ip daddr 192.0.2.50 tcp dport 80 dnat ip to",
+            "ip daddr 192.0.2.50 tcp dport { 80 } dnat ip to",
             "tcp dport { 80 } dnat ip to",
             "fib daddr type local tcp dport 8080 dnat ip to",
             "ip daddr 192.0.2.1 udp dport 8080 dnat ip to",
-            "ip6 saddr != {",
+            "ip6 saddr 2001:db8::2/128 accept",
+            "ip saddr { 198.51.100.0/32,",
+            "meta nfproto ipv6 fib daddr type {",
+            "ip saddr { 192.0.2.1 } accept",
             "ip6 saddr and ffff:ffff:ffff:ffff:: ct count over",
         ] {
             assert!(scripts.contains(rule), "{rule} in {scripts}");

@@ -5,12 +5,13 @@
 //! a task that runs, is not draining, and whose node answers; a backend on this node is plugged in.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use ring::digest;
 use skep_control::model::{
-    EndpointItem, IngressMode, IpamConfig, Items, MTU_OPTION, NetworkItem, PortConfig, PublishMode,
-    PublishedItem, ServiceItem, ip_of, v4, v6,
+    Address, EndpointItem, IngressMode, IpamConfig, Items, MTU_OPTION, NetworkItem, PortConfig, PublishMode,
+    PublishedItem, ip_of, v4, v6,
 };
 use skep_ebpf_loader::{
     EndpointEntry, LocalEndpoint, NetworkEntry, NodeEntry, PublishedEntry, PublishedTask, ServiceEntry,
@@ -18,6 +19,7 @@ use skep_ebpf_loader::{
 };
 
 use crate::ingress::core::home::{self, Homes};
+use crate::network::core::fixed::RESOLVER;
 use crate::network::core::limits;
 use crate::network::core::links::network_mtu;
 use crate::network::core::ports::{Port, protocol_of};
@@ -89,6 +91,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
         }
     }
     built.tables.mesh_encrypted = is_mesh_encrypted(inputs.items);
+    built.tables.metrics_port = metrics_port(inputs.items);
     built.tables.uplinks = inputs.uplinks.to_vec();
     built.tables.ingress = home::entries(inputs.homes);
     built.tables.nodes = node_entries(inputs);
@@ -97,9 +100,11 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     for published in inputs.items.published.values() {
         publish(inputs, published, &mut built);
     }
+    let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.ingress_address);
+    let in_mesh: BTreeSet<_> = built.tables.published.iter().map(key).collect();
     for entry in limits::host_entries(inputs.items, &built.tables.ingress) {
         // A service that publishes it in the other mode from now on has the port.
-        if built.tables.published.iter().any(|other| is_same(other, &entry)) {
+        if in_mesh.contains(&key(&entry)) {
             continue;
         }
         if entry.ingress_address.is_none() {
@@ -108,11 +113,6 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
         built.tables.published.push(entry);
     }
     built
-}
-
-fn is_same(one: &PublishedEntry, other: &PublishedEntry) -> bool {
-    let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.ingress_address);
-    key(one) == key(other)
 }
 
 /// The items as names should see them: endpoints that nobody can reach now count as withdrawn.
@@ -242,11 +242,13 @@ fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>
 
 fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<ServiceEntry> {
     let mut entries = Vec::new();
+    let all = backends(inputs);
     for service in inputs.items.services.values() {
         let Some(network) = networks.get(service.network_id.as_str()) else {
             continue;
         };
-        let backends = backends(inputs, service);
+        let key = (service.service_id.as_str(), service.network_id.as_str());
+        let backends = all.get(&key).map_or(&[][..], Vec::as_slice);
         entries.extend(service.vips.iter().map(|vip| {
             ServiceEntry {
                 vni: network.vni,
@@ -262,116 +264,111 @@ fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>)
     entries
 }
 
-/// The addresses of the service's tasks that can be reached.
-fn backends(inputs: &Inputs<'_>, service: &ServiceItem) -> Vec<IpAddr> {
-    let theirs = inputs.items.endpoints.values().filter(|endpoint| {
-        endpoint.service_id == service.service_id
-            && endpoint.network_id == service.network_id
-            && !endpoint.draining
-    });
-    let reachable = theirs.filter(|endpoint| inputs.is_reachable(endpoint));
-    reachable
-        .flat_map(|endpoint| &endpoint.addresses)
-        .map(|address| address.ip())
-        .collect()
+/// The addresses of the tasks that can be reached, by the ids of their service and network.
+fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>> {
+    let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
+    let endpoints = inputs.items.endpoints.values();
+    for endpoint in endpoints.filter(|endpoint| !endpoint.draining && inputs.is_reachable(endpoint)) {
+        let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
+        let addresses = endpoint.addresses.iter().map(|address| address.ip());
+        backends.entry(key).or_default().extend(addresses);
+    }
+    backends
 }
 
+/// The ports of one service, which share their tasks and their list of clients.
 fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
-    for port in published
-        .ports
-        .iter()
-        .filter(|port| port.publish_mode == PublishMode::Ingress as i32)
-    {
-        match published_entry(inputs, published, port) {
-            Ok(Some(entry)) => {
-                built.tables.published_v6.extend(for_v6(published, &entry));
-                built.tables.published.push(entry);
-            }
-            Ok(None) => {}
-            Err(problem) => built.problems.push(problem),
-        }
-    }
-}
-
-/// The same port for IPv6 clients, if the ingress network has IPv6. A port that names an ingress address answers nowhere else.
-fn for_v6(published: &PublishedItem, entry: &PublishedEntry) -> Option<PublishedEntry> {
-    if !published.has_ipv6 || entry.ingress_address.is_some() {
-        return None;
-    }
-    let addresses: BTreeMap<u64, IpAddr> = published
-        .tasks
-        .iter()
-        .filter_map(|task| Some((task_hash(&task.task_id), v6(&task.addresses)?.into())))
-        .collect();
-    let mut entry = entry.clone();
-    entry.tasks.retain_mut(|task| {
-        let address = addresses.get(&task.task_hash);
-        task.address = address.copied().unwrap_or(task.address);
-        address.is_some()
-    });
-    Some(entry)
-}
-
-fn published_entry(
-    inputs: &Inputs<'_>,
-    published: &PublishedItem,
-    port: &PortConfig,
-) -> Result<Option<PublishedEntry>, String> {
     let name = &published.service_name;
+    let Ok(rows_log2) = u8::try_from(published.rows.rows_log2) else {
+        let problem = format!("service {name}: 2^{} rows are too many", published.rows.rows_log2);
+        built.problems.push(problem);
+        return;
+    };
+    let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
+    // A port that names an ingress address answers nowhere else.
+    let tasks_v6 = (published.has_ipv6 && published.ingress_address.is_none())
+        .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));
+    let allowed = limits::networks(&published.allowed);
+    let ports = published.ports.iter();
+    for port in ports.filter(|port| port.publish_mode == PublishMode::Ingress as i32) {
+        let (port, target_port) = match numbers(port) {
+            Ok(numbers) => numbers,
+            Err(problem) => {
+                built.problems.push(format!("service {name}: {problem}"));
+                continue;
+            }
+        };
+        if published.ingress_address.is_none() && inputs.held.contains(&port) {
+            continue;
+        }
+        let entry = |tasks: &Arc<[PublishedTask]>| PublishedEntry {
+            protocol: port.protocol,
+            published_port: port.number,
+            target_port,
+            seed: published.rows.seed,
+            rows_log2,
+            algorithm: published.rows.algorithm,
+            ingress_vni: published.ingress_vni,
+            flags: flags(published),
+            ingress_address: published.ingress_address.map(|address| address.ip()),
+            allowed: allowed.clone(),
+            tasks: tasks.clone(),
+        };
+        built.tables.published.push(entry(&tasks_v4));
+        built.tables.published_v6.extend(tasks_v6.as_ref().map(entry));
+    }
+}
+
+/// The published port and the target port.
+fn numbers(port: &PortConfig) -> Result<(Port, u16), String> {
     let protocol = protocol_of(port.protocol).ok_or_else(|| {
         format!(
-            "service {name}: port {} uses a protocol that is not supported",
+            "port {} uses a protocol that is not supported",
             port.published_port
         )
     })?;
-    let number = |port: u32| {
+    let checked = |port: u32| {
         let number = u16::try_from(port).ok().filter(|&number| number != 0);
-        number.ok_or_else(|| format!("service {name}: {port} is no port number"))
+        number.ok_or_else(|| format!("{port} is no port number"))
     };
-    let (published_port, target_port) = (number(port.published_port)?, number(port.target_port)?);
-    let port = Port {
-        protocol,
-        number: published_port,
-    };
-    if published.ingress_address.is_none() && inputs.held.contains(&port) {
-        return Ok(None);
-    }
-    let rows_log2 = u8::try_from(published.rows.rows_log2)
-        .map_err(|_| format!("service {name}: 2^{} rows are too many", published.rows.rows_log2))?;
-    let mode = published.mode();
+    let number = checked(port.published_port)?;
+    Ok((Port { protocol, number }, checked(port.target_port)?))
+}
+
+/// The tasks that get the service's connections. `pick` chooses a task's address of one family.
+fn published_tasks(
+    inputs: &Inputs<'_>,
+    published: &PublishedItem,
+    pick: impl Fn(&[Address]) -> Option<IpAddr>,
+) -> Arc<[PublishedTask]> {
     let theirs = published.tasks.iter().filter(|task| {
         !inputs.is_withdrawn(task.node_index, &task.task_id)
-            && (mode != IngressMode::Local || task.node_index == inputs.self_index)
+            && (published.mode() != IngressMode::Local || task.node_index == inputs.self_index)
     });
     let tasks = theirs.filter_map(|task| {
         Some(PublishedTask {
             task_hash: task_hash(&task.task_id),
-            address: v4(&task.addresses)?.into(),
+            address: pick(&task.addresses)?,
             node: task.node_index,
             draining: task.draining,
         })
     });
-    Ok(Some(PublishedEntry {
-        protocol,
-        published_port,
-        target_port,
-        seed: published.rows.seed,
-        rows_log2,
-        algorithm: published.rows.algorithm,
-        ingress_vni: published.ingress_vni,
-        flags: flags(mode),
-        ingress_address: published.ingress_address.map(|address| address.ip()),
-        allowed: limits::networks(&published.allowed),
-        tasks: tasks.collect(),
-    }))
+    tasks.collect()
 }
 
-/// The flags that tell the data plane how to treat packets of the port.
-fn flags(mode: IngressMode) -> u32 {
-    match mode {
+/// The flags that tell the data plane how to treat packets of the service's ports.
+fn flags(item: &PublishedItem) -> u32 {
+    let of_mode = match item.mode() {
         IngressMode::Mesh | IngressMode::Local => 0,
         IngressMode::Dsr => published::DSR,
-    }
+    };
+    of_mode | if item.by_client { published::BY_CLIENT } else { 0 }
+}
+
+/// The port on which the node's metrics answer at the resolver's address. If they listen on another address, the port is not theirs there.
+fn metrics_port(items: &Items) -> Option<u16> {
+    let listen: SocketAddr = items.swarm.as_ref()?.metrics.as_ref()?.listen.parse().ok()?;
+    (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())
 }
 
 #[cfg(test)]

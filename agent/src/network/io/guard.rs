@@ -5,10 +5,13 @@
 //! never reach them, because the uplink's program takes those first. Connections of the node's own sockets get another
 //! destination before there is a packet. The data plane refuses bind(2) on these ports to other processes, also while there is no
 //! agent; these sockets carry a mark that it lets through.
+//!
+//! The sockets take at most half of the files that the agent may open. Further ports are only tried once, and work without a socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use skep_ebpf_loader::{GUARD_MARK, Protocol};
 use socket2::{Domain, Socket, Type};
 
@@ -17,9 +20,28 @@ use crate::network::core::ports::Port;
 const DNS_PORT: u16 = 53;
 
 /// The ports this process holds. Dropping it lets go of all.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Guards {
     sockets: BTreeMap<Port, Vec<Socket>>,
+    /// How many ports may have sockets.
+    most: usize,
+}
+
+impl Default for Guards {
+    fn default() -> Self {
+        Self {
+            sockets: BTreeMap::new(),
+            most: usize::try_from(raise_file_limit() / 2).unwrap_or(usize::MAX),
+        }
+    }
+}
+
+/// How many files this process may open. Outside of its systemd unit it often starts with 1024.
+fn raise_file_limit() -> u64 {
+    const USUAL: u64 = 1024;
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(USUAL, |(soft, hard)| {
+        setrlimit(Resource::RLIMIT_NOFILE, hard, hard).map_or(soft, |()| hard)
+    })
 }
 
 impl Guards {
@@ -28,12 +50,21 @@ impl Guards {
     pub fn hold(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
+        let mut open = self
+            .sockets
+            .values()
+            .filter(|sockets| !sockets.is_empty())
+            .count();
         for &port in ports {
             if self.sockets.contains_key(&port) {
                 continue;
             }
             match bind_all(port, own) {
-                Ok(sockets) => {
+                Ok(mut sockets) => {
+                    if open >= self.most {
+                        sockets.clear();
+                    }
+                    open += usize::from(!sockets.is_empty());
                     self.sockets.insert(port, sockets);
                 }
                 Err(error) => {
@@ -74,6 +105,23 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn ports_do_not_take_all_files() {
+        let listeners = [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
+        let wanted = listeners.map(|listener| Port {
+            protocol: Protocol::Tcp,
+            number: listener.local_addr().unwrap().port(),
+        });
+        let mut guards = Guards {
+            sockets: BTreeMap::new(),
+            most: 1,
+        };
+        // Another test may have got one of the ports meanwhile.
+        let failed = guards.hold(&BTreeSet::from(wanted), &[]).len();
+        assert_eq!(guards.sockets.len() + failed, 3);
+        assert_eq!(guards.sockets.values().flatten().count(), 1);
+    }
 
     #[test]
     fn a_held_port_is_reported_and_taken_once_free() {

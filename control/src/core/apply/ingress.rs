@@ -1,6 +1,6 @@
 //! Adds, removes and moves ingress addresses. Limits their number. Refuses to add one that a node has or that is in a network's
 //! subnet, and to remove one that a service still uses. Also refuses `skep.ingress.mode=dsr` where the network drops such
-//! packets, and wrong values of `skep.ingress.allow`.
+//! packets, and wrong values of `skep.ingress.allow` and `skep.ingress.affinity`.
 //!
 //! The planner's ranking is stored unless the address has changed meanwhile.
 
@@ -13,7 +13,7 @@ use super::{Answer, At, not_found};
 use crate::core::ingress::{self, ADDRESS_LABEL, Behind, MODE_LABEL, address_of, mode_of};
 use crate::core::state::{ClusterState, node_name};
 use crate::core::validate::refuse;
-use crate::core::{address, allow};
+use crate::core::{address, affinity, allow};
 use crate::model::*;
 
 /// Every node carries a table of them, and a holder's claims go out for each.
@@ -174,6 +174,7 @@ pub fn check_labels(
     old: Option<&ServiceSpec>,
 ) -> Result<(), Refused> {
     allow::check_service(state, spec)?;
+    affinity::check(state, spec, old)?;
     let asked = address_of(spec).unwrap_or(None);
     if let Some(address) = asked
         && state.ingress_address(address).is_none()

@@ -4,7 +4,7 @@
 //!
 //! A new service gets its ports and addresses at once, or it is refused.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Answer, At, cron, exists, in_sequence, ingress, not_found, task};
@@ -13,11 +13,12 @@ use crate::core::cron::{asked, swarm_labels};
 use crate::core::gateway;
 use crate::core::ingress::{address_of, scope_of};
 use crate::core::payload::check_references;
+use crate::core::ports::check_room;
 use crate::core::state::*;
 use crate::core::validate::refuse;
 use crate::model::*;
 
-/// Rows of a published service: 2^12, whatever the number of its tasks will be.
+/// Rows of a published service: 2^12, whatever the number of its tasks will be. Nodes store them only while they have room.
 const ROWS_LOG2: u32 = 12;
 /// Rendezvous hash of the task id, 64 bits.
 const ROWS_ALGORITHM: u32 = 1;
@@ -31,6 +32,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
     check_networks(state, &c.spec)?;
     ingress::check_labels(state, &c.spec, None)?;
     check_port_conflicts(state, &c.spec, "")?;
+    check_room(state, &c.spec, "")?;
     check_references(state, &c.spec.task.container)?;
     let name = &c.spec.name;
     if state.service_named(name).is_some() || state.services.contains_key(&c.id) {
@@ -119,6 +121,7 @@ fn with_spec(state: &ClusterState, at: At, old: &Service, spec: ServiceSpec) -> 
     check_networks(state, &spec)?;
     ingress::check_labels(state, &spec, Some(&old.spec))?;
     check_port_conflicts(state, &spec, &old.id)?;
+    check_room(state, &spec, &old.id)?;
     check_references(state, &spec.task.container)?;
     let mut service = old.clone();
     if spec != old.spec {
@@ -216,7 +219,9 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refuse
 /// ports of several services may be equal, on different nodes (swarmkit manager/controlapi/service.go `checkPortConflicts`).
 fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Refused> {
     let asked: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
-    let asked: Vec<&PortConfig> = asked.iter().filter(|p| p.published_port != 0).collect();
+    let asked = asked.iter().filter(|p| p.published_port != 0);
+    let asked: BTreeMap<(i32, u32), &PortConfig> =
+        asked.map(|p| ((p.protocol, p.published_port), p)).collect();
     if asked.is_empty() {
         return Ok(());
     }
@@ -224,15 +229,11 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
     for service in state.services.values().filter(|s| s.id != own_id) {
         let apart = scope_of(service) != scope;
         for theirs in &service.ports {
-            let clash = asked.iter().find(|p| {
-                let modes = (p.publish_mode(), theirs.publish_mode());
-                p.published_port == theirs.published_port
-                    && p.protocol == theirs.protocol
-                    && match modes {
-                        (PublishMode::Host, PublishMode::Host) => false,
-                        (PublishMode::Ingress, PublishMode::Ingress) => !apart,
-                        _ => true,
-                    }
+            let same = asked.get(&(theirs.protocol, theirs.published_port));
+            let clash = same.filter(|p| match (p.publish_mode(), theirs.publish_mode()) {
+                (PublishMode::Host, PublishMode::Host) => false,
+                (PublishMode::Ingress, PublishMode::Ingress) => !apart,
+                _ => true,
             });
             let Some(port) = clash else { continue };
             let how = match theirs.publish_mode() {
@@ -254,6 +255,9 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
 /// The spec's ports with published ports chosen where it leaves them open; a choice once made stays.
 fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Refused> {
     let asked: &[PortConfig] = service.spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
+    if asked.iter().all(|p| p.published_port != 0) {
+        return Ok(asked.to_vec());
+    }
     let mut used = address::used_ports(state, service);
     used.extend(
         asked

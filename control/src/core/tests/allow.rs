@@ -8,7 +8,7 @@ use crate::core::assign::assign;
 use crate::core::level;
 use crate::model::*;
 
-fn limited(name: &str, published: u32, mode: PublishMode, text: Option<&str>) -> ServiceSpec {
+pub fn limited(name: &str, published: u32, mode: PublishMode, text: Option<&str>) -> ServiceSpec {
     let mut spec = service_spec(name, 1);
     spec.labels
         .extend(text.map(|text| (LABEL.to_string(), text.to_string())));
@@ -21,12 +21,12 @@ fn limited(name: &str, published: u32, mode: PublishMode, text: Option<&str>) ->
     spec
 }
 
-fn create(spec: ServiceSpec) -> Change {
+pub fn create(spec: ServiceSpec) -> Change {
     let id = spec.name.clone();
     Change::CreateService(CreateService { id, spec })
 }
 
-fn update(world: &World, spec: ServiceSpec) -> Change {
+pub fn update(world: &World, spec: ServiceSpec) -> Change {
     Change::UpdateService(UpdateService {
         id: spec.name.clone(),
         version: world.state.services[&spec.name].meta.version,
@@ -35,7 +35,7 @@ fn update(world: &World, spec: ServiceSpec) -> Change {
     })
 }
 
-fn set_default(text: &str) -> Change {
+pub fn set_default(text: &str) -> Change {
     let mut spec = ClusterSpec::default();
     spec.labels.insert(LABEL.to_string(), text.to_string());
     Change::UpdateCluster(UpdateCluster {
@@ -45,7 +45,7 @@ fn set_default(text: &str) -> Change {
 }
 
 /// As a manager does: the level first.
-fn ask(world: &mut World, change: Change) -> Result<(), String> {
+pub fn ask(world: &mut World, change: Change) -> Result<(), String> {
     level::check(&world.state, &change).map_err(|refused| refused.message)?;
     match world.apply(change).refused {
         Some(refused) => Err(refused.message),
@@ -53,7 +53,7 @@ fn ask(world: &mut World, change: Change) -> Result<(), String> {
     }
 }
 
-fn raise(world: &mut World, level: u32) {
+pub fn raise(world: &mut World, level: u32) {
     for id in world.state.nodes.keys().cloned().collect::<Vec<_>>() {
         world.apply(Change::ReportNode(ReportNode {
             id,
@@ -76,7 +76,7 @@ fn told(world: &World, service: &str) -> String {
         .join(",")
 }
 
-fn swarm(level: u32) -> World {
+pub fn swarm(level: u32) -> World {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
     raise(&mut world, level);

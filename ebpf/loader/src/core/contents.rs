@@ -10,11 +10,10 @@ use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_SERVING,
     ENDPOINT_VIP, EndpointKey, EndpointValue, InterfaceValue, NETWORK_ENCRYPTED, NETWORK_INGRESS,
     NETWORK_INTERNAL, NETWORK_SUBNETS, NO_WAY, NetworkValue, NodeValue, OWN_DEDICATED, OWN_INGRESS,
-    OwnAddressValue, SIDE_V6, SourceKey, SourceValue, TASK_DRAINING, TaskValue,
+    OwnAddressValue, SIDE_V6, SourceKey, SourceValue,
 };
 
-use crate::core::rows::Candidate;
-use crate::tables::{EndpointEntry, NetworkEntry, PublishedEntry, Tables};
+use crate::tables::{EndpointEntry, NetworkEntry, Tables};
 
 /// Calls a macro with all maps that are filled here: the name of the field and of the map, and the types of its keys and values.
 /// Each map stands before those whose entries lead to it.
@@ -300,32 +299,6 @@ fn network(entry: &NetworkEntry) -> NetworkValue {
             | flag(entry.more_subnets, NETWORK_SUBNETS)
             | flag(entry.encrypted, NETWORK_ENCRYPTED),
     }
-}
-
-/// Tasks of a published port, sorted as rows count them, and what rows depend on.
-pub fn published_tasks(entry: &PublishedEntry) -> (Vec<TaskValue>, Vec<Candidate>) {
-    let mut tasks = entry.tasks.clone();
-    tasks.sort_by_key(|t| (t.task_hash, address(t.address)));
-    tasks.dedup_by_key(|t| t.task_hash);
-    tasks
-        .iter()
-        .map(|t| {
-            let flags = if t.draining { TASK_DRAINING } else { 0 };
-            let candidate = Candidate {
-                task_hash: t.task_hash,
-                node: t.node,
-                draining: t.draining,
-            };
-            (
-                TaskValue {
-                    address: address(t.address),
-                    node: t.node,
-                    flags,
-                },
-                candidate,
-            )
-        })
-        .unzip()
 }
 
 /// The kernel's form of an address.

@@ -1,79 +1,41 @@
-//! Finds free space for the table of a published port in the large arrays that all ports share. Space that has just become
-//! free is not used again at once.
+//! Finds free space for a list of tasks or a table of rows in the large arrays that all published ports share.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-/// Which slots of an array tables stand in. Two tables may share a region; one without slots has none.
+/// The free parts of an array at the beginning of one sync. What the sync frees is used again by the next one at the earliest, because a
+/// packet in flight may still read it.
 #[derive(Debug)]
-pub struct Regions {
-    size: u32,
-    /// By first slot.
-    taken: BTreeMap<u32, Taken>,
-    /// Where the next search begins.
-    from: u32,
+pub struct Gaps {
+    /// Length and first slot.
+    free: BTreeSet<(u32, u32)>,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Taken {
-    length: u32,
-    holders: u32,
-}
-
-impl Regions {
-    pub fn new(size: u32) -> Self {
-        Self {
-            size,
-            taken: BTreeMap::new(),
-            from: 0,
-        }
-    }
-
-    /// Forgets what was taken, for these regions (first slot, number of slots).
-    pub fn reset(&mut self, in_use: impl Iterator<Item = (u32, u32)>) {
-        self.taken.clear();
-        in_use.for_each(|(base, length)| self.hold(base, length));
-    }
-
-    /// One more table stands in this region.
-    pub fn hold(&mut self, base: u32, length: u32) {
-        if length > 0 {
-            let taken = self.taken.entry(base).or_insert(Taken { length, holders: 0 });
-            taken.holders += 1;
-        }
-    }
-
-    /// One table less stands in this region.
-    pub fn release(&mut self, base: u32, length: u32) {
-        if length == 0 {
-            return;
-        }
-        if let Some(taken) = self.taken.get_mut(&base) {
-            taken.holders -= 1;
-            if taken.holders == 0 {
-                self.taken.remove(&base);
+impl Gaps {
+    /// What an array of this size has left beside these regions (first slot, number of slots).
+    pub fn beside(size: u32, in_use: &BTreeSet<(u32, u32)>) -> Self {
+        let mut free = BTreeSet::new();
+        let mut at = 0;
+        let in_use = in_use.iter().copied().filter(|(_, length)| *length > 0);
+        for (base, length) in in_use.chain([(size, 0)]) {
+            if base > at {
+                free.insert((base - at, at));
             }
+            at = at.max(base + length);
         }
+        Self { free }
     }
 
-    /// Takes `length` free slots and returns the first. The search goes on where the last one ended and round once: a
-    /// region just released is not used again at once, because a packet in flight may still read it.
+    /// Takes `length` slots and returns the first. The smallest gap that fits is used, so large gaps stay whole.
     pub fn take(&mut self, length: u32) -> Option<u32> {
-        let base = self.find(self.from, length).or_else(|| self.find(0, length))?;
-        self.hold(base, length);
-        self.from = base + length;
-        Some(base)
-    }
-
-    fn find(&self, from: u32, length: u32) -> Option<u32> {
-        let before = self.taken.range(..from).next_back();
-        let mut at = before.map_or(from, |(base, taken)| from.max(base + taken.length));
-        for (base, taken) in self.taken.range(from..) {
-            if *base >= at.saturating_add(length) {
-                break;
-            }
-            at = at.max(base + taken.length);
+        if length == 0 {
+            return Some(0);
         }
-        (at.checked_add(length)? <= self.size).then_some(at)
+        let (gap, base) = *self.free.range((length, 0)..).next()?;
+        self.free.remove(&(gap, base));
+        if gap > length {
+            self.free.insert((gap - length, base + length));
+        }
+        Some(base)
     }
 }
 
@@ -84,56 +46,39 @@ mod tests {
 
     proptest! {
         #[test]
-        fn regions_never_overlap(lengths in proptest::collection::vec(0_u32..20, 1..40), size in 20_u32..200) {
-            let mut regions = Regions::new(size);
-            let mut used: Vec<(u32, u32)> = Vec::new();
+        fn regions_never_overlap_and_every_gap_is_found(lengths in proptest::collection::vec(1_u32..20, 1..40), size in 20_u32..200) {
+            let mut used = BTreeSet::new();
+            let mut gaps = Gaps::beside(size, &used);
             for length in lengths {
-                match regions.take(length) {
+                let is_free = |base: u32| base + length <= size && used.iter().all(|(b, l)| base + length <= *b || b + l <= base);
+                match gaps.take(length) {
                     Some(base) => {
-                        prop_assert!(base + length <= size);
-                        prop_assert!(length == 0 || used.iter().all(|(b, l)| base + length <= *b || b + l <= base));
-                        if length > 0 {
-                            used.push((base, length));
-                        }
+                        prop_assert!(is_free(base));
+                        used.insert((base, length));
                     }
                     None => {
-                        let mut sorted = used.clone();
-                        sorted.sort_unstable();
-                        let mut at = 0;
-                        for (b, l) in sorted {
-                            prop_assert!(b - at < length);
-                            at = b + l;
-                        }
-                        prop_assert!(size - at < length);
-                        let (base, length) = used.remove(0);
-                        regions.release(base, length);
+                        prop_assert!(!(0..size).any(is_free));
+                        used.pop_first();
+                        gaps = Gaps::beside(size, &used);
                     }
                 }
             }
         }
     }
 
-    fn regions(from: u32, in_use: &[(u32, u32)]) -> Regions {
-        let mut regions = Regions::new(10);
-        regions.reset(in_use.iter().copied());
-        regions.from = from;
-        regions
-    }
-
+    /// Each update of a service moves its list. Many small lists must not end up scattered over the whole array.
     #[test]
-    fn goes_round() {
-        assert_eq!(regions(8, &[(4, 4)]).take(3), Some(0));
-        assert_eq!(regions(8, &[(4, 4)]).take(2), Some(8));
-        assert_eq!(regions(5, &[(4, 4)]).take(2), Some(8));
-        assert_eq!(regions(0, &[(0, 10)]).take(1), None);
-    }
-
-    #[test]
-    fn a_shared_region_is_free_when_its_last_table_has_left() {
-        let mut regions = regions(0, &[(0, 10), (0, 10)]);
-        regions.release(0, 10);
-        assert_eq!(regions.take(1), None);
-        regions.release(0, 10);
-        assert_eq!(regions.take(1), Some(0));
+    fn updates_of_small_services_leave_room_for_a_large_one() {
+        let mut used: Vec<(u32, u32)> = (0..100).map(|number| (number * 3, 3)).collect();
+        for update in 0..2000_u32 {
+            let length = 1 + update % 5;
+            let base = Gaps::beside(1200, &used.iter().copied().collect()).take(length);
+            used[(update * 37 % 100) as usize] = (base.unwrap(), length);
+        }
+        assert!(
+            Gaps::beside(1200, &used.into_iter().collect())
+                .take(600)
+                .is_some()
+        );
     }
 }

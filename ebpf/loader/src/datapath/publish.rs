@@ -1,205 +1,170 @@
-//! Writes the tables of published ports, each new one beside the old one, so that clients notice nothing. A port that cannot
-//! be published is reported: no room left, too many rows, an unknown row algorithm. Which task a client gets: `core/rows.rs`.
+//! Writes published ports with their tasks and rows, each new list beside the old one, so that clients notice nothing. A port that is
+//! not as it should be is reported. Which task a client gets: `core/rows.rs`. What stands where: `core/slots.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use skep_ebpf_common::{Address, PUBLISHED_V6, PublishedKey, PublishedValue};
+use skep_ebpf_common::{MAX_PUBLISHED, NO_ROWS, PublishedKey, PublishedValue, TASK_DRAINING, published};
 
 use super::{Datapath, DatapathError};
-use crate::core::contents::{address, published_tasks};
+use crate::core::published::{Group, Keyed, Refused, groups, keyed};
 use crate::core::rows;
-use crate::core::sockets::stand_ins;
-use crate::tables::{PublishedEntry, SyncReport, Tables};
+use crate::core::slots::{Slot, Slots};
+use crate::tables::{SyncReport, Tables};
 
-/// Why a port is not published as it should be. What stood for it before stays.
-#[derive(Debug, thiserror::Error)]
-enum Refused {
-    #[error("row algorithm {0} is not known to this version")]
-    Algorithm(u32),
-    #[error("2^{0} rows are outside of 2^4 to 2^14")]
-    Rows(u8),
-    #[error("no room left in the table of {0}")]
-    Full(&'static str),
+/// Where the ports of a group lead.
+#[derive(Debug, Clone, Copy)]
+struct Target {
+    rows_base: u32,
+    tasks_base: u32,
+    tasks: u32,
 }
 
 impl Datapath {
-    /// A packet sees the old table of a port or the new one. A port that cannot be published stands in the report.
+    /// A packet sees the old tasks of a port or the new ones.
     pub(super) fn publish(&mut self, tables: &Tables, report: &mut SyncReport) -> Result<(), DatapathError> {
-        self.find_regions();
-        let stand_ins = stand_ins(&tables.ingress);
-        for (key, entry) in keyed(tables, &stand_ins) {
-            if self.published.get(&key) == Some(entry) {
-                continue;
-            }
-            match check(entry).and_then(|()| self.room(&key, entry)) {
-                Ok((rows, tasks_base)) => {
-                    self.write(key, entry, rows, tasks_base)?;
-                    report.written += 1;
+        let groups = groups(tables, &mut report.refused);
+        // After an error nothing counts as written, and the next sync writes all anew.
+        let written = std::mem::take(&mut self.written);
+        let mut slots = Slots::new(written, self.maps.published.held.values(), &groups);
+        for group in &groups {
+            let target = match self.write_group(group, &mut slots)? {
+                Some(target) => target,
+                None => self.overwrite(group, &mut slots, report)?,
+            };
+            let is_shared = |(_, one): &Keyed, (_, other): &Keyed| Arc::ptr_eq(&one.allowed, &other.allowed);
+            for ports in group.ports.chunk_by(is_shared) {
+                let allowed = self.maps.allowed.number(&ports[0].1.allowed)?;
+                for port in ports {
+                    self.write_port(*port, target, allowed, report)?;
                 }
-                Err(refused) => report.refused.push((entry.published_port, refused.to_string())),
             }
         }
+        self.written = slots.written;
         Ok(())
     }
 
-    fn write(
+    /// Writes the list and the table, unless they are there. `None`: there is no room for the list.
+    fn write_group(
         &mut self,
-        key: PublishedKey,
-        entry: &PublishedEntry,
-        rows: Rows,
-        tasks_base: u32,
-    ) -> Result<(), DatapathError> {
-        let (tasks, candidates) = published_tasks(entry);
-        self.maps.write_tasks(tasks_base, &tasks)?;
-        let rows_base = match rows {
-            Rows::Shared(base) => base,
-            Rows::New(base) => {
-                let rows = rows::build(entry.seed, entry.rows_log2, &candidates);
+        group: &Group<'_>,
+        slots: &mut Slots<'_>,
+    ) -> Result<Option<Target>, DatapathError> {
+        let tasks_base = match slots.list(&group.tasks) {
+            None => return Ok(None),
+            Some(Slot::Known(base)) => base,
+            Some(Slot::New(base)) => {
+                self.maps.write_tasks(base, &group.tasks)?;
+                base
+            }
+        };
+        let ranked = &group.ranked;
+        let rows_base = match slots.table(ranked) {
+            None => NO_ROWS,
+            Some(Slot::Known(base)) => base,
+            Some(Slot::New(base)) => {
+                let rows = rows::build(ranked.seed, ranked.rows_log2, &ranked.candidates);
                 self.maps.write_rows(base, &rows)?;
                 base
             }
         };
-        let allowed = self.maps.allowed.number(&entry.allowed)?;
-        let old = self.maps.published.held.get(&key).copied();
-        let changed_s = match old {
-            Some(_) => Self::now()?.as_secs() as u32,
-            None => 0,
-        };
-        let value = PublishedValue {
-            seed: entry.seed,
+        Ok(Some(Target {
             rows_base,
-            rows_mask: (1 << entry.rows_log2) - 1,
+            tasks_base,
+            tasks: group.tasks.len() as u32,
+        }))
+    }
+
+    /// The last resort, if a new list has no room beside the old one: as many tasks as the service had take their place. So the ports
+    /// never keep tasks that are gone.
+    fn overwrite(
+        &mut self,
+        group: &Group<'_>,
+        slots: &mut Slots<'_>,
+        report: &mut SyncReport,
+    ) -> Result<Target, DatapathError> {
+        let (tasks_base, length) = self.own_list(group).unwrap_or_default();
+        let mut tasks = group.tasks.clone();
+        tasks.sort_by_key(|task| task.flags & TASK_DRAINING);
+        tasks.truncate(length as usize);
+        tasks.sort_unstable();
+        slots.forget_list(tasks_base);
+        self.maps.write_tasks(tasks_base, &tasks)?;
+        if tasks.len() < group.tasks.len() {
+            let why = Refused::NoRoomForTasks(tasks.len()).to_string();
+            let ports = group.ports.iter();
+            let ports = ports.map(|(_, entry)| (entry.published_port, why.clone()));
+            report.refused.extend(ports);
+        }
+        Ok(Target {
+            rows_base: NO_ROWS,
             tasks_base,
             tasks: tasks.len() as u32,
+        })
+    }
+
+    /// First slot and length of the list that the group's ports lead to now, if no other port does.
+    fn own_list(&self, group: &Group<'_>) -> Option<(u32, u32)> {
+        let held = &self.maps.published.held;
+        let own: BTreeSet<&PublishedKey> = group.ports.iter().map(|(key, _)| key).collect();
+        let list = |port: &PublishedValue| (port.tasks_base, port.tasks);
+        let found = own.iter().find_map(|key| held.get(*key)).map(list)?;
+        let mut users = held.iter().filter(|(_, port)| list(port) == found);
+        users.all(|(key, _)| own.contains(key)).then_some(found)
+    }
+
+    fn write_port(
+        &mut self,
+        (key, entry): Keyed<'_>,
+        target: Target,
+        allowed: u32,
+        report: &mut SyncReport,
+    ) -> Result<(), DatapathError> {
+        let held = &self.maps.published.held;
+        let old = held.get(&key).copied();
+        if old.is_none() && held.len() >= MAX_PUBLISHED as usize {
+            let why = Refused::NoRoomForPort.to_string();
+            report.refused.push((entry.published_port, why));
+            return Ok(());
+        }
+        let had_affinity = (entry.flags | old.map_or(0, |old| old.flags))
+            & (published::BY_CLIENT | published::BOTH_ROWS)
+            != 0;
+        let mut value = PublishedValue {
+            seed: entry.seed,
+            rows_base: target.rows_base,
+            rows_mask: (1 << entry.rows_log2) - 1,
+            tasks_base: target.tasks_base,
+            tasks: target.tasks,
             network: entry.ingress_vni,
             algorithm: entry.algorithm,
             target_port_be: entry.target_port.to_be(),
             pad: 0,
-            flags: entry.flags,
-            changed_s,
+            flags: entry.flags | if had_affinity { published::BOTH_ROWS } else { 0 },
+            changed_s: old.map_or(0, |old| old.changed_s),
             allowed,
         };
-        self.maps.published.write(key, value)?;
-        self.published.insert(key, entry.clone());
-        if let Some(old) = old {
-            self.rows.release(old.rows_base, old.rows_mask + 1);
-            self.tasks.release(old.tasks_base, old.tasks);
+        if old == Some(value) {
+            return Ok(());
         }
+        if old.is_some() {
+            value.changed_s = Self::now()?.as_secs() as u32;
+        }
+        self.maps.published.write(key, value)?;
+        report.written += 1;
         Ok(())
     }
 
-    /// What the ports in the kernel take of the arrays.
-    fn find_regions(&mut self) {
-        let held = || self.maps.published.held.values();
-        self.rows.reset(held().map(|v| (v.rows_base, v.rows_mask + 1)));
-        self.tasks.reset(held().map(|v| (v.tasks_base, v.tasks)));
-    }
-
-    /// Where the rows and the tasks of a port may be written.
-    fn room(&mut self, key: &PublishedKey, entry: &PublishedEntry) -> Result<(Rows, u32), Refused> {
-        let (rows, tasks) = (1 << entry.rows_log2, entry.tasks.len() as u32);
-        let tasks_base = self.tasks.take(tasks).ok_or(Refused::Full("tasks"))?;
-        if let Some(base) = self.shared_rows(key, entry) {
-            self.rows.hold(base, rows);
-            return Ok((Rows::Shared(base), tasks_base));
-        }
-        match self.rows.take(rows) {
-            Some(base) => Ok((Rows::New(base), tasks_base)),
-            None => {
-                self.tasks.release(tasks_base, tasks);
-                Err(Refused::Full("rows"))
-            }
-        }
-    }
-
-    /// Rows name tasks by their order, so those of a port are good for both address families if its tasks are the same.
-    fn shared_rows(&self, key: &PublishedKey, entry: &PublishedEntry) -> Option<u32> {
-        let other_key = PublishedKey {
-            protocol: key.protocol ^ PUBLISHED_V6,
-            ..*key
-        };
-        let other = self.published.get(&other_key)?;
-        let same = (other.seed, other.rows_log2) == (entry.seed, entry.rows_log2)
-            && published_tasks(other).1 == published_tasks(entry).1;
-        let value = self.maps.published.held.get(&other_key)?;
-        same.then_some(value.rows_base)
-    }
-
     pub(super) fn withdraw(&mut self, tables: &Tables) -> Result<usize, DatapathError> {
-        let stand_ins = stand_ins(&tables.ingress);
-        let wanted: BTreeSet<PublishedKey> = keyed(tables, &stand_ins).map(|(key, _)| key).collect();
+        let wanted: BTreeSet<PublishedKey> = keyed(tables).into_iter().map(|(key, _)| key).collect();
         let held = self.maps.published.held.keys();
         let gone: Vec<PublishedKey> = held.filter(|key| !wanted.contains(key)).copied().collect();
         for key in &gone {
             self.maps.published.remove(key)?;
-            self.published.remove(key);
         }
         let published = self.maps.published.held.values();
         let used: BTreeSet<u32> = published.map(|port| port.allowed).collect();
         self.maps.allowed.prune(&used)?;
         Ok(gone.len())
     }
-}
-
-/// Where the rows of a port begin.
-#[derive(Debug, Clone, Copy)]
-enum Rows {
-    New(u32),
-    /// They are there already.
-    Shared(u32),
-}
-
-/// All ports by the keys under which clients of both address families find them.
-fn keyed<'a>(
-    tables: &'a Tables,
-    stand_ins: &'a BTreeMap<IpAddr, Ipv4Addr>,
-) -> impl Iterator<Item = (PublishedKey, &'a PublishedEntry)> {
-    let v4 = tables
-        .published
-        .iter()
-        .flat_map(|entry| keyed_v4(entry, stand_ins));
-    let v6 = tables.published_v6.iter().map(|entry| {
-        let key = PublishedKey {
-            address: Address::default(),
-            protocol: u16::from(entry.protocol.number()) | PUBLISHED_V6,
-            port_be: entry.published_port.to_be(),
-        };
-        (key, entry)
-    });
-    v4.chain(v6)
-}
-
-/// Clients dial a port that names its address there; nodes' own sockets what stands for it.
-fn keyed_v4<'a>(
-    entry: &'a PublishedEntry,
-    stand_ins: &BTreeMap<IpAddr, Ipv4Addr>,
-) -> impl Iterator<Item = (PublishedKey, &'a PublishedEntry)> {
-    let named = entry.ingress_address;
-    let stand_in = named.and_then(|named| stand_ins.get(&named));
-    let addresses = [
-        Some(named.map(address).unwrap_or_default()),
-        stand_in.map(|stand_in| address(IpAddr::V4(*stand_in))),
-    ];
-    addresses.into_iter().flatten().map(move |address| {
-        let key = PublishedKey {
-            address,
-            protocol: u16::from(entry.protocol.number()),
-            port_be: entry.published_port.to_be(),
-        };
-        (key, entry)
-    })
-}
-
-fn check(entry: &PublishedEntry) -> Result<(), Refused> {
-    if entry.algorithm != rows::ALGORITHM {
-        return Err(Refused::Algorithm(entry.algorithm));
-    }
-    if !rows::ROWS_LOG2.contains(&entry.rows_log2) {
-        return Err(Refused::Rows(entry.rows_log2));
-    }
-    if entry.tasks.len() > rows::MAX_TASKS {
-        return Err(Refused::Full("tasks"));
-    }
-    Ok(())
 }

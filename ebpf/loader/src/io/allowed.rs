@@ -26,6 +26,8 @@ pub struct AllowedSets {
     map: LpmTrie<MapData, AllowedKey, u32>,
     /// By number of the set.
     held: BTreeMap<u32, BTreeSet<Prefix>>,
+    /// The number of each set, by the entries that it would have as set 0.
+    numbers: BTreeMap<BTreeSet<Prefix>, u32>,
 }
 
 impl AllowedSets {
@@ -37,7 +39,14 @@ impl AllowedSets {
             let prefix = (key.prefix_len(), key.data());
             held.entry(prefix.1.set & !SIDE_V6).or_default().insert(prefix);
         }
-        Ok(Self { map, held })
+        let unnumbered = |(length, key): &Prefix| {
+            let set = key.set & SIDE_V6;
+            (*length, AllowedKey { set, ..*key })
+        };
+        let numbers = held.iter();
+        let numbers = numbers.map(|(number, set)| (set.iter().map(unnumbered).collect(), *number));
+        let numbers = numbers.collect();
+        Ok(Self { map, held, numbers })
     }
 
     /// The number of the set of these networks, which is written if it is not there; 0 for none at all.
@@ -45,11 +54,15 @@ impl AllowedSets {
         if networks.is_empty() {
             return Ok(0);
         }
-        let same = |(number, held): &(&u32, &BTreeSet<Prefix>)| **held == prefixes(**number, networks);
-        if let Some((number, _)) = self.held.iter().find(same) {
+        let contents = prefixes(0, networks);
+        if let Some(number) = self.numbers.get(&contents) {
             return Ok(*number);
         }
-        let number = (1..).find(|number| !self.held.contains_key(number)).unwrap_or(0);
+        let last = self.held.keys().next_back().copied().unwrap_or(0);
+        let mut numbers = (last + 1..SIDE_V6).chain(1..last);
+        let number = numbers
+            .find(|number| !self.held.contains_key(number))
+            .unwrap_or(0);
         for prefix in prefixes(number, networks) {
             self.map
                 .insert(&Key::new(prefix.0, prefix.1), 1, 0)
@@ -57,11 +70,13 @@ impl AllowedSets {
             // At once: what a failure leaves half written is removed as a set of its own.
             self.held.entry(number).or_default().insert(prefix);
         }
+        self.numbers.insert(contents, number);
         Ok(number)
     }
 
     /// Removes all other sets.
     pub fn prune(&mut self, used: &BTreeSet<u32>) -> Result<(), MapsError> {
+        self.numbers.retain(|_, number| used.contains(number));
         let unused = self.held.keys().filter(|number| !used.contains(number));
         for number in unused.copied().collect::<Vec<u32>>() {
             for (length, key) in self.held.get(&number).into_iter().flatten() {

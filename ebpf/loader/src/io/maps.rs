@@ -142,6 +142,7 @@ pub fn is_absent(error: &MapError) -> bool {
 /// Names of the pinned maps that user space reads or writes, with the sizes of their keys and values.
 const SIZES: &[(&str, usize, usize)] = &[
     size::<u32, u32>("OWN_UNDERLAY"),
+    size::<u32, u32>("METRICS_PORT"),
     size::<u32, u32>("MARKS"),
     size::<Address, HolderValue>("HOLDERS"),
     size::<Address, LocalAddressValue>("LOCAL_ADDRESSES"),
@@ -241,6 +242,7 @@ content_maps!(tables);
 pub struct Maps {
     pub contents: ContentTables,
     own_underlay: Array<MapData, u32>,
+    metrics_port: Array<MapData, u32>,
     marks: HashMap<MapData, u32, u32>,
     pub local_addresses: Table<Address, LocalAddressValue>,
     pub published: Table<PublishedKey, PublishedValue>,
@@ -258,6 +260,7 @@ impl Maps {
         Ok(Self {
             contents: ContentTables::open(object)?,
             own_underlay: open(object, "OWN_UNDERLAY")?,
+            metrics_port: open(object, "METRICS_PORT")?,
             marks: open(object, "MARKS")?,
             local_addresses: Table::open(object, "LOCAL_ADDRESSES")?,
             published: Table::open(object, "PUBLISHED")?,
@@ -291,6 +294,17 @@ impl Maps {
             .set(0, address_be, 0)
             .map_err(|source| MapsError::Write {
                 map: "OWN_UNDERLAY",
+                source,
+            })
+    }
+
+    /// The port on which containers may read the node's metrics.
+    pub fn set_metrics_port(&mut self, port: Option<u16>) -> Result<(), MapsError> {
+        let port_be = u32::from(port.unwrap_or(0).to_be());
+        self.metrics_port
+            .set(0, port_be, 0)
+            .map_err(|source| MapsError::Write {
+                map: "METRICS_PORT",
                 source,
             })
     }

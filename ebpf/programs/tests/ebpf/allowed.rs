@@ -3,6 +3,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_common::LAYOUT;
@@ -17,7 +18,7 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 200);
 /// Silence is no answer within this time, and a packet that was dropped with the right reason.
 const SILENCE: Duration = Duration::from_millis(300);
 
-fn networks(texts: &[&str]) -> Vec<ipnet::IpNet> {
+fn networks(texts: &[&str]) -> Arc<[ipnet::IpNet]> {
     texts
         .iter()
         .map(|text| text.parse().expect("a network"))
@@ -94,7 +95,7 @@ fn clients_are_let_in_by_their_own_address_on_every_node() {
     lab.nodes[0].open();
     lab.sync();
     assert_eq!(stored(&lab), 1);
-    lab.tables.published[0].allowed.clear();
+    lab.tables.published[0].allowed = networks(&[]);
     lab.sync();
     assert_eq!(stored(&lab), 0);
     call_from(&lab, OTHER, node_address(1));
@@ -155,7 +156,7 @@ fn address_families_are_limited_apart() {
     let space = &lab.containers[0].space;
     space.ip("-6 route add default via fd00:ff::1 dev eth0");
     let mut v6 = lab.tables.published[0].clone();
-    v6.tasks[0].address = task.into();
+    Arc::make_mut(&mut v6.tasks)[0].address = task.into();
     lab.tables.published_v6 = vec![v6];
     lab.sync();
     let said = ask(&lab.client, node_address_v6(2), 8080).expect("every IPv6 client");

@@ -21,6 +21,8 @@ pub const TASK: Ipv4Addr = Ipv4Addr::new(10, 255, 0, 11);
 pub const CLOSED: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 10);
 pub const OUTSIDE: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
 
+const METRICS: u16 = 9100;
+
 /// Where a packet comes in.
 #[derive(Clone, Copy)]
 enum From {
@@ -114,6 +116,7 @@ pub fn lab() -> Lab {
         udp(published(8082, [])),
         udp(published(5353, [(TASK, 1)])),
     ];
+    lab.tables.metrics_port = Some(METRICS);
     lab.sync();
     lab
 }
@@ -309,6 +312,31 @@ fn policy() -> Vec<Case> {
     ]
 }
 
+/// Only DNS and the metrics answer at the resolver's address, on every network.
+fn resolver() -> Vec<Case> {
+    let refused = || Expect::Drop(DropReason::NotForResolver);
+    let of = |(from, source)| {
+        let cases = [
+            ("DNS over TCP", TCP, 53, Expect::Pass),
+            ("the metrics", TCP, METRICS, Expect::Pass),
+            ("UDP to the port of the metrics", UDP, METRICS, refused()),
+            ("the managers at the resolver's address", TCP, 2377, refused()),
+            ("the probes at the resolver's address", UDP, 7946, refused()),
+            ("a published port at the resolver's address", TCP, 8080, refused()),
+            ("a ping to the resolver", ICMP, 0, refused()),
+        ];
+        cases.map(|(name, protocol, port, expect)| Case {
+            name,
+            from,
+            frame: container_frame(source, RESOLVER, protocol, port),
+            expect,
+            out: any,
+        })
+    };
+    let senders = [(From::Closed, CLOSED), (From::Here, HERE)];
+    senders.into_iter().flat_map(of).collect()
+}
+
 fn mesh() -> Vec<Case> {
     let case = |name, from, frame, expect, out| Case {
         name,
@@ -424,7 +452,12 @@ fn packets_are_treated_as_they_should() {
             .expect("local")
             .ifindex
     };
-    for case in east_west().into_iter().chain(policy()).chain(mesh()) {
+    for case in east_west()
+        .into_iter()
+        .chain(policy())
+        .chain(resolver())
+        .chain(mesh())
+    {
         let ifindex = match case.from {
             From::Here => veth(&lab, 0),
             From::Closed => veth(&lab, 3),

@@ -81,13 +81,14 @@ fn published_ports_take_the_tunnel_where_the_mesh_is_encrypted() {
         ingress_vni: INGRESS,
         flags: 0,
         ingress_address: None,
-        allowed: Vec::new(),
-        tasks: vec![PublishedTask {
+        allowed: [].into(),
+        tasks: [PublishedTask {
             task_hash: 1,
             address: IpAddr::V4(ingress(10)),
             node: 2,
             draining: false,
-        }],
+        }]
+        .into(),
     });
     lab.sync();
     serve(&lab.containers[0].space, 80, "task");

@@ -3,6 +3,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::*;
@@ -199,7 +200,7 @@ fn flows_of_a_dead_task_end_with_a_reset() {
     let mut lab = lab();
     // Another task's node lives, and is asked.
     lab.tables.published[1] = port(9090, 90, &[(10, 1), (11, 2)]);
-    lab.tables.published[1].tasks[1].draining = true;
+    Arc::make_mut(&mut lab.tables.published[1].tasks)[1].draining = true;
     lab.sync();
     lab.hold(ADDRESS, 2, LEASE);
     let (mut client, mut task) = connect(&lab, ADDRESS);

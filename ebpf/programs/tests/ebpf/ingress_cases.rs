@@ -41,7 +41,7 @@ fn lab() -> Lab {
         },
         // Published in mode local, with all its tasks on other nodes.
         PublishedEntry {
-            tasks: Vec::new(),
+            tasks: [].into(),
             ..published(8082, there)
         },
         PublishedEntry {
@@ -365,10 +365,7 @@ fn a_local_port_is_the_nodes_own_tasks_alone() {
     let outcome = uplink(&mut lab, &client(SHARED, TCP, 8082));
     assert_eq!(outcome.verdict, Verdict::Drop(DropReason::NoBackend));
     let local = lab.tables.published.iter_mut().find(|p| p.published_port == 8082);
-    local
-        .expect("8082")
-        .tasks
-        .extend(published(8082, [(ingress(10), 1)]).tasks);
+    local.expect("8082").tasks = published(8082, [(ingress(10), 1)]).tasks;
     lab.sync();
     let veth = lab.containers[0].endpoints[0].local.expect("local").ifindex;
     for source_port in 0..32 {

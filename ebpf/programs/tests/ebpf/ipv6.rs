@@ -3,6 +3,7 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
@@ -259,7 +260,7 @@ fn mesh() -> Lab {
             ..published(published_port, [(ingress(10), 1), (ingress(11), 2)])
         };
         let mut v6 = v4.clone();
-        for (task, last) in v6.tasks.iter_mut().zip([10, 11]) {
+        for (task, last) in Arc::make_mut(&mut v6.tasks).iter_mut().zip([10, 11]) {
             task.address = ingress_v6(last).into();
         }
         lab.tables.published.push(v4);
@@ -267,7 +268,7 @@ fn mesh() -> Lab {
     }
     lab.tables.published_v6.push(PublishedEntry {
         published_port: 8081,
-        tasks: vec![],
+        tasks: [].into(),
         ..lab.tables.published[0].clone()
     });
     lab.sync();

@@ -1,6 +1,7 @@
 //! Tests the eBPF programs in the real kernel, with single packets (BPF_PROG_TEST_RUN) and with real traffic between
 //! namespaces. They need root, and fail without it instead of being skipped.
 
+mod affinity;
 mod allowed;
 mod attacks;
 mod cases;
@@ -13,6 +14,7 @@ mod lab;
 mod leftovers;
 mod lifecycle;
 mod malformed;
+mod many_ports;
 mod mesh_traffic;
 mod one_port;
 mod overlay_traffic;

@@ -3,6 +3,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::*;
@@ -187,7 +188,7 @@ fn a_flow_older_than_the_table_finds_its_task() {
     check(&mut streams);
     // Their task drains: they go on, new ones go elsewhere.
     let mut draining = web(&[(10, 1), (11, 2), (12, 3)]);
-    draining.tasks[0].draining = true;
+    Arc::make_mut(&mut draining.tasks)[0].draining = true;
     lab.tables.published.pop();
     lab.tables.published.push(PublishedEntry {
         tasks: draining.tasks,
@@ -243,7 +244,7 @@ fn a_published_udp_port_answers_from_the_dialed_address() {
     });
     lab.tables.published.push(PublishedEntry {
         published_port: 5355,
-        tasks: vec![],
+        tasks: [].into(),
         ..entry
     });
     lab.sync();

@@ -44,7 +44,7 @@ pub fn published(port: u16, tasks: impl IntoIterator<Item = (Ipv4Addr, u32)>) ->
         ingress_vni: INGRESS,
         flags: 0,
         ingress_address: None,
-        allowed: Vec::new(),
+        allowed: [].into(),
         tasks: tasks.into_iter().map(task).collect(),
     }
 }

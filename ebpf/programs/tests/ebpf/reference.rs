@@ -336,9 +336,6 @@ impl Reference {
         if packet.destination.octets()[0] >= 224 {
             return drop(DropReason::UnsupportedProtocol);
         }
-        if packet.destination == RESOLVER {
-            return vec![Verdict::Pass];
-        }
         let mut allowed = Vec::new();
         if packet.offset > 0 {
             allowed.extend(drop(DropReason::FragmentUnknown));
@@ -346,11 +343,24 @@ impl Reference {
         for (source_port, destination_port) in self.ports(vni, &packet) {
             packet.flow.source_port = source_port;
             packet.flow.destination_port = destination_port;
+            if packet.destination == RESOLVER {
+                allowed.extend(self.resolver(&packet.flow));
+                continue;
+            }
             let mut verdicts = self.served(vni, ifindex, &packet);
             verdicts.extend(self.leaving(vni, ifindex, &packet, segment));
             allowed.extend(verdicts);
         }
         allowed
+    }
+
+    fn resolver(&self, flow: &Flow) -> Allowed {
+        let is_dns = [TCP, UDP].contains(&flow.protocol) && flow.destination_port == 53;
+        let is_metrics = flow.protocol == TCP && Some(flow.destination_port) == self.tables.metrics_port;
+        if flow.destination == RESOLVER && (is_dns || is_metrics) {
+            return vec![Verdict::Pass];
+        }
+        drop(DropReason::NotForResolver)
     }
 
     /// If it may be the reply of a published port's task.

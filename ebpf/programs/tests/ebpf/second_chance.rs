@@ -3,6 +3,7 @@
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aya::maps::{HashMap, Map, MapData};
@@ -34,7 +35,7 @@ fn lab() -> Lab {
 }
 
 /// Echoes lines, each with the task's name before it.
-fn echo(lab: &Lab, at: usize) {
+pub fn echo(lab: &Lab, at: usize) {
     let listener = lab.containers[at]
         .space
         .run(|| TcpListener::bind("0.0.0.0:80"))
@@ -74,7 +75,7 @@ fn publish(lab: &mut Lab, count: u8, draining: &[u8]) {
         ..published(8080, tasks)
     };
     for at in draining {
-        tcp.tasks[usize::from(*at)].draining = true;
+        Arc::make_mut(&mut tcp.tasks)[usize::from(*at)].draining = true;
     }
     let udp = PublishedEntry {
         protocol: Protocol::Udp,

@@ -191,12 +191,13 @@ fn ingress_addresses_are_dialed_on_every_node() {
         let entry = port(Protocol::Tcp, 443, 80);
         lab.tables.published.push(PublishedEntry {
             ingress_address: Some(address),
-            tasks: vec![PublishedTask {
+            tasks: [PublishedTask {
                 task_hash: task,
                 address: IpAddr::V4(ingress(task as u8)),
                 node,
                 draining: false,
-            }],
+            }]
+            .into(),
             ..entry
         });
     }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use object::{Object, ObjectSection, ObjectSymbol, RelocationTarget, SymbolKind};
+use object::{Object, ObjectSection, ObjectSymbol, RelocationTarget, SectionKind, SymbolKind};
 
 const LIMIT: u32 = 512;
 const ROUNDED_TO: u32 = 32;
@@ -42,6 +42,10 @@ fn read(code: &[u8], begin: Place, targets: &Targets) -> (u32, BTreeSet<Place>) 
         let constant = i32::from_le_bytes([c0, c1, c2, c3]);
         let class = operation & 7;
         let place = begin.1 + at as u64;
+        // The address of a function is taken for a helper that calls it, on top of this frame.
+        if let Some((section, address)) = targets.get(&place).filter(|_| operation == WIDE) {
+            calls.insert((*section, address.unwrap_or(constant as u64)));
+        }
         if operation == CALL && source == PSEUDO_CALL {
             let distance = 8 * (i64::from(constant) + 1);
             calls.insert(match targets.get(&place) {
@@ -79,7 +83,12 @@ fn functions(object: &object::File<'_>) -> BTreeMap<Place, Function> {
                 continue;
             };
             let target = object.symbol_by_index(target).expect("symbol of a relocation");
-            if let Some(section) = target.section_index() {
+            let is_code = |index: &_| {
+                object
+                    .section_by_index(*index)
+                    .is_ok_and(|s| s.kind() == SectionKind::Text)
+            };
+            if let Some(section) = target.section_index().filter(is_code) {
                 let is_function = target.kind() == SymbolKind::Text;
                 targets.insert(place, (section.0, is_function.then(|| target.address())));
             }

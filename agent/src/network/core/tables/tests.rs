@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use super::*;
 use proptest::prelude::*;
 use skep_control::model::{
-    IpamConfig, PeerItem, Protocol as ModelProtocol, PublishedTask as ModelTask, RowsSpec,
+    IpamConfig, MetricsItem, PeerItem, Protocol as ModelProtocol, PublishedTask as ModelTask, RowsSpec,
+    ServiceItem, SwarmItem,
 };
 use skep_ebpf_loader::Protocol;
 
@@ -363,4 +364,42 @@ fn a_local_port_has_the_tasks_of_this_node_only() {
     assert_eq!(entry.ingress_address, Some(IpAddr::from([192, 168, 50, 100])));
     let nodes: Vec<u32> = entry.tasks.iter().map(|task| task.node).collect();
     assert_eq!(nodes, [SELF]);
+}
+
+#[test]
+fn the_ports_of_a_service_share_their_lists() {
+    let mut items = published(8080);
+    let item = items.published.get_mut("web").unwrap();
+    (item.has_ipv6, item.by_client) = (true, true);
+    item.ports.push(PortConfig {
+        published_port: 8081,
+        ..item.ports[0].clone()
+    });
+    let tables = with(&items, &[], &[], &BTreeSet::new(), build).tables;
+    for ports in [&tables.published, &tables.published_v6] {
+        assert!(Arc::ptr_eq(&ports[0].tasks, &ports[1].tasks));
+        assert!(Arc::ptr_eq(&ports[0].allowed, &ports[1].allowed));
+        assert_eq!(ports[1].flags, published::BY_CLIENT);
+    }
+}
+
+#[test]
+fn containers_reach_the_port_of_the_metrics_only_while_these_listen_there() {
+    for (listen, port) in [
+        (None, None),
+        (Some("0.0.0.0:7946"), Some(7946)),
+        (Some("[::]:9100"), Some(9100)),
+        (Some("127.0.0.1:7946"), None),
+    ] {
+        let metrics = listen.map(|listen| MetricsItem {
+            listen: listen.to_string(),
+            allowed: Vec::new(),
+        });
+        let items = Items::of(SwarmItem {
+            metrics,
+            ..Default::default()
+        });
+        let tables = with(&items, &[], &[], &BTreeSet::new(), build).tables;
+        assert_eq!(tables.metrics_port, port, "{listen:?}");
+    }
 }

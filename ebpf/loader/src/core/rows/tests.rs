@@ -2,6 +2,8 @@
 //! die. Also the values that must never change, because all nodes must agree.
 
 use proptest::prelude::*;
+use skep_ebpf_common::hash::weight;
+use skep_ebpf_common::{COLUMNS, RANKS};
 
 use super::*;
 
@@ -26,6 +28,41 @@ fn ranks(list: &[Candidate], row: &Row) -> Vec<u64> {
         .filter(|i| **i != NO_TASK)
         .map(|i| list[usize::from(*i)].task_hash)
         .collect()
+}
+
+/// A row as the first version made it: by sorting all tasks. Nodes of that version may be in the swarm.
+fn sorted_row(seed: u64, row: u32, candidates: &[Candidate]) -> Row {
+    let task = |index: u16| candidates.get(usize::from(index));
+    let mut ranked: Vec<u16> = (0..candidates.len() as u16).collect();
+    ranked.sort_by_key(|index| task(*index).map(|c| std::cmp::Reverse(weight(seed, row, c.task_hash))));
+    let (draining, serving): (Vec<u16>, Vec<u16>) = ranked.iter().partition(|i| task(**i).unwrap().draining);
+    let mut tasks = [NO_TASK; COLUMNS];
+    for (columns, best) in tasks.chunks_mut(RANKS).zip([&serving, &draining]) {
+        columns
+            .iter_mut()
+            .zip(best)
+            .for_each(|(column, index)| *column = *index);
+    }
+    let node = |index: u16| task(index).map(|c| c.node);
+    let nodes: Vec<_> = tasks[..RANKS].iter().map(|rank| node(*rank)).collect();
+    match serving.iter().find(|index| !nodes.contains(&node(**index))) {
+        Some(index) if draining.is_empty() => tasks[RANKS] = *index,
+        Some(index) if nodes.iter().all(|node| *node == nodes[0]) => tasks[RANKS - 1] = *index,
+        _ => {}
+    }
+    Row { tasks }
+}
+
+proptest! {
+    #[test]
+    fn rows_are_those_of_the_first_version(hashes in proptest::collection::vec(any::<u64>(), 0..14), nodes in 1_u32..6, drains: [u16; 2], seed: u64) {
+        let mut list = candidates(&hashes, nodes);
+        for (at, task) in list.iter_mut().enumerate() {
+            task.draining = ((drains[0] & drains[1]) >> at) & 1 != 0;
+        }
+        let sorted: Vec<Row> = (0..32).map(|row| sorted_row(seed, row, &list)).collect();
+        prop_assert_eq!(build(seed, 5, &list), sorted);
+    }
 }
 
 proptest! {

@@ -1,5 +1,5 @@
 //! Decides what happens to packets from a container: forged IP and MAC senders, internal networks, the way to the outside,
-//! control ports of nodes, containers on other nodes. Packets to a service's VIP: `vip.rs`.
+//! control ports of nodes, the resolver's address, containers on other nodes. Packets to a service's VIP: `vip.rs`.
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_VIP, GATEWAY_MAC, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
@@ -11,8 +11,8 @@ use skep_ebpf_programs::translate::translate;
 
 use crate::family::{Family, NEIGHBOUR};
 use crate::maps::{
-    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, NETWORKS, PEERS, SOURCES, control_port_be, data_port_be,
-    probe_port_be, resolver_be,
+    ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, PEERS, SOURCES, control_port_be,
+    data_port_be, probe_port_be, resolver_be,
 };
 use crate::send::{
     endpoint_key, is_too_big, leads_to_container, remote_of, set_macs, to_local, to_remote_node,
@@ -21,6 +21,8 @@ use crate::skb::Skb;
 use crate::verdict::{Code, PASS, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::work::{BACK_PEER, Work, read_headers};
 use crate::{arp, flows, mesh, vip};
+
+const DNS_PORT: u16 = 53;
 
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
@@ -31,6 +33,9 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     }
     if !flows::fragment_ports(work) {
         return drop(DropReason::FragmentUnknown);
+    }
+    if A::SIDE == 0 && work.headers.destination_be.address() == Address::v4(resolver_be()) {
+        return to_resolver(skb, work);
     }
     route(skb, work)
 }
@@ -81,11 +86,33 @@ fn admit<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     if destination_be.is_of_many() {
         return drop(DropReason::UnsupportedProtocol);
     }
-    if destination_be.address() == Address::v4(resolver_be()) {
-        skb.set_for_this_host();
-        return PASS;
-    }
     UNDECIDED
+}
+
+/// The resolver's address is the node's, so every port of the node would answer there, and every published port. Only DNS and the
+/// metrics may. That holds on all networks: the others have the node's own addresses, where its firewall and `is_for_control` count.
+#[inline(always)]
+fn to_resolver<A: Family>(skb: &mut Skb, work: &Work<A>) -> Code {
+    let headers = &work.headers;
+    let port_be = headers.tuple.destination_port_be;
+    let is_dns = port_be == DNS_PORT.to_be();
+    let is_open = match headers.protocol {
+        UDP => is_dns,
+        TCP => {
+            is_dns
+                || port_be != 0
+                    && METRICS_PORT
+                        .get(0)
+                        .is_some_and(|open| *open == u32::from(port_be))
+        }
+        _ => false,
+    };
+    // An ICMP error may be about a packet from any address.
+    if !is_open || headers.tuple.destination_be != headers.destination_be {
+        return refuse(DropReason::NotForResolver);
+    }
+    skb.set_for_this_host();
+    PASS
 }
 
 /// The container sends with the address of another of its interfaces. `false`: with none that it has.

@@ -16,6 +16,7 @@ mod neighbour;
 mod overlay;
 mod ranks;
 mod reply;
+mod row;
 mod send;
 mod shortcut;
 mod skb;

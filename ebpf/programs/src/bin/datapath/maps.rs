@@ -26,6 +26,9 @@ pub static NODES: HashMap<u32, NodeValue> = HashMap::pinned(16_384, BPF_F_NO_PRE
 /// This node's own outer address; 0: not in the tables yet.
 #[map]
 pub static OWN_UNDERLAY: Array<u32> = Array::pinned(1, 0);
+/// The TCP port on which containers may read the node's metrics, in network order; 0: none.
+#[map]
+pub static METRICS_PORT: Array<u32> = Array::pinned(1, 0);
 /// Outer source address to node index.
 #[map]
 pub static PEERS: HashMap<Address, u32> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
@@ -40,7 +43,8 @@ pub static OWN_ADDRESSES: HashMap<Address, OwnAddressValue> = HashMap::pinned(10
 #[map]
 pub static LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue> = HashMap::pinned(4096, BPF_F_NO_PREALLOC);
 #[map]
-pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
+pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
+    HashMap::pinned(MAX_PUBLISHED, BPF_F_NO_PREALLOC);
 /// Memory comes with each entry. Room for all that the managers accept (`control/src/core/allow.rs`), twice: new sets are written
 /// beside the old ones.
 #[map]

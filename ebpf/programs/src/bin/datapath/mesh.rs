@@ -4,9 +4,9 @@
 
 use skep_ebpf_common::hash::{fingerprint, flow_hash};
 use skep_ebpf_common::{
-    Address, COLUMNS, DropReason, FLOW_DSR, FLOW_ELSEWHERE, FLOW_INGRESS, FlowValue, GATEWAY_MAC,
-    HOLDER_IS_OLD_S, MESH_ASK, MESH_DEDICATED, MESH_ENTRY_ASKED, MESH_FORWARD, MESH_INGRESS, MESH_SETTLE,
-    MeshHeader, NO_TASK, ORIGIN_HOST, ORIGIN_UPLINK, PublishedKey, ROWS_ARE_NEW_S, TaskValue, published,
+    Address, DropReason, FLOW_DSR, FLOW_ELSEWHERE, FLOW_INGRESS, FlowValue, GATEWAY_MAC, HOLDER_IS_OLD_S,
+    MESH_ASK, MESH_DEDICATED, MESH_ENTRY_ASKED, MESH_FORWARD, MESH_INGRESS, MESH_SETTLE, MeshHeader, NO_TASK,
+    ORIGIN_HOST, ORIGIN_UPLINK, PublishedKey, ROWS_ARE_NEW_S, TaskValue, published,
 };
 use skep_ebpf_programs::mesh::note;
 use skep_ebpf_programs::parse::{FORM_ERROR, TCP, Tuple};
@@ -14,7 +14,7 @@ use skep_ebpf_programs::translate::translate;
 
 use crate::family::Family;
 use crate::maps::{
-    ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, ROWS, TASKS, host_ifindex, host_mac, is_marked,
+    ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, TASKS, host_ifindex, host_mac, is_marked,
     mesh_vni, mesh_vni_forwarded, node,
 };
 use crate::ranks::{ASK, COLLISION, DELIVER, FORWARD, OPEN, PASS_ON, SETTLE, decide};
@@ -24,7 +24,7 @@ use crate::send::{
 use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::work::{NO_PORT, Work, read_clock};
-use crate::{flood, flows};
+use crate::{flood, flows, row};
 
 /// Finds the published port the packet is for and the row of its flow. `false`: not published.
 #[inline(always)]
@@ -56,20 +56,8 @@ pub fn look_up<A: Family>(work: &mut Work<A>) -> bool {
         work.headers.protocol,
     );
     work.hash = hash as u32;
-    read_row(work);
+    row::choose(work);
     true
-}
-
-/// The row of `work.hash`. A function of its own: its callers' stacks are full.
-#[inline(never)]
-fn read_row<A: Family>(work: &mut Work<A>) -> u32 {
-    let published = &work.published;
-    let index = published.rows_base.wrapping_add(work.hash & published.rows_mask);
-    match ROWS.get(index) {
-        Some(row) => work.row = row.tasks,
-        None => work.row = [NO_TASK; COLUMNS],
-    }
-    0
 }
 
 /// The task in a column of the packet's row.

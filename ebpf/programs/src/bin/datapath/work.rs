@@ -1,6 +1,7 @@
 //! What a program knows about the packet in hand, in memory of its own because the kernel's stack is too small for it.
 
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
+use skep_ebpf_common::ranking::Ranking;
 use skep_ebpf_common::{ASKED, COLUMNS, FlowKey, FlowValue, FragmentKey, PublishedValue};
 use skep_ebpf_programs::mesh::Tally;
 use skep_ebpf_programs::pace::Pace;
@@ -41,6 +42,9 @@ pub struct Work<A> {
     pub fragment: FragmentKey,
     pub published: PublishedValue,
     pub row: [u16; COLUMNS],
+    /// Of `row.rs`: the best tasks of the row that is not the packet's, and a row that is being computed.
+    pub other_row: [u16; 2],
+    pub ranking: Ranking,
     pub network: u32,
     /// Not 0: packets of the network go through the tunnel, or (of a packet from another node) this one came through it.
     pub encrypted: u32,

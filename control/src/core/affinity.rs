@@ -1,0 +1,59 @@
+//! Whether all connections of one client to a service's published ports reach one task: reads the label `skep.ingress.affinity`. The
+//! gateway has that by default, because each of its tasks counts rate limits for itself. What the data plane does with it:
+//! `ebpf/programs/src/bin/datapath/row.rs`.
+
+use super::gateway;
+use super::state::ClusterState;
+use super::validate::invalid;
+use crate::model::*;
+
+/// Label of a service: `client` or `none`.
+pub const LABEL: &str = "skep.ingress.affinity";
+/// The level that a swarm needs for it: nodes of earlier versions would choose another task.
+const LEVEL: u32 = 4;
+
+fn parse(text: &str) -> Option<bool> {
+    match text {
+        "client" => Some(true),
+        "none" => Some(false),
+        _ => None,
+    }
+}
+
+/// Whether the client's address alone chooses the task. An invalid label from before the level is ignored.
+pub fn is_by_client(state: &ClusterState, spec: &ServiceSpec) -> bool {
+    let asked = spec.labels.get(LABEL).and_then(|text| parse(text));
+    state.level() >= LEVEL && asked.unwrap_or_else(|| gateway::is_gateway(spec))
+}
+
+/// The label's value, unless the service had it before.
+fn newly_asked<'a>(spec: &'a ServiceSpec, old: Option<&ServiceSpec>) -> Option<&'a str> {
+    let had = old.and_then(|old| old.labels.get(LABEL));
+    let asked = spec.labels.get(LABEL).filter(|text| Some(*text) != had);
+    asked.map(String::as_str)
+}
+
+/// The level that a change needs. `none` needs no level: it can be set before the gateway's default changes.
+pub fn needed(state: &ClusterState, change: &Change) -> u32 {
+    let asked = match change {
+        Change::CreateService(c) => newly_asked(&c.spec, None),
+        Change::UpdateService(c) if !c.rollback => {
+            newly_asked(&c.spec, state.services.get(&c.id).map(|old| &old.spec))
+        }
+        _ => None,
+    };
+    match asked {
+        Some(text) if parse(text) != Some(false) => LEVEL,
+        _ => 1,
+    }
+}
+
+/// Checks the label of a service. `old` is the spec that an update replaces.
+pub fn check(state: &ClusterState, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), Refused> {
+    match newly_asked(spec, old) {
+        Some(text) if state.level() >= LEVEL && parse(text).is_none() => Err(invalid(format!(
+            "invalid label {LABEL}={text}: expected client or none"
+        ))),
+        _ => Ok(()),
+    }
+}

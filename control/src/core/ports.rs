@@ -1,0 +1,45 @@
+//! How many ports the swarm can publish through the routing mesh. Refuses a service that asks for more than is left. A service always
+//! keeps as many ports as it has. Conflicts between ports: `core/apply/service.rs`.
+
+use super::state::ClusterState;
+use super::validate::refuse;
+use crate::model::*;
+
+/// The level that brought the limit.
+pub const LEVEL: u32 = 4;
+/// Ports of each protocol. Every node has room for them (`MAX_PUBLISHED` in `ebpf/common/src/tables.rs`). A node also reserves each of
+/// them, and must keep some of its 28,232 source ports (`net.ipv4.ip_local_port_range`) for its own connections.
+const MAX: usize = 20_000;
+
+fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
+    let in_mesh = ports.iter().filter(|p| p.publish_mode() == PublishMode::Ingress);
+    in_mesh.filter(|p| p.protocol() == protocol).count()
+}
+
+/// Checks that the nodes have room for the ports of a spec. `id`: the service that gets the spec, which need not exist yet.
+pub fn check_room(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<(), Refused> {
+    let Some(endpoint) = spec.endpoint.as_ref().filter(|_| state.level() >= LEVEL) else {
+        return Ok(());
+    };
+    for (protocol, name) in [(Protocol::Tcp, "TCP"), (Protocol::Udp, "UDP")] {
+        let asked = count(&endpoint.ports, protocol);
+        let had = state
+            .services
+            .get(id)
+            .map_or(0, |own| count(&own.ports, protocol));
+        if asked <= had {
+            continue;
+        }
+        let others = state.services.values().filter(|service| service.id != id);
+        let taken: usize = others.map(|service| count(&service.ports, protocol)).sum();
+        if taken + asked > MAX {
+            return Err(refuse(
+                Code::FailedPrecondition,
+                format!(
+                    "no room for {asked} published {name} ports: the limit of the swarm is {MAX}, and other services have {taken}. Publish fewer ports, or use mode=host"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! Sorts published ports into groups that share one list of tasks, and gives each port the keys under which clients find it. Leaves out
+//! what this version cannot serve: an unknown row algorithm, too many rows or tasks.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use skep_ebpf_common::{
+    Address, MAX_PUBLISHED_BY_HOST, PUBLISHED_V6, PublishedKey, TASK_DRAINING, TaskValue, published,
+};
+
+use crate::core::contents::address;
+use crate::core::rows::{self, Candidate};
+use crate::core::sockets::stand_ins;
+use crate::tables::{PublishedEntry, Tables};
+
+/// Why a port is not published as it should be.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+pub enum Refused {
+    #[error("row algorithm {0} is not known to this version")]
+    Algorithm(u32),
+    #[error("2^{0} rows are outside of 2^4 to 2^14")]
+    Rows(u8),
+    #[error("a service can have {} tasks at most", rows::MAX_TASKS)]
+    TooManyTasks,
+    #[error("no room is left in the table of ports")]
+    NoRoomForPort,
+    #[error("no room is left in the table of tasks: {0} of the service's tasks get connections")]
+    NoRoomForTasks(usize),
+}
+
+/// A port with one of its keys.
+pub type Keyed<'a> = (PublishedKey, &'a PublishedEntry);
+
+/// All that a table of rows is made from. Rows name tasks by their order, so both address families can use one table.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ranked {
+    pub candidates: Vec<Candidate>,
+    pub seed: u64,
+    pub rows_log2: u8,
+}
+
+/// The ports of one service in one address family.
+#[derive(Debug)]
+pub struct Group<'a> {
+    pub ports: Vec<Keyed<'a>>,
+    /// Sorted as rows count them.
+    pub tasks: Vec<TaskValue>,
+    pub ranked: Ranked,
+}
+
+/// The groups of all ports. Ports that are left out are added to `refused`.
+pub fn groups<'a>(tables: &'a Tables, refused: &mut Vec<(u16, String)>) -> Vec<Group<'a>> {
+    let mut ports = keyed(tables);
+    let mut of_host = 0;
+    ports.retain(|(_, entry)| {
+        let is_of_host = entry.flags & published::HOST != 0;
+        of_host += u32::from(is_of_host);
+        let checked = if is_of_host && of_host > MAX_PUBLISHED_BY_HOST {
+            Err(Refused::NoRoomForPort)
+        } else {
+            check(entry)
+        };
+        refused.extend(checked.err().map(|why| (entry.published_port, why.to_string())));
+        checked.is_ok()
+    });
+    let is_shared = |(_, one): &Keyed, (_, other): &Keyed| {
+        Arc::ptr_eq(&one.tasks, &other.tasks) && (one.seed, one.rows_log2) == (other.seed, other.rows_log2)
+    };
+    ports.chunk_by(is_shared).filter_map(group).collect()
+}
+
+fn group<'a>(ports: &[Keyed<'a>]) -> Option<Group<'a>> {
+    let (_, entry) = ports.first()?;
+    let tasks = entry.tasks.iter().map(|task| TaskValue {
+        task_hash: task.task_hash,
+        address: address(task.address),
+        node: task.node,
+        flags: if task.draining { TASK_DRAINING } else { 0 },
+    });
+    let mut tasks: Vec<TaskValue> = tasks.collect();
+    tasks.sort_unstable();
+    tasks.dedup_by_key(|task| task.task_hash);
+    let ranked = Ranked {
+        candidates: tasks.iter().map(Candidate::from).collect(),
+        seed: entry.seed,
+        rows_log2: entry.rows_log2,
+    };
+    Some(Group {
+        ports: ports.to_vec(),
+        tasks,
+        ranked,
+    })
+}
+
+/// All ports by the keys under which clients of both address families find them.
+pub fn keyed(tables: &Tables) -> Vec<Keyed<'_>> {
+    let stand_ins = stand_ins(&tables.ingress);
+    let v4 = tables
+        .published
+        .iter()
+        .flat_map(|entry| keyed_v4(entry, &stand_ins));
+    let v6 = tables.published_v6.iter().map(|entry| {
+        let key = PublishedKey {
+            address: Address::default(),
+            protocol: u16::from(entry.protocol.number()) | PUBLISHED_V6,
+            port_be: entry.published_port.to_be(),
+        };
+        (key, entry)
+    });
+    v4.chain(v6).collect()
+}
+
+/// Clients dial a port that names its address there; nodes' own sockets what stands for it.
+fn keyed_v4<'a>(
+    entry: &'a PublishedEntry,
+    stand_ins: &BTreeMap<IpAddr, Ipv4Addr>,
+) -> impl Iterator<Item = Keyed<'a>> + use<'a> {
+    let named = entry.ingress_address;
+    let stand_in = named.and_then(|named| stand_ins.get(&named));
+    let addresses = [
+        Some(named.map(address).unwrap_or_default()),
+        stand_in.map(|stand_in| address(IpAddr::V4(*stand_in))),
+    ];
+    addresses.into_iter().flatten().map(move |address| {
+        let key = PublishedKey {
+            address,
+            protocol: u16::from(entry.protocol.number()),
+            port_be: entry.published_port.to_be(),
+        };
+        (key, entry)
+    })
+}
+
+fn check(entry: &PublishedEntry) -> Result<(), Refused> {
+    if entry.algorithm != rows::ALGORITHM {
+        return Err(Refused::Algorithm(entry.algorithm));
+    }
+    if !rows::ROWS_LOG2.contains(&entry.rows_log2) {
+        return Err(Refused::Rows(entry.rows_log2));
+    }
+    if entry.tasks.len() > rows::MAX_TASKS {
+        return Err(Refused::TooManyTasks);
+    }
+    Ok(())
+}

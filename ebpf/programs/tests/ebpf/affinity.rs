@@ -1,0 +1,84 @@
+//! Tests ports whose clients each stay with one task: on all ports and through all nodes, and that open connections go on when that is
+//! switched on and off.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
+
+use skep_ebpf_loader::*;
+
+use crate::lab::{Lab, node_address};
+use crate::peers::*;
+use crate::second_chance::echo;
+
+/// More than a row names.
+const TASKS: u8 = 8;
+
+/// The number of the connection's task.
+fn task_of(mut stream: &TcpStream) -> u8 {
+    let mut task = [0];
+    stream.write_all(b"?").expect("send");
+    stream.read_exact(&mut task).expect("the connection goes on");
+    task[0]
+}
+
+/// Connections through both nodes to both ports, each with its task.
+fn connect(lab: &Lab) -> Vec<(TcpStream, u8)> {
+    let one = |number: u16| {
+        let to = (node_address(1 + u32::from(number % 2)), 8080 + number / 2 % 2);
+        let stream = TcpStream::connect_timeout(&to.into(), PATIENCE).expect("connect");
+        stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+        let task = task_of(&stream);
+        (stream, task)
+    };
+    lab.client.run(|| (0..40).map(one).collect())
+}
+
+fn tasks(connections: &[(TcpStream, u8)]) -> BTreeSet<u8> {
+    connections.iter().map(|(_, task)| *task).collect()
+}
+
+/// Tells the nodes one after the other. No connection may notice.
+fn switch(lab: &mut Lab, flags: u32, open: &[(TcpStream, u8)]) {
+    for entry in &mut lab.tables.published {
+        entry.flags = flags;
+    }
+    for node in 0..2 {
+        lab.sync_one(node);
+        for (stream, task) in open {
+            assert_eq!(task_of(stream), *task, "told up to node {node}");
+        }
+    }
+}
+
+#[test]
+fn a_client_stays_with_one_task_and_older_connections_go_on() {
+    let mut lab = Lab::new(2);
+    lab.network(INGRESS, "10.255.0.0/24", true);
+    let all = (0..TASKS).map(|at| (ingress(10 + at), 1 + u32::from(at % 2)));
+    for (address, node) in all.clone() {
+        let task = lab.container(node as usize - 1, &[(INGRESS, address)]);
+        echo(&lab, task);
+    }
+    lab.tables.published = [8080, 8081].map(|port| published(port, all.clone())).into();
+    lab.sync();
+    let mut open = connect(&lab);
+    assert!(tasks(&open).len() > 4);
+
+    switch(&mut lab, published::BY_CLIENT, &open);
+    let mut reached = BTreeSet::new();
+    for last in 101..107 {
+        let client = Ipv4Addr::new(192, 0, 2, last);
+        lab.client.ip(&format!("address add {client}/24 dev eth0"));
+        lab.client
+            .ip(&format!("route replace 192.0.2.0/30 dev eth0 src {client}"));
+        let connections = connect(&lab);
+        assert_eq!(tasks(&connections).len(), 1, "{client}");
+        reached.extend(tasks(&connections));
+        open.extend(connections);
+    }
+    assert!(reached.len() > 1, "clients are spread");
+
+    switch(&mut lab, 0, &open);
+    assert!(tasks(&connect(&lab)).len() > 4);
+}
