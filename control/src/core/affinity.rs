@@ -1,6 +1,6 @@
 //! Whether all connections of one client to a service's published ports reach one task: reads the label `skep.ingress.affinity`. The
-//! gateway has that by default, because each of its tasks counts rate limits for itself. What the data plane does with it:
-//! `ebpf/programs/src/bin/datapath/row.rs`.
+//! gateway has that by default, because each of its tasks counts rate limits for itself, unless proxies are in front of it. What
+//! the data plane does with it: `ebpf/programs/src/bin/datapath/row.rs`.
 
 use super::gateway;
 use super::state::ClusterState;
@@ -9,6 +9,8 @@ use crate::model::*;
 
 /// Label of a service: `client` or `none`.
 pub const LABEL: &str = "skep.ingress.affinity";
+/// Label of the gateway: the proxies in front of it.
+const PROXIES: &str = "skep.gateway.trusted-ips";
 /// The level that a swarm needs for it: nodes of earlier versions would choose another task.
 const LEVEL: u32 = 4;
 
@@ -20,10 +22,16 @@ fn parse(text: &str) -> Option<bool> {
     }
 }
 
+/// A proxy in front is one address for all its clients, and one gateway may be too small for them.
+fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
+    let mut labels = spec.labels.iter();
+    labels.any(|(key, value)| key.eq_ignore_ascii_case(PROXIES) && !value.trim().is_empty())
+}
+
 /// Whether the client's address alone chooses the task. An invalid label from before the level is ignored.
 pub fn is_by_client(state: &ClusterState, spec: &ServiceSpec) -> bool {
     let asked = spec.labels.get(LABEL).and_then(|text| parse(text));
-    state.level() >= LEVEL && asked.unwrap_or_else(|| gateway::is_gateway(spec))
+    state.level() >= LEVEL && asked.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))
 }
 
 /// The label's value, unless the service had it before.

@@ -75,7 +75,7 @@ fn check(replies: &[Reply]) -> Result<()> {
     Ok(())
 }
 
-/// From here on, the gateway has its default: all connections of the client reach one gateway.
+/// With the default of the gateway, all connections of the client reach one gateway.
 fn a_rate_limit_counts_once_for_all_nodes(stage: &Stage) -> Result<()> {
     check(&under_load(stage, || stage.spread(false))?)?;
     let labels = [
@@ -97,6 +97,7 @@ fn a_rate_limit_counts_once_for_all_nodes(stage: &Stage) -> Result<()> {
         let page = stage.ask(1 + number % 3, "http://login.example.com/", &[])?;
         passed += usize::from(page.status == 200);
     }
+    stage.spread(true)?;
     ensure!(passed == 3, "{passed} requests passed a limit of 3");
     stage.remove(&["login"])
 }

@@ -117,6 +117,13 @@ fn the_gateway_keeps_a_client_at_one_task_once_all_nodes_can() {
     assert_eq!(by_client(&world), [false, false]);
     raise(&mut world, 4);
     assert_eq!(by_client(&world), [true, false]);
+    for (affinity, is_by_client) in [(None, false), (Some("client"), true)] {
+        let mut behind = spec("gateway", 80, affinity);
+        let proxies = ("skep.gateway.trusted-ips".to_string(), "10.0.0.0/8".to_string());
+        behind.labels.extend([proxies]);
+        change(&mut world, behind).unwrap();
+        assert_eq!(by_client(&world), [is_by_client, false]);
+    }
     change(&mut world, spec("gateway", 80, Some("none"))).unwrap();
     change(&mut world, spec("web", 81, Some("client"))).unwrap();
     assert_eq!(by_client(&world), [false, true]);
