@@ -10,6 +10,7 @@
 //! try as well.
 
 use crate::Address;
+use crate::state::TCP;
 
 /// `FlowKey::kind`: a service's VIP; `server` is the VIP and the port dialed.
 pub const FLOW_VIP: u8 = 1;
@@ -29,12 +30,43 @@ pub struct FlowKey {
     pub server_port_be: u16,
 }
 
-/// `forward`/`reverse` bit: a packet that is not a SYN was seen. In `reverse`: the task answered.
+/// `forward`/`reverse` bit: the client has finished the handshake, or sent a datagram. In `reverse`: the task answered.
 pub const SEEN: u8 = 1;
 /// `forward`/`reverse` bit: this side closed.
 pub const FIN: u8 = 2;
 /// `forward`/`reverse` bit: this side reset.
 pub const RST: u8 = 4;
+/// `reverse` bit: `FlowValue::sequence` is set. Flows of earlier versions lack it.
+pub const NUMBERED: u8 = 8;
+/// `forward` bit: a FIN or reset had a wrong sequence number. From then on only the exact number counts.
+pub const WARY: u8 = 16;
+/// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.
+pub const DOUBTED: u8 = 32;
+
+/// Flows that are not established, are over, or wait for room are in tables where the oldest gives way. Each kind of flow has its
+/// own, so that a flood of one kind evicts no flow of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HalfOpen {
+    /// TCP to published ports.
+    Connections,
+    /// UDP to published ports.
+    Datagrams,
+    /// From containers to virtual IPs.
+    Inside,
+}
+
+impl HalfOpen {
+    #[inline(always)]
+    pub const fn of(kind: u8, protocol: u8) -> Self {
+        if kind == FLOW_VIP {
+            Self::Inside
+        } else if protocol == TCP {
+            Self::Connections
+        } else {
+            Self::Datagrams
+        }
+    }
+}
 
 /// `FlowValue::origin`: the client came in by an uplink of the return node.
 pub const ORIGIN_UPLINK: u8 = 1;
@@ -57,7 +89,7 @@ pub struct FlowValue {
     pub task: Address,
     pub dialed_port_be: u16,
     pub task_port_be: u16,
-    /// Each direction writes its own byte, so that two CPUs never undo each other's bits.
+    /// Each direction has its own byte, so that two CPUs do not undo each other's bits.
     pub forward: u8,
     pub reverse: u8,
     pub origin: u8,
@@ -70,8 +102,9 @@ pub struct FlowValue {
     /// The client's own port where another one stands for it in the key; 0: the key has it.
     pub client_port_be: u16,
     pub pad: u16,
-    /// TCP: sequence number of the packet with which the task closed its side.
-    pub closed_at: u32,
+    /// TCP. During the handshake: what the client must acknowledge. Then: about what the task expects from the client next. Once the
+    /// task has closed its side: the sequence number of that packet.
+    pub sequence: u32,
 }
 
 /// Ports of a fragmented datagram, from its first fragment.

@@ -1,6 +1,9 @@
 //! When a TCP or UDP flow counts as established or closed, and after how long an idle flow is forgotten.
+//!
+//! Anybody can send a packet in the name of a client from outside, so such a packet counts only if it has a number that a stranger
+//! does not know. A task's packets always count: its node has checked the sender.
 
-use crate::{FIN, FLOW_ELSEWHERE, FlowValue, RST, SEEN};
+use crate::{DOUBTED, FIN, FLOW_ELSEWHERE, FlowValue, NUMBERED, RST, SEEN, WARY};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -8,23 +11,122 @@ pub const TCP_SYN: u8 = 2;
 pub const TCP_RST: u8 = 4;
 pub const TCP_ACK: u8 = 16;
 
-/// Bits after one more packet in a direction.
+/// `FlowValue::sequence` follows the client's data in steps of so many bytes, so that few packets write to the flow.
+const STEP: u32 = 1 << 16;
+/// A client's FIN or reset may be so far ahead of `FlowValue::sequence`: one step, and data that the task has not acknowledged yet.
+const AHEAD: u32 = 1 << 18;
+
+/// What the state of a flow depends on in a TCP packet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Segment {
+    pub flags: u8,
+    pub has_data: bool,
+    pub sequence: u32,
+    pub acknowledged: u32,
+}
+
+/// Whether a packet with these flags can begin or end a connection.
 #[inline(always)]
-pub const fn advance(bits: u8, protocol: u8, tcp_flags: u8) -> u8 {
-    if protocol != TCP {
-        return bits | SEEN;
+pub const fn is_control(tcp_flags: u8) -> bool {
+    tcp_flags & (TCP_SYN | TCP_FIN | TCP_RST) != 0
+}
+
+/// Notes a packet of the client. `is_genuine`: nobody else can have sent it. Returns whether it finishes the handshake.
+///
+/// A FIN or reset with a wrong number makes the flow wary: from then on only the exact number counts, so that a stranger has one
+/// guess, however many packets follow.
+#[inline(always)]
+pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_genuine: bool) -> bool {
+    if segment.flags & TCP_SYN != 0 {
+        return false;
     }
-    let mut bits = bits;
-    if tcp_flags & (TCP_SYN | TCP_ACK) != TCP_SYN {
-        bits |= SEEN;
+    let resets = segment.flags & TCP_RST != 0;
+    let end = if resets { RST } else { closes(segment) };
+    if is_established(flow) {
+        if end == 0 {
+            return false;
+        }
+        if is_genuine || is_expected(flow, segment.sequence) {
+            flow.forward |= end;
+        } else {
+            flow.forward |= if resets { WARY | DOUBTED } else { WARY };
+        }
+        return false;
     }
-    if tcp_flags & TCP_FIN != 0 {
-        bits |= FIN;
+    if resets {
+        flow.forward |= RST;
+        return false;
     }
-    if tcp_flags & TCP_RST != 0 {
-        bits |= RST;
+    // An earlier version noted no number with the task's answer.
+    let hears = flow.reverse & NUMBERED == 0 || segment.acknowledged == flow.sequence;
+    if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !hears {
+        return false;
     }
-    bits
+    // A reset before this packet was forged, or was the task's answer to a forged packet.
+    flow.forward = SEEN | end;
+    flow.reverse &= !RST;
+    flow.sequence = segment.sequence;
+    true
+}
+
+#[inline(always)]
+const fn closes(segment: &Segment) -> u8 {
+    if segment.flags & TCP_FIN != 0 { FIN } else { 0 }
+}
+
+/// Whether the task expects this sequence number from its client, as far as the flow knows.
+#[inline(always)]
+const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
+    // The flow has another number now, and only minutes to live.
+    if flow.reverse & FIN != 0 {
+        return true;
+    }
+    let allowed = if flow.forward & WARY != 0 { 1 } else { AHEAD };
+    flow.reverse & NUMBERED != 0 && sequence.wrapping_sub(flow.sequence) < allowed
+}
+
+/// Whether [`from_task`] has to see a packet of an established flow that neither begins nor ends it.
+#[inline(always)]
+pub const fn is_news(flow: &FlowValue, acknowledged: u32) -> bool {
+    (flow.forward | flow.reverse) & (RST | WARY) != 0 || acknowledged.wrapping_sub(flow.sequence) >= STEP
+}
+
+/// Notes a packet of the task. Each but a reset shows that the task still has the connection, whatever resets came before.
+#[inline(always)]
+pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
+    if segment.flags & TCP_RST != 0 {
+        flow.reverse |= RST;
+        return;
+    }
+    if segment.flags & TCP_ACK == 0 {
+        return;
+    }
+    if segment.flags & TCP_SYN != 0 {
+        // The flow may be left from an earlier connection whose end was not seen.
+        flow.forward = 0;
+        flow.reverse = SEEN | NUMBERED;
+        flow.sequence = segment.sequence.wrapping_add(1);
+        return;
+    }
+    // A task sends data only to a client whose handshake it has accepted, such as one that answered an earlier SYN cookie.
+    if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
+        return;
+    }
+    let forward = flow.forward & !(RST | DOUBTED) | SEEN;
+    let reverse = flow.reverse & !RST | SEEN | NUMBERED | closes(segment);
+    let is_changed = forward != flow.forward || reverse != flow.reverse;
+    if closes(segment) != 0 {
+        flow.sequence = segment.sequence;
+    } else if reverse & FIN == 0 && (is_changed || is_news(flow, segment.acknowledged)) {
+        flow.sequence = segment.acknowledged;
+    }
+    // Packets of the client may change `forward` on another CPU at this moment.
+    if forward != flow.forward {
+        flow.forward = forward;
+    }
+    if reverse != flow.reverse {
+        flow.reverse = reverse;
+    }
 }
 
 /// Nothing more is to be expected of it; a SYN with the same tuple is a new flow.
@@ -41,23 +143,33 @@ const LAST: u32 = 1 << 20;
 /// it acknowledges what this task said last, or somewhat less. `acknowledged`: its TCP acknowledgement number.
 #[inline(always)]
 pub const fn still_hears(value: &FlowValue, acknowledged: u32) -> bool {
-    value.reverse & FIN != 0 && value.closed_at.wrapping_add(LAST).wrapping_sub(acknowledged) < BEHIND + LAST
+    value.reverse & FIN != 0 && value.sequence.wrapping_add(LAST).wrapping_sub(acknowledged) < BEHIND + LAST
 }
 
-/// Both sides have spoken, and the client once more: worth a place that nothing can evict it from.
+/// TCP: the handshake is finished. UDP: the task has answered.
 #[inline(always)]
 pub const fn is_established(value: &FlowValue) -> bool {
     value.reverse & SEEN != 0 && value.forward & SEEN != 0
 }
 
+/// Whether the flow belongs into the table of established flows, where floods cannot evict it.
+#[inline(always)]
+pub const fn is_open(value: &FlowValue) -> bool {
+    is_established(value) && !is_over(value)
+}
+
 /// Idle seconds after which a flow is forgotten. UDP as nf_conntrack (30 and 120), TCP longer than any application's
 /// patience: IPVS' 900 s break idle database connections.
 pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
+    let either = value.forward | value.reverse;
     match protocol {
-        TCP if (value.forward | value.reverse) & RST != 0 => 10,
+        TCP if either & RST != 0 => 10,
         // As long as the task may wait for its last packets (TIME_WAIT): another flow of the client gets another port meanwhile.
         TCP if is_over(value) => 60,
         TCP if !is_established(value) => 30,
+        TCP if either & FIN != 0 => 300,
+        // A task does not answer a reset outside of its window, so the flow must outlive the two hours of TCP's keepalive.
+        TCP if either & DOUBTED != 0 => 3 * 3600,
         TCP => 24 * 3600,
         _ if value.reverse & SEEN != 0 || value.flags & FLOW_ELSEWHERE != 0 => 120,
         _ => 30,
@@ -65,75 +177,4 @@ pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn value(forward: u8, reverse: u8) -> FlowValue {
-        FlowValue {
-            forward,
-            reverse,
-            ..FlowValue::default()
-        }
-    }
-
-    #[test]
-    fn a_handshake_establishes() {
-        let mut flow = value(advance(0, TCP, TCP_SYN), 0);
-        assert!(!is_established(&flow));
-        flow.reverse = advance(flow.reverse, TCP, TCP_SYN | TCP_ACK);
-        assert!(
-            !is_established(&flow),
-            "the client has not shown that it is there"
-        );
-        flow.forward = advance(flow.forward, TCP, TCP_ACK);
-        assert!(is_established(&flow));
-        assert_eq!(lifetime_s(TCP, &flow), 86_400);
-    }
-
-    #[test]
-    fn closing_needs_both_sides_or_a_reset() {
-        let mut flow = value(SEEN, SEEN);
-        flow.forward = advance(flow.forward, TCP, TCP_FIN | TCP_ACK);
-        assert!(!is_over(&flow));
-        flow.reverse = advance(flow.reverse, TCP, TCP_FIN | TCP_ACK);
-        assert!(is_over(&flow));
-        assert!(is_over(&value(SEEN, advance(SEEN, TCP, TCP_RST))));
-        assert_eq!(lifetime_s(TCP, &flow), 60);
-        flow.reverse = advance(flow.reverse, TCP, TCP_RST);
-        assert_eq!(lifetime_s(TCP, &flow), 10);
-    }
-
-    #[test]
-    fn the_last_acknowledgement_is_told_from_another_connections() {
-        let closed = |closed_at| FlowValue {
-            closed_at,
-            ..value(SEEN | FIN, SEEN | FIN)
-        };
-        for (closed_at, acknowledged, is_its) in [
-            (1000, 1001, true),
-            (1000, 1000 + 64_000, true),
-            (u32::MAX, 0, true),
-            // The client has not yet read all that was said.
-            (1000, 1000_u32.wrapping_sub(6_000_000), true),
-            (1000, 500_000_000, false),
-            (500_000_000, 1000, false),
-        ] {
-            let flow = closed(closed_at);
-            assert_eq!(
-                still_hears(&flow, acknowledged),
-                is_its,
-                "{closed_at} {acknowledged}"
-            );
-        }
-        assert!(
-            !still_hears(&value(SEEN, SEEN | RST), 1),
-            "the task closed nothing"
-        );
-    }
-
-    #[test]
-    fn udp_lives_longer_once_answered() {
-        assert_eq!(lifetime_s(17, &value(SEEN, 0)), 30);
-        assert_eq!(lifetime_s(17, &value(SEEN, SEEN)), 120);
-    }
-}
+mod tests;

@@ -28,7 +28,7 @@ pub const FOREIGN_LENGTH: usize = 72;
 
 /// Value of `MARKS`: the node is gone, and its flows with it.
 pub const MARK_GONE: u32 = 1;
-/// Value of `MARKS`: its agent is away, its kernel is not. Nothing new goes there; what it has goes on.
+/// Value of `MARKS`: its agent is away, its kernel is not. It is the second choice for new flows; what it has goes on.
 pub const MARK_SILENT: u32 = 2;
 /// Connections that were opened while a node was marked, and went elsewhere, are told from its old ones for so many seconds after:
 /// as long as it remembers connections that are over. Larger values of `MARKS` are the second of CLOCK_MONOTONIC when this ends.

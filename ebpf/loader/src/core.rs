@@ -1,10 +1,11 @@
 //! The pure half of the loader. `contents` fills the maps, `rows` ranks the tasks of published ports, `sizes` says how many
-//! flows fit, `sockets` lists the addresses on which a node's own processes find published ports. `regions` and `diff` help
-//! to write the maps.
+//! flows fit and `room` which give way, `sockets` lists the addresses on which a node's own processes find published ports.
+//! `regions` and `diff` help to write the maps.
 
 pub mod contents;
 pub mod diff;
 pub mod regions;
+pub mod room;
 pub mod rows;
 pub mod sizes;
 pub mod sockets;

@@ -267,6 +267,10 @@ pub struct TableUsage {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FlowReport {
     pub established: u64,
+    /// Room for established flows.
+    pub limit: u32,
     pub half_open: u64,
     pub expired: u64,
+    /// Established flows that gave way, because the table was full.
+    pub evicted: u64,
 }

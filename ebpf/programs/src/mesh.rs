@@ -1,6 +1,6 @@
 //! Chooses the task for a packet to a published port: a known connection stays with its task, and a new one gets the best
-//! task that is alive and not draining. Also how often nodes may pass a packet on. Sending and translating it:
-//! `bin/datapath/mesh.rs`.
+//! task that is alive and not draining, or else one on a node whose agent is away. Also how often nodes may pass a packet on.
+//! Sending and translating it: `bin/datapath/mesh.rs`.
 
 use skep_ebpf_common::{ASKED, COLUMNS};
 
@@ -157,6 +157,28 @@ pub fn choose<R: Ranks>(ranks: &mut R, hop: u8, opening: Opening) -> Choice {
         _ if tally.get(OCCUPIED) != 0 => Choice::Collision,
         _ => Choice::Nobody,
     }
+}
+
+/// For a new connection that [`choose`] found no task for: the best task on a node whose agent is away while its kernel answers
+/// (`is_silent`). The task most likely runs, but nobody would tell if it had ended.
+#[inline(always)]
+pub fn second_choice<R: Ranks>(
+    ranks: &mut R,
+    hop: u8,
+    is_silent: impl Fn(&R, usize) -> bool,
+) -> Option<usize> {
+    if hop >= MAX_HOPS {
+        return None;
+    }
+    for column in 0..COLUMNS {
+        let may = ranks
+            .rank(column)
+            .is_some_and(|rank| !rank.local && !rank.draining);
+        if may && is_silent(ranks, column) && (hop == 0 || !ranks.asked(column)) {
+            return Some(column);
+        }
+    }
+    None
 }
 
 /// Everybody was asked, so it is a new flow, for the first rank.

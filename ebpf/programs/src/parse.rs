@@ -1,6 +1,7 @@
 //! Reads the headers of a packet: Ethernet, ARP, ports, TCP flags, and the packet that an ICMP error is about. Decides which
 //! packets can open a connection. IP headers and fragments: `family/ipv4.rs`, `family/ipv6.rs`.
 
+use skep_ebpf_common::state::Segment;
 pub use skep_ebpf_common::state::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN};
 
 use crate::family::Ip;
@@ -113,6 +114,18 @@ impl<A: Ip> Headers<A> {
             TCP => self.tcp_flags & (TCP_SYN | TCP_ACK) == TCP_SYN && self.form != FORM_ERROR,
             UDP => self.form != FORM_ERROR,
             _ => false,
+        }
+    }
+
+    /// What a TCP packet means for the state of its flow.
+    #[inline(always)]
+    pub fn segment(&self) -> Segment {
+        let headers = usize::from(self.l4) + usize::from(self.l4_header);
+        Segment {
+            flags: self.tcp_flags,
+            has_data: L3 + usize::from(self.length) > headers,
+            sequence: self.sequence,
+            acknowledged: self.acknowledged,
         }
     }
 

@@ -62,7 +62,8 @@ impl Liveness {
         Ok(())
     }
 
-    /// The agent of a node does not answer, but its kernel does: nothing new goes there, and what is there goes on.
+    /// The agent of a node does not answer, but its kernel does: its tasks get new flows only if no other task can, and
+    /// their old flows go on.
     ///
     /// # Errors
     /// When the map cannot be written.

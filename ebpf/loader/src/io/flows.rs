@@ -3,19 +3,20 @@
 
 use std::path::Path;
 
-use skep_ebpf_common::state::is_over;
-use skep_ebpf_common::{FlowKey, FlowValue, LAYOUT};
+use skep_ebpf_common::state::is_open;
+use skep_ebpf_common::{FlowKey, FlowValue, HalfOpen, LAYOUT};
 
 use crate::io::raw_map::{Added, RawMap, RawMapError, bytes, from_bytes};
 use crate::tables::TableUsage;
 
 pub const ESTABLISHED: &str = "FLOWS";
-pub const HALF_OPEN: &str = "HALF_OPEN";
+/// In the order of [`HalfOpen`].
+pub const HALF_OPEN: [&str; 3] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP"];
 /// Layouts whose entries mean the same, byte for byte. A layout with other flows gets a converter in [`take`], and one in
 /// `flows::adopt` of the programs.
 const ALIKE: std::ops::RangeInclusive<u32> = 1..=LAYOUT;
 
-/// One of the two tables.
+/// One of the tables.
 #[derive(Debug)]
 pub struct FlowTable {
     map: RawMap,
@@ -33,17 +34,35 @@ impl FlowTable {
             .walk(|key, value| each(from_bytes(key), from_bytes(value)))
     }
 
+    fn get(&self, key: &FlowKey) -> Result<Option<FlowValue>, RawMapError> {
+        let mut value = [0; size_of::<FlowValue>()];
+        let is_there = self.map.get(bytes(key), &mut value)?;
+        Ok(is_there.then(|| from_bytes(&value)))
+    }
+
     /// Forgets a flow if it is still what `condition` asks for: it may have been opened anew since it was read.
     pub fn remove_if(
         &self,
         key: &FlowKey,
         condition: impl FnOnce(&FlowValue) -> bool,
     ) -> Result<bool, RawMapError> {
-        let mut value = [0; size_of::<FlowValue>()];
-        if !self.map.get(bytes(key), &mut value)? || !condition(&from_bytes(&value)) {
+        if !self.get(key)?.is_some_and(|value| condition(&value)) {
             return Ok(false);
         }
         self.map.remove(bytes(key))
+    }
+
+    /// Moves a flow to the table of established flows, if it is still open and there is room. Returns whether it moved.
+    pub fn promote(&self, key: &FlowKey, established: &Self) -> Result<bool, RawMapError> {
+        let Some(value) = self.get(key)?.filter(is_open) else {
+            return Ok(false);
+        };
+        let added = established.map.add(bytes(key), bytes(&value))?;
+        Ok(added == Added::Yes && self.map.remove(bytes(key))?)
+    }
+
+    pub fn limit(&self) -> u32 {
+        self.map.max_entries()
     }
 
     /// How full it is, by counting.
@@ -55,6 +74,39 @@ impl FlowTable {
             limit: self.map.max_entries(),
             bytes: self.map.memory()?,
         })
+    }
+}
+
+/// The tables of half-open flows.
+#[derive(Debug)]
+pub struct HalfOpenTables(pub [FlowTable; 3]);
+
+impl HalfOpenTables {
+    pub fn open(pins: &Path) -> Result<Self, RawMapError> {
+        let [connections, datagrams, inside] = HALF_OPEN.map(|name| FlowTable::open(pins, name));
+        Ok(Self([connections?, datagrams?, inside?]))
+    }
+
+    /// The table for this flow.
+    pub fn of(&self, key: &FlowKey) -> &FlowTable {
+        &self.0[HalfOpen::of(key.kind, key.protocol) as usize]
+    }
+}
+
+/// When the programs last found no room for an established flow.
+#[derive(Debug)]
+pub struct Pressure(RawMap);
+
+impl Pressure {
+    pub fn open(pins: &Path) -> Result<Self, RawMapError> {
+        RawMap::open(&pins.join("PRESSURE"), size_of::<u32>(), size_of::<u32>()).map(Self)
+    }
+
+    /// The second of CLOCK_MONOTONIC; 0: never.
+    pub fn last_s(&self) -> Result<u32, RawMapError> {
+        let mut second = [0; size_of::<u32>()];
+        self.0.get(bytes(&0_u32), &mut second)?;
+        Ok(u32::from_ne_bytes(second))
     }
 }
 
@@ -74,13 +126,16 @@ pub struct Taken {
 }
 
 /// Copies the flows of another layout's directory. What is here already is newer and stays.
-pub fn take(from: &Path, established: &FlowTable, half_open: &FlowTable) -> Result<Taken, RawMapError> {
+pub fn take(from: &Path, established: &FlowTable, half_open: &HalfOpenTables) -> Result<Taken, RawMapError> {
     let mut taken = Taken::default();
-    for name in [ESTABLISHED, HALF_OPEN] {
+    // Up to layout 6, there was only one table of half-open flows.
+    let others = HALF_OPEN.into_iter().filter(|name| from.join(name).exists());
+    for name in [ESTABLISHED].into_iter().chain(others) {
         let mut flows: Vec<(FlowKey, FlowValue)> = Vec::new();
         FlowTable::open(from, name)?.walk(|key, value| flows.push((key, value)))?;
         for (key, value) in &flows {
-            let (key, lasting) = (bytes(key), name == ESTABLISHED && !is_over(value));
+            let half_open = half_open.of(key);
+            let (key, lasting) = (bytes(key), name == ESTABLISHED && is_open(value));
             let mut added = Added::Full;
             if lasting {
                 added = established.map.add(key, bytes(value))?;

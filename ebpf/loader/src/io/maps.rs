@@ -152,6 +152,8 @@ const SIZES: &[(&str, usize, usize)] = &[
     size::<u32, TaskValue>("TASKS"),
     size::<FlowKey, FlowValue>("FLOWS"),
     size::<FlowKey, FlowValue>("HALF_OPEN"),
+    size::<FlowKey, FlowValue>("HALF_OPEN_UDP"),
+    size::<FlowKey, FlowValue>("HALF_OPEN_VIP"),
     size::<u32, u32>("GATE"),
     size::<u32, u32>("PRESSURE"),
     size::<u32, u32>("OWN_PORTS"),

@@ -11,6 +11,7 @@ use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
 
 use crate::core::sizes::{half_open_flows, samples};
 use crate::io::attach::Program;
+use crate::io::flows::HALF_OPEN;
 use crate::io::netns::{self, CookieError};
 use crate::io::whole;
 
@@ -18,11 +19,9 @@ use crate::io::whole;
 pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT"));
 
 /// Maps that stand for those of another layout, and the names of these.
-const BEFORE: [(&str, &str); 3] = [
-    ("FLOWS_BEFORE", "FLOWS"),
-    ("HALF_OPEN_BEFORE", "HALF_OPEN"),
-    ("FRAGMENTS_BEFORE", "FRAGMENTS"),
-];
+const BEFORE: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
+/// The maps that stand for its tables of half-open flows, in the order of [`HALF_OPEN`].
+const HALF_OPEN_BEFORE: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFORE"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
@@ -72,6 +71,8 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
         .default_map_pin_directory(source.pins)
         .map_max_entries("FLOWS", source.max_flows)
         .map_max_entries("HALF_OPEN", half_open)
+        .map_max_entries("HALF_OPEN_UDP", half_open_flows(source.max_flows / 2))
+        .map_max_entries("HALF_OPEN_VIP", half_open_flows(source.max_flows / 2))
         .map_max_entries("SAMPLES", samples(processors))
         .override_global("HALF_OPEN_FLOWS", &half_open, true)
         .override_global("GATED", &gated, true)
@@ -94,6 +95,11 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     if let Some(before) = source.flows_of {
         for (map, old) in BEFORE {
             loader.map_pin_path(map, before.join(old));
+        }
+        for (map, old) in HALF_OPEN_BEFORE.into_iter().zip(HALF_OPEN) {
+            // Up to layout 6, one table had all kinds.
+            let own = Some(before.join(old)).filter(|path| path.exists());
+            loader.map_pin_path(map, own.unwrap_or_else(|| before.join(HALF_OPEN[0])));
         }
     }
     let mut object = loader.load(source.object).map_err(ObjectError::Load)?;

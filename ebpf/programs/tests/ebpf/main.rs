@@ -6,6 +6,7 @@ mod attacks;
 mod cases;
 mod encrypted;
 mod figures;
+mod forgery;
 mod ingress;
 mod ingress_cases;
 mod ipv6;

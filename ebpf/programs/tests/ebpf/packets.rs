@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 pub const ICMP: u8 = 1;
+pub const FIN: u8 = 1;
 pub const SYN: u8 = 2;
 pub const RST: u8 = 4;
 pub const ACK: u8 = 16;
@@ -55,7 +56,8 @@ impl Frame {
         let mut l4 = match self.protocol {
             TCP => {
                 let mut h = vec![0; 20];
-                h[4..12].copy_from_slice(&[0, 0, 0, 100, 0, 0, 0, 200]);
+                // Each segment acknowledges the SYN of any other.
+                h[4..12].copy_from_slice(&[0, 0, 0, 100, 0, 0, 0, 101]);
                 h[12] = 0x50;
                 h[13] = self.flags;
                 h

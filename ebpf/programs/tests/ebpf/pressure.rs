@@ -1,5 +1,5 @@
-//! Tests the flow tables when they are full or flooded: open connections go on, new ones are refused or must send their SYN
-//! twice. Also how long idle flows live and how much memory a flow takes. A flood over the wire: `syn_flood.rs`.
+//! Tests the flow tables when they are full or flooded: open connections go on, those of the greediest client give way, new ones
+//! get in or must send their SYN twice. Also how long idle flows live and how much memory a flow takes. A flood over the wire: `syn_flood.rs`.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -37,11 +37,6 @@ pub fn open(lab: &Lab, listener: &TcpListener) -> std::io::Result<Pair> {
         .run(|| TcpStream::connect_timeout(&(node_address(1), PORT).into(), PATIENCE))?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(b"hello")?;
-    // The reset of a connection that finds the table full follows its handshake at once.
-    std::thread::sleep(Duration::from_millis(2));
-    if let Some(error) = stream.take_error()? {
-        return Err(error);
-    }
     let (mut served, _) = listener.accept()?;
     served.set_read_timeout(Some(PATIENCE))?;
     served.read_exact(&mut [0; 5])?;
@@ -106,45 +101,62 @@ pub fn connect_beside(client: &Space) -> (usize, Vec<TcpStream>) {
 }
 
 #[test]
-fn established_flows_live_at_twice_the_limit_and_new_ones_are_refused() {
+fn a_client_that_fills_the_table_loses_its_own_flows_and_nobody_is_refused() {
     const LIMIT: usize = 128;
+    const MORE: usize = 16;
     let mut lab = lab(LIMIT as u32);
     let listener = lab.containers[0]
         .space
         .run(|| TcpListener::bind("0.0.0.0:80"))
         .expect("listen");
-    let mut pairs: Vec<Pair> = (0..LIMIT)
-        .map(|at| open(&lab, &listener).unwrap_or_else(|error| panic!("{at}: {error}")))
-        .collect();
-    let usage = lab.nodes[0].with(|d| d.flow_tables()?.usage()).expect("usage");
+    let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
+    let now = || Datapath::now().expect("a clock");
+    let many = |count: usize, source: &str| -> Vec<Pair> {
+        let node = node_address(1);
+        lab.client.ip(&format!("address replace {source}/24 dev eth0"));
+        lab.client
+            .ip(&format!("route replace {node}/32 dev eth0 src {source}"));
+        (0..count)
+            .map(|at| open(&lab, &listener).unwrap_or_else(|error| panic!("{at}: {error}")))
+            .collect()
+    };
+    let mut modest = many(8, "192.0.2.101");
+    let mut greedy = many(LIMIT - 16, "192.0.2.102");
+    assert_eq!(tables.collect(now()).expect("collect").evicted, 0, "not full yet");
+    greedy.extend(many(8, "192.0.2.102"));
+    assert!(!tables.is_pressed(now()).expect("pressure"));
+
+    let mut late = many(MORE, "192.0.2.103");
+    let asked = now();
+    all_live(&mut late);
+    assert!(tables.is_pressed(asked).expect("pressure"));
+    let report = tables.collect(now()).expect("collect");
+    let evicted = MORE + LIMIT / 16;
     assert_eq!(
-        (usage.established.used, usage.established.limit),
-        (LIMIT as u64, LIMIT as u32)
+        (report.evicted, report.established, report.half_open),
+        (evicted as u64, (LIMIT - LIMIT / 16) as u64, 0)
     );
-    for at in 0..LIMIT {
-        let begin = Datapath::now().expect("a clock");
-        let refused = lab.client.run(|| {
-            let mut stream = TcpStream::connect_timeout(&(node_address(1), PORT).into(), PATIENCE)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
-            stream.read(&mut [0; 1])
-        });
-        let took = Datapath::now().expect("a clock") - begin;
-        assert!(refused.is_err(), "{at} got a place: {refused:?}");
-        assert!(took < Duration::from_millis(500), "{at} was told after {took:?}");
+    all_live(&mut modest);
+    all_live(&mut late);
+    let resets = greedy.iter().filter(|pair| is_reset(pair));
+    assert_eq!(resets.count(), evicted);
+}
+
+/// Sends on a connection. Either the task hears it, or the node answers with a reset.
+fn is_reset(pair: &Pair) -> bool {
+    let (mut stream, served) = (&pair.0, &pair.1);
+    stream.write_all(b"ping").expect("send");
+    served.set_nonblocking(true).expect("no waiting");
+    for _ in 0..PATIENCE.as_millis() {
+        if served.peek(&mut [0; 1]).is_ok() {
+            return false;
+        }
+        if stream.take_error().expect("a socket").is_some() {
+            return true;
+        }
+        std::thread::sleep(Duration::from_millis(1));
     }
-    assert!(lab.nodes[0].drops(DropReason::FlowTableFull) >= LIMIT as u64);
-    all_live(&mut pairs);
-    // Closed ones make room without waiting for the collector.
-    pairs.truncate(LIMIT / 2);
-    std::thread::sleep(Duration::from_secs(2));
-    // What the refused ones left in the listener's queue.
-    listener.set_nonblocking(true).expect("no waiting");
-    while listener.accept().is_ok() {}
-    listener.set_nonblocking(false).expect("waiting");
-    for at in 0..LIMIT / 2 {
-        pairs.push(open(&lab, &listener).unwrap_or_else(|error| panic!("{at} after closing: {error}")));
-    }
-    all_live(&mut pairs);
+    panic!("neither heard nor reset");
 }
 
 /// The first packets of as many clients as there are calls.
@@ -272,7 +284,8 @@ fn idle_flows_live_as_long_as_their_state_says() {
     let mut lab = lab(8192);
     let now_s = Datapath::now().expect("a clock").as_secs();
     let stamp = now_s as u32;
-    write(&lab, "FLOWS", [flow(1, SEEN, SEEN, stamp)]);
+    let half_closed = flow(6, SEEN, SEEN | FIN, stamp);
+    write(&lab, "FLOWS", [flow(1, SEEN, SEEN, stamp), half_closed]);
     let udp = |number, reverse| {
         let (key, value) = flow(number, SEEN, reverse, stamp);
         (FlowKey { protocol: 17, ..key }, value)
@@ -280,21 +293,17 @@ fn idle_flows_live_as_long_as_their_state_says() {
     write(
         &lab,
         "HALF_OPEN",
-        [
-            flow(2, 0, SEEN, stamp),
-            flow(3, SEEN | FIN, SEEN | FIN, stamp),
-            udp(4, 0),
-            udp(5, SEEN),
-        ],
+        [flow(2, 0, SEEN, stamp), flow(3, SEEN | FIN, SEEN | FIN, stamp)],
     );
+    write(&lab, "HALF_OPEN_UDP", [udp(4, 0), udp(5, SEEN)]);
     let tables = lab.nodes[0].with(|d| d.flow_tables()).expect("tables");
     // When, then how many are left of established and of half-open ones.
     for (later_s, established, half_open) in [
-        (0, 1, 4),
-        (31, 1, 2),
-        (61, 1, 1),
-        (121, 1, 0),
-        (900, 1, 0),
+        (0, 2, 4),
+        (31, 2, 2),
+        (61, 2, 1),
+        (121, 2, 0),
+        (301, 1, 0),
         (24 * HOUR - 1, 1, 0),
         (24 * HOUR + 1, 0, 0),
     ] {
@@ -343,14 +352,15 @@ fn a_flow_costs_as_many_bytes_as_the_sizes_say() {
     let counted = Datapath::now().expect("a clock");
     let report = tables.collect(now).expect("collect");
     let kept = Datapath::now().expect("a clock");
-    assert_eq!((report.established, report.expired), (u64::from(count), 0));
+    let left = u64::from(count - count / 16);
+    assert_eq!((report.established, report.expired), (left, 0));
     let report = tables
         .collect(now + Duration::from_secs(25 * 3600))
         .expect("collect");
     let emptied = Datapath::now().expect("a clock");
-    assert_eq!((report.established, report.expired), (0, u64::from(count)));
+    assert_eq!((report.established, report.expired), (0, left));
     println!(
-        "{count} flows: counted in {:.0?}, looked through in {:.0?}, all removed in {:.0?}",
+        "{count} flows: counted in {:.0?}, room made in {:.0?}, all removed in {:.0?}",
         counted - begin,
         kept - counted,
         emptied - kept

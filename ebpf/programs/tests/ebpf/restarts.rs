@@ -23,6 +23,7 @@ const SERVICE: u16 = 7;
 const DIRECT: u16 = 8;
 const HERE: u16 = 7001;
 const ELSEWHERE: u16 = 7002;
+const BOTH: u16 = 7003;
 const VIP: u8 = 2;
 /// One at a time: they need what the machine has.
 pub static TURN: Mutex<()> = Mutex::new(());
@@ -235,7 +236,14 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
         let before = established(&mut lab);
         assert_eq!(before, streams.len() as u64);
         kill_all(&mut lab);
-        lab.nodes.iter_mut().for_each(|node| node.build.layout += 1);
+        for node in &mut lab.nodes {
+            // Layout 6 had neither.
+            for name in ["HALF_OPEN_UDP", "HALF_OPEN_VIP"] {
+                let pin = node.config.pin_dir.join(format!("v{}/{name}", node.build.layout));
+                std::fs::remove_file(pin).expect("unpin");
+            }
+            node.build.layout += 1;
+        }
         start_all(&mut lab);
         assert_eq!(established(&mut lab), before, "copied without a packet of theirs");
         for stream in &mut streams {
@@ -320,8 +328,30 @@ fn programs_that_the_kernel_refuses_leave_the_old_ones_in_place() {
     }
 }
 
+/// How many of 16 new connections get to the task on the second node: of those to a published port, and of those to the VIP.
+fn reach_the_second_node(lab: &Lab, port: u16) -> [usize; 2] {
+    let task = &lab.containers[2].space;
+    let ways = [
+        (&lab.client, node_address(1), port),
+        (&lab.containers[0].space, app(VIP), SERVICE),
+    ];
+    let opened = ways.map(|(from, to, port)| {
+        let before = sockets(task, ESTABLISHED);
+        let connect = |_| {
+            let stream = from.run(|| TcpStream::connect_timeout(&(to, port).into(), PATIENCE));
+            let mut stream = stream.expect("connect");
+            stream.set_read_timeout(Some(PATIENCE)).expect("timeout");
+            assert_eq!(exchange(&mut stream).expect("an answer"), "said\n");
+            stream
+        };
+        let streams: Vec<TcpStream> = (0..16).map(connect).collect();
+        (sockets(task, ESTABLISHED) - before, streams)
+    });
+    opened.map(|(count, _)| count)
+}
+
 #[test]
-fn a_node_without_its_agent_keeps_its_flows_and_gets_no_new_ones() {
+fn a_node_without_its_agent_keeps_its_flows_and_is_the_second_choice() {
     let mut lab = lab(hook_of_kernel());
     let streams = quiet(&lab);
     let is_elsewhere = |stream: &TcpStream| stream.peer_addr().is_ok_and(|to| to.port() == ELSEWHERE);
@@ -333,8 +363,18 @@ fn a_node_without_its_agent_keeps_its_flows_and_gets_no_new_ones() {
         assert_eq!(exchange(stream).expect("goes on"), "said\n");
     }
     let entry = node_address(1);
-    refused_at_once(&lab.client, entry, ELSEWHERE);
+    lab.tables.published.push(PublishedEntry {
+        target_port: SERVICE,
+        ..published(BOTH, [(ingress(10), 1), (ingress(11), 2)])
+    });
+    lab.sync();
+    assert_eq!(reach_the_second_node(&lab, BOTH), [0, 0]);
+    lab.tables.services[0].backends = vec![IpAddr::V4(app(11))];
+    lab.sync();
+    assert_eq!(reach_the_second_node(&lab, ELSEWHERE), [16, 16]);
     liveness.mark(2, false).expect("mark");
+    refused_at_once(&lab.client, entry, ELSEWHERE);
+    refused_at_once(&lab.containers[0].space, app(VIP), SERVICE);
     for stream in &mut elsewhere {
         let error = exchange(stream).expect_err("its task is gone");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
@@ -351,7 +391,6 @@ fn cut(mut stream: TcpStream) {
 
 #[test]
 fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
-    const BOTH: u16 = 7003;
     let mut lab = lab(hook_of_kernel());
     lab.tables.published.push(PublishedEntry {
         target_port: SERVICE,
@@ -390,14 +429,18 @@ fn a_connection_is_not_taken_for_an_old_one_on_a_node_without_its_agent() {
     }
 }
 
-/// How many connections of the task wait for the client's last acknowledgement: state 9, include/net/tcp_states.h.
-fn waiting(task: &Space) -> usize {
+/// States of TCP sockets (include/net/tcp_states.h).
+const ESTABLISHED: &str = "01";
+const LAST_ACK: &str = "09";
+
+/// How many connections of the task are in this state.
+fn sockets(task: &Space, wanted: &str) -> usize {
     let sockets = task.run(|| std::fs::read_to_string("/proc/thread-self/net/tcp"));
     let text = sockets.expect("procfs");
     let states = text
         .lines()
         .filter_map(|line| line.split_ascii_whitespace().nth(3));
-    states.filter(|state| *state == "09").count()
+    states.filter(|state| *state == wanted).count()
 }
 
 #[test]
@@ -413,10 +456,13 @@ fn a_node_that_was_taken_for_dead_hears_the_last_acknowledgements() {
     }
     let task = &lab.containers[2].space;
     for _ in 0..100 {
-        if waiting(task) == 0 {
+        if sockets(task, LAST_ACK) == 0 {
             return;
         }
         sleep(Duration::from_millis(10));
     }
-    panic!("{} connections of the task have not ended", waiting(task));
+    panic!(
+        "{} connections of the task have not ended",
+        sockets(task, LAST_ACK)
+    );
 }

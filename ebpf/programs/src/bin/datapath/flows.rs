@@ -1,18 +1,24 @@
-//! Finds, opens and updates flows in the flow table, and finds the ports of later fragments. Decides which flows new ones can
-//! evict, and what happens when the table is full. How long an idle flow lives: `ebpf/common/src/state.rs`.
+//! Finds, opens and updates flows in the flow tables, and finds the ports of later fragments. Decides in which table a flow is.
+//! What a packet does to its flow: `ebpf/common/src/state.rs`. Who gives way in a full table: `ebpf/loader/src/core/room.rs`.
 
 use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
-use skep_ebpf_common::state::{TCP, TCP_FIN, advance, is_established, is_over};
-use skep_ebpf_common::{FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK};
-use skep_ebpf_programs::parse::{FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
+use aya_ebpf::maps::LruHashMap;
+use skep_ebpf_common::state::{TCP, from_client, from_task, is_control, is_news, is_open};
+use skep_ebpf_common::{
+    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, HalfOpen, ORIGIN_UPLINK, SEEN,
+};
+use skep_ebpf_programs::parse::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
 use crate::family::Family;
 use crate::flood;
 use crate::maps::{
-    FLOWS, FLOWS_BEFORE, FRAGMENTS, FRAGMENTS_BEFORE, HALF_OPEN, HALF_OPEN_BEFORE, OWN_PORTS, PRESSURE,
-    moving,
+    FLOWS, FLOWS_BEFORE, FRAGMENTS, FRAGMENTS_BEFORE, HALF_OPEN, HALF_OPEN_BEFORE, HALF_OPEN_UDP,
+    HALF_OPEN_VIP, OWN_PORTS, PRESSURE, UDP_BEFORE, VIP_BEFORE, moving,
 };
 use crate::work::Work;
+
+/// What the kernel answers if a map has the key already (errno.h).
+const EXISTS: i32 = -17;
 
 /// A flow found.
 pub struct Found {
@@ -63,21 +69,21 @@ fn set_key<A: Family>(
     };
 }
 
-/// The flow of `work.key`.
+/// The flow of `work.key`, which is of this kind. The caller names the kind, so that the verifier follows fewer ways.
 #[inline(always)]
-pub fn find<A: Family>(work: &Work<A>) -> Option<Found> {
-    let found = look_up(&work.key);
+pub fn find<A: Family>(work: &Work<A>, kind: u8) -> Option<Found> {
+    let found = look_up(&work.key, kind);
     if found.is_some() || moving() == 0 || adopt(&work.key) == 0 {
         return found;
     }
-    look_up(&work.key)
+    look_up(&work.key, kind)
 }
 
 #[inline(always)]
-fn look_up(key: &FlowKey) -> Option<Found> {
+fn look_up(key: &FlowKey, kind: u8) -> Option<Found> {
     let (pointer, half_open) = match FLOWS.get_ptr_mut(key) {
         Some(pointer) => (pointer, false),
-        None => (HALF_OPEN.get_ptr_mut(key)?, true),
+        None => (half_open(kind, key.protocol).get_ptr_mut(key)?, true),
     };
     // SAFETY: the entry stays readable for this run even if it is removed meanwhile; fields are plain numbers.
     Some(Found {
@@ -86,23 +92,40 @@ fn look_up(key: &FlowKey) -> Option<Found> {
     })
 }
 
+#[inline(always)]
+fn half_open(kind: u8, protocol: u8) -> &'static LruHashMap<FlowKey, FlowValue> {
+    match HalfOpen::of(kind, protocol) {
+        HalfOpen::Connections => &HALF_OPEN,
+        HalfOpen::Datagrams => &HALF_OPEN_UDP,
+        HalfOpen::Inside => &HALF_OPEN_VIP,
+    }
+}
+
 /// While flows move from the tables of another layout: one that user space has not copied yet comes with its next packet,
 /// so that no moment exists in which neither program knows it. 0: there is none.
 #[inline(never)]
 fn adopt(key: &FlowKey) -> u32 {
-    let (pointer, half_open) = match FLOWS_BEFORE.get_ptr(key) {
-        Some(pointer) => (pointer, false),
-        None => match HALF_OPEN_BEFORE.get_ptr(key) {
-            Some(pointer) => (pointer, true),
-            None => return 0,
-        },
+    let (pointer, was_established) = match FLOWS_BEFORE.get_ptr(key) {
+        Some(pointer) => (pointer, true),
+        None => {
+            let before = match HalfOpen::of(key.kind, key.protocol) {
+                HalfOpen::Connections => &HALF_OPEN_BEFORE,
+                HalfOpen::Datagrams => &UDP_BEFORE,
+                HalfOpen::Inside => &VIP_BEFORE,
+            };
+            match before.get_ptr(key) {
+                Some(pointer) => (pointer, false),
+                None => return 0,
+            }
+        }
     };
     // SAFETY: as in `look_up`; the helper copies it.
     let value = unsafe { &*pointer };
-    let kept = !half_open && !is_over(value) && FLOWS.insert(key, value, u64::from(BPF_NOEXIST)).is_ok();
+    let kept = was_established && is_open(value) && FLOWS.insert(key, value, u64::from(BPF_NOEXIST)).is_ok();
     if !kept {
         // Another CPU was first, or there is no room: the second look-up tells.
-        HALF_OPEN.insert(key, value, u64::from(BPF_NOEXIST)).unwrap_or(());
+        let table = half_open(key.kind, key.protocol);
+        table.insert(key, value, u64::from(BPF_NOEXIST)).unwrap_or(());
     }
     1
 }
@@ -114,18 +137,15 @@ pub fn have_own_ports() -> u32 {
     u32::from(moving() == 0 && OWN_PORTS.get(0).is_some_and(|value| *value != 0))
 }
 
-/// Writes `work.value` as a new flow of `work.key`. It may stand where one that is over stood. `false`: no room, or no
-/// room for it to become established.
+/// Writes `work.value` as a new flow of `work.key`, which is of this kind. It may stand where one that is over stood. `false`: the
+/// kernel refused it.
 #[inline(always)]
-pub fn create<A: Family>(work: &mut Work<A>) -> bool {
-    if work.headers.protocol == TCP && is_full(work.now_s) {
-        return false;
-    }
-    work.value.forward = advance(0, work.headers.protocol, work.headers.tcp_flags);
+pub fn create<A: Family>(work: &mut Work<A>, kind: u8) -> bool {
+    work.value.forward = if work.headers.protocol == TCP { 0 } else { SEEN };
     work.value.reverse = 0;
     work.value.last_seen_s = work.now_s;
     work.value.pad = 0;
-    work.value.closed_at = 0;
+    work.value.sequence = 0;
     if work.value.client_port_be != 0
         && let Some(own_ports) = OWN_PORTS.get_ptr_mut(0)
     {
@@ -135,90 +155,94 @@ pub fn create<A: Family>(work: &mut Work<A>) -> bool {
     if FLOWS.get_ptr_mut(&work.key).is_some() && FLOWS.remove(&work.key).is_err() {
         return false;
     }
-    HALF_OPEN
+    half_open(kind, work.key.protocol)
         .insert(&work.key, &work.value, u64::from(BPF_ANY))
         .is_ok()
 }
 
-/// The table of established flows had no room for a flow within this second or the one before.
+/// Notes a packet from the client. The flow may move to another table.
 #[inline(always)]
-fn is_full(now_s: u32) -> bool {
-    PRESSURE
-        .get(0)
-        .is_some_and(|seen_s| now_s.wrapping_sub(*seen_s) <= 1)
-}
-
-/// Notes a packet from the client, and moves a flow that proved itself to where nothing evicts it. `false`: there is no room
-/// for it, and it is forgotten. A TCP flow left among the half-open ones would be evicted later, in the middle of
-/// somebody's work; UDP goes on there, for its table look-up gives the same task again.
-#[inline(always)]
-pub fn touch_forward<A: Family>(work: &mut Work<A>, found: &mut Found) -> bool {
-    let bits = advance(found.value.forward, work.headers.protocol, work.headers.tcp_flags);
-    if bits != found.value.forward {
-        found.value.forward = bits;
-    }
-    note_time(work, found.value);
-    if !found.half_open {
-        retire(work, found);
-        return true;
-    }
-    if !is_established(found.value) || is_over(found.value) {
-        return true;
-    }
-    work.value = *found.value;
-    if FLOWS.insert(&work.key, &work.value, u64::from(BPF_ANY)).is_ok() {
-        // An entry left behind would only be shadowed until it is evicted.
-        HALF_OPEN.remove(&work.key).unwrap_or(());
-        if work.key.kind == FLOW_MESH && work.value.origin == ORIGIN_UPLINK {
-            flood::note_finished(work);
-        }
-        return true;
-    }
-    if let Some(seen_s) = PRESSURE.get_ptr_mut(0) {
-        // SAFETY: one number that any CPU may write.
-        unsafe { *seen_s = work.now_s };
-    }
-    if work.headers.protocol != TCP {
-        return true;
-    }
-    HALF_OPEN.remove(&work.key).unwrap_or(());
-    false
-}
-
-/// Notes a packet from the task.
-#[inline(always)]
-pub fn touch_reverse<A: Family>(work: &mut Work<A>, found: &mut Found) {
-    let bits = advance(found.value.reverse, work.headers.protocol, work.headers.tcp_flags);
-    if bits != found.value.reverse {
-        found.value.reverse = bits;
-    }
-    if work.headers.protocol == TCP && work.headers.tcp_flags & TCP_FIN != 0 {
-        found.value.closed_at = work.headers.sequence;
-    }
-    note_time(work, found.value);
-    if !found.half_open {
-        retire(work, found);
-    }
-}
-
-/// A flow that is over waits for its last packets where others may evict it: many short connections must not fill the place
-/// of those that live. Nothing may be read from `found` afterwards.
-#[inline(always)]
-fn retire<A: Family>(work: &mut Work<A>, found: &mut Found) {
-    if !is_over(found.value) {
+pub fn touch_forward<A: Family>(work: &Work<A>, found: Found) {
+    if work.headers.form == FORM_ERROR {
         return;
     }
-    work.value = *found.value;
-    if HALF_OPEN
-        .insert(&work.key, &work.value, u64::from(BPF_ANY))
-        .is_ok()
-    {
-        // Another CPU may have removed it already.
-        FLOWS.remove(&work.key).unwrap_or(());
+    note_time(work, found.value);
+    if found.half_open || is_control(work.headers.tcp_flags) {
+        hear_client(work, found.value, u32::from(found.half_open));
     }
 }
 
-/// Removes a flow that is over. Those wait among the half-open ones.
+/// Notes a packet from the task. The flow may move to another table.
+#[inline(always)]
+pub fn touch_reverse<A: Family>(work: &Work<A>, found: Found) {
+    let headers = &work.headers;
+    if headers.form == FORM_ERROR {
+        return;
+    }
+    note_time(work, found.value);
+    if headers.protocol != TCP {
+        if found.value.reverse != SEEN {
+            found.value.reverse = SEEN;
+        }
+    } else if found.half_open || is_control(headers.tcp_flags) || is_news(found.value, headers.acknowledged) {
+        hear_task(work, found.value, u32::from(found.half_open));
+    }
+}
+
+/// Few packets come here. A function of its own, so that the verifier forgets its many ways at its end.
+#[inline(never)]
+fn hear_client<A: Family>(work: &Work<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
+    // The client of a virtual IP is a container of this node, which cannot send with another's address.
+    let is_genuine = work.key.kind == FLOW_VIP;
+    let finishes = work.headers.protocol == TCP && from_client(flow, &work.headers.segment(), is_genuine);
+    if finishes && flow.origin == ORIGIN_UPLINK {
+        flood::note_finished(work);
+    }
+    place(work, flow, is_half_open)
+}
+
+/// As [`hear_client`]. TCP only: a UDP flow that is one question and one answer stays among the half-open ones.
+#[inline(never)]
+fn hear_task<A: Family>(work: &Work<A>, flow: &mut FlowValue, is_half_open: u32) -> u32 {
+    from_task(flow, &work.headers.segment());
+    place(work, flow, is_half_open)
+}
+
+/// Moves a flow to the table that its state asks for. One that is over waits for its last packets where others may evict it: many
+/// short connections must not fill the place of those that live. One that finds no room goes on where it is, until user space has
+/// made room.
+#[inline(never)]
+fn place<A: Family>(work: &Work<A>, flow: &FlowValue, is_half_open: u32) -> u32 {
+    let key = &work.key;
+    if is_open(flow) == (is_half_open == 0) {
+        return 0;
+    }
+    let table = half_open(key.kind, key.protocol);
+    // Here and below: another CPU may have removed the flow already.
+    if is_half_open == 0 {
+        if table.insert(key, flow, u64::from(BPF_ANY)).is_ok() {
+            FLOWS.remove(key).unwrap_or(());
+        }
+        return 0;
+    }
+    match FLOWS.insert(key, flow, u64::from(BPF_NOEXIST)) {
+        Ok(()) | Err(EXISTS) => table.remove(key).unwrap_or(()),
+        Err(_) => note_pressure(work.now_s),
+    }
+    0
+}
+
+#[inline(always)]
+fn note_pressure(now_s: u32) {
+    // SAFETY: one number that any CPU may write.
+    if let Some(seen_s) = PRESSURE.get_ptr_mut(0).map(|seen_s| unsafe { &mut *seen_s })
+        && *seen_s != now_s
+    {
+        *seen_s = now_s;
+    }
+}
+
+/// Removes a TCP flow of a published port that is over. Those wait among the half-open ones.
 #[inline(always)]
 pub fn forget(key: &FlowKey) {
     // Another CPU may have removed it already.

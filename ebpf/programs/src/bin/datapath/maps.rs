@@ -49,12 +49,16 @@ pub static ALLOWED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);
 pub static ROWS: Array<Row> = Array::pinned(MAX_ROWS, 0);
 #[map]
 pub static TASKS: Array<TaskValue> = Array::pinned(MAX_TASKS, 0);
-/// Established flows: never evicted by new ones. Most nodes have few of them: memory comes with each.
+/// Established flows. Only user space evicts them. Most nodes have few of them: memory comes with each.
 #[map]
 pub static FLOWS: HashMap<FlowKey, FlowValue> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
-/// Flows whose client has not shown yet that it hears the task: floods evict only each other.
+/// The other flows: see [`HalfOpen`].
 #[map]
 pub static HALF_OPEN: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(16_384, 0);
+#[map]
+pub static HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
+#[map]
+pub static HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
 #[map]
 pub static FRAGMENTS: LruHashMap<FragmentKey, FragmentValue> = LruHashMap::pinned(8_192, 0);
 /// Tables of another layout while its flows move to these: see `flows::find`. Else they are empty, and nobody looks.
@@ -62,6 +66,10 @@ pub static FRAGMENTS: LruHashMap<FragmentKey, FragmentValue> = LruHashMap::pinne
 pub static FLOWS_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1, 0);
 #[map]
 pub static HALF_OPEN_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1, 0);
+#[map]
+pub static UDP_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1, 0);
+#[map]
+pub static VIP_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1, 0);
 #[map]
 pub static FRAGMENTS_BEFORE: HashMap<FragmentKey, FragmentValue> = HashMap::with_max_entries(1, 0);
 /// 1: the programs of this layout work; while flows move and it is 0, those before them do.
@@ -73,7 +81,7 @@ pub static BULK: Array<u32> = Array::with_max_entries(BULK_SLOTS, 0);
 /// Datagrams with another node's source address: see [`FOREIGN_MAGIC`].
 #[map]
 pub static FOREIGN: Queue<[u8; FOREIGN_LENGTH]> = Queue::pinned(2048, 0);
-/// Second in which the table of established flows had no room last.
+/// Second in which the table of established flows had no room last. User space then makes room.
 #[map]
 pub static PRESSURE: Array<u32> = Array::pinned(1, 0);
 /// 1: no flow was ever given a port in place of its client's, so there is nothing to look for under such ports.
@@ -182,7 +190,7 @@ pub fn is_of_host(address_be: u32) -> bool {
 
 constant!(host_mac, HOST_MAC, [u8; 6]);
 
-/// Do the probes miss this node? Nothing new goes there.
+/// Do the probes miss this node?
 #[inline(always)]
 pub fn is_marked(node: u32) -> bool {
     matches!(mark(node), MARK_GONE | MARK_SILENT)

@@ -4,12 +4,12 @@
 
 use skep_ebpf_common::hash::{fingerprint, flow_hash};
 use skep_ebpf_common::{
-    Address, COLUMNS, DropReason, FLOW_DSR, FLOW_ELSEWHERE, FLOW_INGRESS, FlowValue, GATEWAY_MAC,
+    Address, COLUMNS, DropReason, FLOW_DSR, FLOW_ELSEWHERE, FLOW_INGRESS, FLOW_MESH, FlowValue, GATEWAY_MAC,
     HOLDER_IS_OLD_S, MESH_ASK, MESH_DEDICATED, MESH_ENTRY_ASKED, MESH_FORWARD, MESH_INGRESS, MESH_SETTLE,
     MeshHeader, NO_TASK, ORIGIN_HOST, ORIGIN_UPLINK, PublishedKey, ROWS_ARE_NEW_S, TaskValue, published,
 };
 use skep_ebpf_programs::mesh::note;
-use skep_ebpf_programs::parse::{FORM_ERROR, TCP, Tuple};
+use skep_ebpf_programs::parse::{TCP, Tuple};
 use skep_ebpf_programs::translate::translate;
 
 use crate::family::Family;
@@ -17,7 +17,7 @@ use crate::maps::{
     ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, ROWS, TASKS, host_ifindex, host_mac, is_marked,
     mesh_vni, mesh_vni_forwarded, node,
 };
-use crate::ranks::{ASK, COLLISION, DELIVER, FORWARD, OPEN, PASS_ON, SETTLE, decide};
+use crate::ranks::{ASK, COLLISION, DELIVER, FORWARD, NOBODY, OPEN, PASS_ON, SETTLE, decide, decide_again};
 use crate::send::{
     endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
 };
@@ -120,6 +120,9 @@ fn set_value<A: Family>(work: &mut Work<A>, client_port_be: u16, task: Address) 
 pub fn forward<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     read_clock(work);
     decide(work);
+    if work.decision.kind == NOBODY {
+        decide_again(work);
+    }
     if A::SIDE == 0 {
         carry_out(skb, work)
     } else {
@@ -187,7 +190,7 @@ fn note_elsewhere<A: Family>(work: &mut Work<A>) -> u32 {
         return 0;
     };
     set_key(work, client_port_be, A::of(&address));
-    if let Some(found) = flows::find(work) {
+    if let Some(found) = flows::find(work, FLOW_MESH) {
         flows::note_time(work, found.value);
         return 1;
     }
@@ -196,7 +199,7 @@ fn note_elsewhere<A: Family>(work: &mut Work<A>) -> u32 {
     work.value.flags = FLOW_ELSEWHERE;
     work.value.return_node = 0;
     // Without room the flow is only asked for while the table is new.
-    u32::from(flows::create(work))
+    u32::from(flows::create(work, FLOW_MESH))
 }
 
 /// The client port that [`seek`] found for the task in this column.
@@ -288,10 +291,10 @@ fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize, open: bo
         work.value.origin = work.origin as u8;
         work.value.flags = flags;
         work.value.return_node = work.entry;
-        if !flows::create(work) {
+        if !flows::create(work, FLOW_MESH) {
             return refuse(DropReason::FlowTableFull);
         }
-    } else if let Some(mut found) = flows::find(work) {
+    } else if let Some(found) = flows::find(work, FLOW_MESH) {
         // The client may come in elsewhere now: an address moved, or a router above changed its mind.
         if found.value.return_node != work.entry
             || found.value.origin != work.origin as u8
@@ -301,9 +304,7 @@ fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize, open: bo
             found.value.origin = work.origin as u8;
             found.value.flags = flags;
         }
-        if work.headers.form != FORM_ERROR && !flows::touch_forward(work, &mut found) {
-            return refuse(DropReason::FlowTableFull);
-        }
+        flows::touch_forward(work, found);
     }
     work.to = Tuple {
         source_be: work.headers.tuple.source_be,
@@ -324,7 +325,7 @@ pub fn reply<A: Family>(skb: &mut Skb, work: &mut Work<A>, task_be: A) -> Code {
     let tuple = work.headers.tuple;
     let client = (tuple.destination_be, tuple.destination_port_be);
     flows::set_mesh_key(work, client.0, client.1, task_be, tuple.source_port_be);
-    let Some(mut found) = flows::find(work) else {
+    let Some(found) = flows::find(work, FLOW_MESH) else {
         return UNDECIDED;
     };
     if found.value.flags & FLOW_ELSEWHERE != 0 {
@@ -341,9 +342,7 @@ pub fn reply<A: Family>(skb: &mut Skb, work: &mut Work<A>, task_be: A) -> Code {
         destination_be: client.0,
         destination_port_be: client_port(found.value, client.1),
     };
-    if work.headers.form != FORM_ERROR {
-        flows::touch_reverse(work, &mut found);
-    }
+    flows::touch_reverse(work, found);
     let client_be = client.0;
     // A client that is this node itself has no route out: it came by way of its entry node, and so does the reply.
     let direct = if flags & u32::from(FLOW_DSR) != 0 {

@@ -4,10 +4,10 @@
 use skep_ebpf_common::hash::{STAND_IN_PORTS, fingerprint, stand_in_port};
 use skep_ebpf_common::state::{is_over, still_hears};
 use skep_ebpf_common::{
-    FLOW_ELSEWHERE, FlowValue, MARK_GONE, MARK_SILENT, MESH_ASK, MESH_AVOIDED, MESH_SETTLE, TASK_DRAINING,
-    TaskValue,
+    FLOW_ELSEWHERE, FLOW_MESH, FlowValue, MARK_GONE, MARK_SILENT, MESH_ASK, MESH_AVOIDED, MESH_SETTLE,
+    TASK_DRAINING, TaskValue,
 };
-use skep_ebpf_programs::mesh::{Choice, Known, Opening, Rank, Ranks, Tally, choose};
+use skep_ebpf_programs::mesh::{Choice, Known, Opening, Rank, Ranks, Tally, choose, second_choice};
 use skep_ebpf_programs::parse::TCP;
 
 use crate::family::Family;
@@ -117,7 +117,7 @@ fn seek<A: Family>(work: &mut Work<A>, task_be: A) -> u32 {
             )
         };
         set_key(work, port_be, task_be);
-        let Some(found) = flows::find(work) else {
+        let Some(found) = flows::find(work, FLOW_MESH) else {
             if work.port == NO_PORT {
                 work.port = u32::from(port_be);
             }
@@ -192,6 +192,25 @@ pub fn decide<A: Family>(work: &mut Work<A>) -> u32 {
         column: column as u32,
         here: here.map_or(NO_COLUMN, |here| here as u32),
     };
+    0
+}
+
+/// Changes `work.decision` if a task on a node whose agent is away can take the connection that nobody else can. A function of its
+/// own: the stack of [`decide`] is full.
+#[inline(never)]
+pub fn decide_again<A: Family>(work: &mut Work<A>) -> u32 {
+    let (hop, me, opens) = (work.hop as u8, node(), work.headers.opens());
+    if !opens {
+        return 0;
+    }
+    let is_silent = |view: &View<'_, A>, column| {
+        view.task(column)
+            .is_some_and(|task| mark(task.node) == MARK_SILENT)
+    };
+    if let Some(column) = second_choice(&mut View { work, me, opens }, hop, is_silent) {
+        work.decision.kind = PASS_ON;
+        work.decision.column = column as u32;
+    }
     0
 }
 

@@ -3,13 +3,15 @@
 
 use skep_ebpf_common::hash::{flow_hash, scale};
 use skep_ebpf_common::state::is_over;
-use skep_ebpf_common::{Address, BackendKey, DropReason, ENDPOINT_SERVING, EndpointValue, RST};
-use skep_ebpf_programs::parse::{FORM_ERROR, FORM_WHOLE, TCP, Tuple, UDP};
+use skep_ebpf_common::{
+    Address, BackendKey, DropReason, ENDPOINT_SERVING, EndpointValue, FLOW_VIP, MARK_GONE, MARK_SILENT, RST,
+};
+use skep_ebpf_programs::parse::{FORM_WHOLE, TCP, Tuple, UDP};
 use skep_ebpf_programs::translate::translate;
 
 use crate::container::through_tunnel;
 use crate::family::Family;
-use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked};
+use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
 use crate::send::{endpoint_key, is_too_big, remote_of, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, drop, refuse};
@@ -42,16 +44,14 @@ pub fn forward<A: Family>(skb: &mut Skb, work: &mut Work<A>, backends: u32) -> C
         tuple.destination_port_be,
     );
     let opens = work.headers.opens();
-    match flows::find(work) {
+    match flows::find(work, FLOW_VIP) {
         // What `reverse` made nobody's is as good as unknown.
-        Some(mut found)
+        Some(found)
             if !found.value.task.is_none()
                 && !(opens && (is_over(found.value) || !is_serving(work, A::of(&found.value.task)))) =>
         {
             let task_be = A::of(&found.value.task);
-            if !flows::touch_forward(work, &mut found) {
-                return refuse(DropReason::FlowTableFull);
-            }
+            flows::touch_forward(work, found);
             set_forward(work, task_be);
         }
         _ if !opens => return refuse(DropReason::UnknownFlow),
@@ -66,7 +66,7 @@ pub fn forward<A: Family>(skb: &mut Skb, work: &mut Work<A>, backends: u32) -> C
                 work.value.flags = 0;
                 work.value.return_node = 0;
                 work.value.client_port_be = 0;
-                if !flows::create(work) {
+                if !flows::create(work, FLOW_VIP) {
                     return refuse(DropReason::FlowTableFull);
                 }
                 set_forward(work, task_be);
@@ -102,13 +102,13 @@ fn hairpin_reply<A: Family>(work: &mut Work<A>) -> bool {
         from.destination_be,
         from.source_port_be,
     );
-    let Some(mut found) = flows::find(work) else {
+    let Some(found) = flows::find(work, FLOW_VIP) else {
         return false;
     };
     if A::of(&found.value.task) != from.source_be {
         return false;
     }
-    flows::touch_reverse(work, &mut found);
+    flows::touch_reverse(work, found);
     work.to = Tuple {
         source_be: from.destination_be,
         destination_be: from.source_be,
@@ -130,7 +130,7 @@ pub fn reverse<A: Family>(work: &mut Work<A>) -> bool {
         vip_be,
         from.source_port_be,
     );
-    let Some(mut found) = flows::find(work) else {
+    let Some(found) = flows::find(work, FLOW_VIP) else {
         return false;
     };
     if A::of(&found.value.task) != from.source_be {
@@ -143,9 +143,7 @@ pub fn reverse<A: Family>(work: &mut Work<A>) -> bool {
         found.value.task = Address::default();
         return false;
     }
-    if work.headers.form != FORM_ERROR {
-        flows::touch_reverse(work, &mut found);
-    }
+    flows::touch_reverse(work, found);
     work.to = Tuple {
         source_be: vip_be,
         ..from
@@ -173,9 +171,9 @@ fn is_serving<A: Family>(work: &Work<A>, task_be: A) -> bool {
     endpoint.flags & ENDPOINT_SERVING != 0 && !away
 }
 
-/// One of the backends, by hash, passing over dead nodes; none if there is none.
+/// One of the backends, by hash, passing over dead nodes; none if there is none. A node whose agent is away is the second choice.
 #[inline(always)]
-fn pick<A: Family>(work: &Work<A>, backends: u32) -> A {
+fn pick<A: Family>(work: &mut Work<A>, backends: u32) -> A {
     let from = work.headers.tuple;
     let client = from.source_be.address();
     let seed = u64::from(from.destination_be.digest_be()) ^ u64::from(work.now_s) << 32;
@@ -192,23 +190,27 @@ fn pick<A: Family>(work: &Work<A>, backends: u32) -> A {
         slot,
         vip: from.destination_be.address(),
     };
+    // In memory, where the verifier does not follow it through the loop.
+    work.to.destination_be = A::default();
     for _ in 0..TRIES {
         key.slot = slot;
         // SAFETY: plain numbers.
-        if let Some(backend) = unsafe { BACKENDS.get(key) }
-            && !is_marked(backend.node)
-        {
-            return A::of(&backend.address);
+        if let Some(backend) = unsafe { BACKENDS.get(key) } {
+            match mark(backend.node) {
+                MARK_GONE => {}
+                MARK_SILENT => work.to.destination_be = A::of(&backend.address),
+                _ => return A::of(&backend.address),
+            }
         }
         slot = if slot + 1 < backends { slot + 1 } else { 0 };
     }
-    A::default()
+    work.to.destination_be
 }
 
 /// The flow of `work.key` has no task any more.
 #[inline(never)]
 fn end<A: Family>(work: &mut Work<A>) {
-    if let Some(found) = flows::find(work) {
+    if let Some(found) = flows::find(work, FLOW_VIP) {
         found.value.reverse |= RST;
     }
 }

@@ -1,0 +1,208 @@
+//! Tests of the states of a flow, with genuine and with forged packets.
+
+use super::*;
+
+const DAY: u32 = 24 * 3600;
+/// The first sequence numbers behind the SYNs. The client's wraps around soon.
+const CLIENT: u32 = u32::MAX - 100;
+const TASK: u32 = 7_000_000;
+
+fn value(forward: u8, reverse: u8) -> FlowValue {
+    FlowValue {
+        forward,
+        reverse,
+        ..FlowValue::default()
+    }
+}
+
+fn segment(flags: u8, sequence: u32, acknowledged: u32) -> Segment {
+    Segment {
+        flags,
+        has_data: false,
+        sequence,
+        acknowledged,
+    }
+}
+
+fn client(flow: &mut FlowValue, flags: u8, sequence: u32) {
+    from_client(flow, &segment(flags, sequence, TASK), false);
+}
+
+fn task(flow: &mut FlowValue, flags: u8, acknowledged: u32) {
+    from_task(flow, &segment(flags, TASK, acknowledged));
+}
+
+fn answered() -> FlowValue {
+    let mut flow = value(0, 0);
+    from_task(&mut flow, &segment(TCP_SYN | TCP_ACK, TASK - 1, CLIENT));
+    flow
+}
+
+fn open() -> FlowValue {
+    let mut flow = answered();
+    assert!(from_client(&mut flow, &segment(TCP_ACK, CLIENT, TASK), false));
+    assert_eq!(lifetime_s(TCP, &flow), DAY);
+    flow
+}
+
+#[test]
+fn only_the_tasks_own_number_establishes() {
+    for flags in 0..=u8::MAX {
+        for acknowledged in [0, TASK - 1, TASK + 1] {
+            let mut flow = answered();
+            from_client(&mut flow, &segment(flags, CLIENT, acknowledged), false);
+            // The task's answers to such packets.
+            task(&mut flow, TCP_ACK, CLIENT);
+            assert!(lifetime_s(TCP, &flow) <= 30, "{flags:#x} {acknowledged}");
+        }
+        let mut flow = answered();
+        client(&mut flow, flags, CLIENT);
+        let acknowledges = flags & (TCP_SYN | TCP_RST | TCP_ACK) == TCP_ACK;
+        assert_eq!(is_established(&flow), acknowledges, "{flags:#x}");
+
+        let mut unanswered = value(0, 0);
+        from_client(&mut unanswered, &segment(flags, CLIENT, 0), false);
+        task(&mut unanswered, TCP_ACK, CLIENT);
+        from_client(&mut unanswered, &segment(flags, CLIENT, 0), false);
+        assert!(!is_established(&unanswered), "{flags:#x}");
+    }
+}
+
+#[test]
+fn data_of_the_task_establishes() {
+    let mut flow = answered();
+    let data = Segment {
+        has_data: true,
+        ..segment(TCP_ACK, 5, CLIENT)
+    };
+    from_task(&mut flow, &data);
+    assert!(is_open(&flow));
+}
+
+#[test]
+fn forged_packets_do_not_spoil_a_handshake() {
+    let mut flow = answered();
+    client(&mut flow, TCP_RST, 1);
+    task(&mut flow, TCP_RST, 0);
+    client(&mut flow, TCP_ACK, CLIENT);
+    assert_eq!(flow, open());
+}
+
+#[test]
+fn flows_of_the_version_before_go_on() {
+    let mut half_open = value(0, SEEN);
+    client(&mut half_open, TCP_ACK, CLIENT);
+    assert!(is_open(&half_open));
+
+    let mut flow = value(SEEN, SEEN);
+    client(&mut flow, TCP_RST, 0);
+    assert!(is_open(&flow), "no number is known");
+    task(&mut flow, TCP_ACK, CLIENT);
+    client(&mut flow, TCP_RST, CLIENT);
+    assert!(is_over(&flow));
+}
+
+#[test]
+fn a_flow_that_one_side_has_closed_lives_for_minutes() {
+    let (mut by_client, mut by_task) = (open(), open());
+    client(&mut by_client, TCP_FIN | TCP_ACK, CLIENT.wrapping_add(500));
+    task(&mut by_task, TCP_FIN | TCP_ACK, CLIENT);
+    for flow in [&by_client, &by_task] {
+        assert_eq!((is_open(flow), lifetime_s(TCP, flow)), (true, 300));
+    }
+    task(&mut by_client, TCP_FIN | TCP_ACK, CLIENT);
+    client(&mut by_task, TCP_FIN | TCP_ACK, CLIENT);
+    for flow in [&mut by_client, &mut by_task] {
+        task(flow, TCP_ACK, CLIENT.wrapping_add(1));
+        assert_eq!((is_over(flow), lifetime_s(TCP, flow)), (true, 60));
+        assert!(still_hears(flow, TASK + 1));
+    }
+}
+
+#[test]
+fn a_new_connection_inherits_nothing() {
+    let mut flow = open();
+    client(&mut flow, TCP_FIN | TCP_ACK, CLIENT);
+    client(&mut flow, TCP_RST, 1 << 30);
+    from_task(&mut flow, &segment(TCP_SYN | TCP_ACK, TASK - 1, CLIENT));
+    assert_eq!(flow, answered());
+}
+
+#[test]
+fn a_reset_with_the_expected_number_ends_a_flow_unless_the_task_goes_on() {
+    let mut flow = open();
+    let mut sent = CLIENT;
+    let mut writes = 0;
+    for _ in 0..10_000 {
+        sent = sent.wrapping_add(1400);
+        let before = flow;
+        task(&mut flow, TCP_ACK, sent);
+        assert_eq!(flow != before, is_news(&before, sent));
+        writes += u32::from(flow != before);
+        let mut reset = flow;
+        client(&mut reset, TCP_RST, sent);
+        assert_eq!(lifetime_s(TCP, &reset), 10);
+        task(&mut reset, TCP_ACK, sent);
+        assert_eq!(lifetime_s(TCP, &reset), DAY);
+    }
+    assert!(writes <= 10_000 * 1400 / STEP, "{writes}");
+}
+
+#[test]
+fn a_stranger_has_one_guess() {
+    for (flags, life_s) in [(TCP_RST, 3 * 3600), (TCP_FIN | TCP_ACK, DAY)] {
+        let mut flow = open();
+        for guess in (1 << 20..=u32::MAX).step_by(4093).chain(0..1 << 20) {
+            client(&mut flow, flags, guess);
+        }
+        assert_eq!(lifetime_s(TCP, &flow), life_s);
+        task(&mut flow, TCP_ACK, 77);
+        assert_eq!(lifetime_s(TCP, &flow), DAY);
+        task(&mut flow, TCP_ACK, 78);
+        client(&mut flow, flags, 77);
+        assert!(lifetime_s(TCP, &flow) >= life_s);
+        client(&mut flow, flags, 78);
+        assert!(lifetime_s(TCP, &flow) <= 300);
+    }
+}
+
+#[test]
+fn a_genuine_client_needs_no_number() {
+    let mut flow = open();
+    from_client(&mut flow, &segment(TCP_RST, 1 << 30, 0), true);
+    assert!(is_over(&flow));
+}
+
+#[test]
+fn the_last_acknowledgement_is_told_from_another_connections() {
+    let closed = |sequence| FlowValue {
+        sequence,
+        ..value(SEEN | FIN, SEEN | FIN)
+    };
+    for (closed_at, acknowledged, is_its) in [
+        (1000, 1001, true),
+        (1000, 1000 + 64_000, true),
+        (u32::MAX, 0, true),
+        // The client has not yet read all that was said.
+        (1000, 1000_u32.wrapping_sub(6_000_000), true),
+        (1000, 500_000_000, false),
+        (500_000_000, 1000, false),
+    ] {
+        let flow = closed(closed_at);
+        assert_eq!(
+            still_hears(&flow, acknowledged),
+            is_its,
+            "{closed_at} {acknowledged}"
+        );
+    }
+    assert!(
+        !still_hears(&value(SEEN, SEEN | RST), 1),
+        "the task closed nothing"
+    );
+}
+
+#[test]
+fn udp_lives_longer_once_answered() {
+    assert_eq!(lifetime_s(17, &value(SEEN, 0)), 30);
+    assert_eq!(lifetime_s(17, &value(SEEN, SEEN)), 120);
+}

@@ -1,0 +1,99 @@
+//! Decides when the table of established flows is full, and which flows then give way. Removing them: `datapath/flows.rs`.
+//!
+//! Flows to published ports give way to all others, as long as they have more than half of the table. Flows between containers give
+//! way only to other flows between containers. Among either kind, these go first:
+//!
+//! 1. UDP flows from outside beyond an eighth of the table, because anybody can forge them by the million.
+//! 2. What one client has beyond half of the table. A proxy in front of the swarm is one client, so the share is large.
+//! 3. Flows that have been silent for a quarter of an hour. Docker's Swarm forgets those even in an empty table.
+//! 4. Flows of the clients that have most, down to a number that any client may have.
+//! 5. The rest.
+//!
+//! Each time, the flow that was silent longest goes first.
+
+use std::cmp::Reverse;
+
+use skep_ebpf_common::state::TCP;
+use skep_ebpf_common::{Address, FLOW_VIP, FlowKey};
+
+const LONG_SILENCE_S: u32 = 900;
+/// A client with so many flows is as modest as a client with one.
+const MODEST: usize = 16;
+
+/// An established flow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Held {
+    pub key: FlowKey,
+    pub silent_s: u32,
+}
+
+/// Whether room has to be made for so many flows. A table under pressure is seldom full to the last place, because flows end all the
+/// time.
+pub fn is_full(flows: usize, limit: usize) -> bool {
+    flows >= limit - limit / 64
+}
+
+/// The flows that make room for those that are `waiting`, and for a sixteenth of the table more.
+pub fn giving_way(held: Vec<Held>, waiting: &[FlowKey], limit: usize) -> Vec<Held> {
+    let is_inside = |key: &FlowKey| key.kind == FLOW_VIP;
+    let lacking = (held.len() + waiting.len() + limit / 16).saturating_sub(limit);
+    let free = limit.saturating_sub(held.len());
+    let waiting_inside = waiting.iter().filter(|key| is_inside(key)).count();
+    let (inside, outside): (Vec<Held>, Vec<Held>) = held.into_iter().partition(|flow| is_inside(&flow.key));
+    let beyond_half = (outside.len() + waiting.len() - waiting_inside).saturating_sub(limit / 2);
+    let mut going = first_to_go(outside, lacking.min(beyond_half), limit);
+    let replaced = waiting_inside.saturating_sub(free + going.len());
+    going.extend(first_to_go(inside, replaced, limit));
+    going
+}
+
+/// Who counts as one client: a container, an IPv4 address, or an IPv6 site (/48, RFC 6177), which has addresses without end.
+fn client(key: &FlowKey) -> (u32, Address) {
+    if key.kind == FLOW_VIP {
+        return (key.network, key.client);
+    }
+    if key.client.to_v4().is_some() {
+        return (0, key.client);
+    }
+    let [first, second, ..] = key.client.words_be;
+    let words_be = [first, second & 0xffff_0000_u32.to_be(), 0, 0];
+    (0, Address { words_be })
+}
+
+fn first_to_go(mut flows: Vec<Held>, count: usize, limit: usize) -> Vec<Held> {
+    if count == 0 {
+        return Vec::new();
+    }
+    let is_forgeable = |flow: &Held| flow.key.kind != FLOW_VIP && flow.key.protocol != TCP;
+    // Forged datagrams must not count against the connections of the client that they name.
+    let owner = |flow: &Held| (is_forgeable(flow), client(&flow.key));
+    flows.sort_unstable_by_key(|flow| (owner(flow), flow.silent_s));
+    let owners = flows.chunk_by(|one, other| owner(one) == owner(other));
+    let mut ranked: Vec<_> = owners
+        .flat_map(|own| own.iter().enumerate())
+        .map(|(fresher, flow)| {
+            let is_greedy = fresher >= limit / 2;
+            let is_stale = flow.silent_s >= LONG_SILENCE_S;
+            let excess = if is_stale { 0 } else { fresher.max(MODEST - 1) };
+            ((is_greedy, is_stale, excess, flow.silent_s), flow)
+        })
+        .collect();
+    ranked.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
+    let forgeable = flows.iter().filter(|flow| is_forgeable(flow)).count();
+    let mut surplus = forgeable.saturating_sub(limit / 8);
+    let (mut going, mut later) = (Vec::new(), Vec::new());
+    for (_, flow) in ranked {
+        if surplus > 0 && is_forgeable(flow) {
+            surplus -= 1;
+            going.push(*flow);
+        } else if later.len() < count {
+            later.push(*flow);
+        }
+    }
+    going.extend(later);
+    going.truncate(count);
+    going
+}
+
+#[cfg(test)]
+mod tests;
