@@ -1,5 +1,5 @@
 //! Finds what is wrong with the host itself: kernel, bpf file system, missing commands, firewall rules that the host does not take,
-//! disks that are full or slow, a full table of connections, no time service, ports in use, packets that `rp_filter` drops, and a
+//! disks that are full or slow, a full table of connections or neighbours, no time service, ports in use, packets that `rp_filter` drops, and a
 //! certificate that ends. The limits are here.
 
 use std::net::Ipv4Addr;
@@ -14,7 +14,7 @@ const LEAST_BYTES: u64 = 1 << 30;
 const LEAST_FILES: u64 = 10_000;
 /// Each change of the swarm waits for a few such writes.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// Percent of the table of connections.
+/// Percent of the table of connections or neighbours.
 const FULL: u64 = 80;
 /// A certificate is renewed after half to four fifths of its life. This part of it is left when something must be wrong.
 const LAST_PART: i64 = 10;
@@ -38,6 +38,8 @@ pub struct Facts {
     pub sync: Option<(PathBuf, Duration)>,
     /// Used entries of the kernel's table of connections, and how many there can be.
     pub connections: Option<(u64, u64)>,
+    /// The same for its tables of neighbours, by the name of the family in sysctl.
+    pub neighbours: Vec<(&'static str, u64, u64)>,
     pub has_time_service: bool,
     /// Needed by Skep, and taken by something else.
     pub taken: Vec<(&'static str, u16)>,
@@ -159,6 +161,7 @@ fn resources(facts: &Facts) -> Vec<Finding> {
         let remedy = format!("sysctl -w net.netfilter.nf_conntrack_max={}", limit * 4);
         found.push(Finding::warning("conntrack", text, remedy));
     }
+    found.extend(facts.neighbours.iter().copied().filter_map(neighbours));
     if !facts.has_time_service {
         found.push(Finding::warning(
             "time",
@@ -167,6 +170,17 @@ fn resources(facts: &Facts) -> Vec<Finding> {
         ));
     }
     found
+}
+
+/// The host and all its containers share the table, and each container has an entry for each address that it talks to.
+fn neighbours((family, used, limit): (&str, u64, u64)) -> Option<Finding> {
+    let text = format!(
+        "the kernel knows {used} {family} neighbours and has room for {limit}: when the table is full, containers and clients on the \
+         local network cannot be reached"
+    );
+    let setting = format!("net.{family}.neigh.default.gc_thresh");
+    let remedy = format!("sysctl -w {setting}2={} {setting}3={}", limit * 4, limit * 8);
+    (used * 100 >= limit * FULL).then(|| Finding::warning("neighbours", text, remedy))
 }
 
 fn network(facts: &Facts) -> Vec<Finding> {
@@ -259,6 +273,15 @@ mod tests {
             ..healthy()
         };
         assert_eq!(only(&slow).id, "disk-speed");
+        let crowded = Facts {
+            neighbours: vec![("ipv4", 100, 1024), ("ipv6", 1000, 1024)],
+            ..healthy()
+        };
+        assert!(
+            only(&crowded)
+                .remedy
+                .ends_with("net.ipv6.neigh.default.gc_thresh3=8192")
+        );
         let bare = Facts {
             vxlan: Some("Operation not supported".to_string()),
             ..healthy()

@@ -1,5 +1,5 @@
 //! Looks at the host: what the kernel can do, mounted file systems, free disk space and the speed of a small write, tracked
-//! connections, which program sets the clock, ports in use, ways to other nodes, and the node's certificate.
+//! connections and neighbours, which program sets the clock, ports in use, ways to other nodes, and the node's certificate.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -76,6 +76,10 @@ pub async fn look(state_dir: &Path, data_root: Option<&Path>, known: &Known) -> 
         disks: disks(&directories)?,
         sync: sync.await.context("try the disk")??,
         connections: connections(),
+        neighbours: [("ipv4", "arp_cache"), ("ipv6", "ndisc_cache")]
+            .into_iter()
+            .filter_map(neighbours)
+            .collect(),
         has_time_service: has_time_service()?,
         // Those of a member are taken by Skep.
         taken: if names.is_none() { taken() } else { Vec::new() },
@@ -158,6 +162,18 @@ fn connections() -> Option<(u64, u64)> {
         text.trim().parse().ok()
     };
     Some((read("count")?, read("max")?))
+}
+
+/// Entries and limit of a table of neighbours. Only the host's first network namespace has these files.
+fn neighbours((family, table): (&'static str, &str)) -> Option<(&'static str, u64, u64)> {
+    let counts = fs::read_to_string(format!("/proc/net/stat/{table}")).ok()?;
+    let entries = counts.lines().nth(1)?.split_whitespace().next()?;
+    let limit = fs::read_to_string(format!("/proc/sys/net/{family}/neigh/default/gc_thresh3")).ok()?;
+    Some((
+        family,
+        u64::from_str_radix(entries, 16).ok()?,
+        limit.trim().parse().ok()?,
+    ))
 }
 
 fn has_time_service() -> anyhow::Result<bool> {
