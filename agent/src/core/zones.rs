@@ -17,6 +17,8 @@ pub struct Scene<'a> {
     pub items: &'a Items,
     /// By node index: `false` while probes miss it. Nodes that are absent count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
+    /// Nodes that the probes miss, but whose kernel answers. Their tasks count if a service has no others.
+    pub silent: &'a BTreeSet<u32>,
     pub self_index: u32,
     /// This node's own addresses for clients.
     pub own: &'a [IpAddr],
@@ -133,7 +135,15 @@ impl Scene<'_> {
     /// Where clients reach the service now.
     fn addresses(&self, named: &NamedItem) -> Vec<IpAddr> {
         let nodes = self.living().filter(|node| named.nodes.contains(&node.index));
-        let nodes: Vec<&PeerItem> = nodes.collect();
+        let mut nodes: Vec<&PeerItem> = nodes.collect();
+        if nodes.is_empty() {
+            let silent = self
+                .items
+                .peers
+                .values()
+                .filter(|node| self.silent.contains(&node.index));
+            nodes.extend(silent.filter(|node| node.ready && named.nodes.contains(&node.index)));
+        }
         let published = self.published(named);
         let has_v6 = published.is_none_or(|published| published.has_ipv6);
         let on_nodes = || nodes.iter().flat_map(|node| self.of_node(node, has_v6)).collect();

@@ -11,6 +11,7 @@ use crate::common::View;
 use crate::core::finding::Finding;
 use crate::core::overview;
 use crate::doctor::{Known, Member};
+use crate::network::core::problems::Problem;
 use crate::network::core::reach::words::data_path_port;
 use crate::network::core::tunnel;
 use crate::ui;
@@ -67,11 +68,6 @@ fn member(view: &View) -> Vec<Finding> {
             remedy,
         );
     }
-    if let Some(network) = &*view.network.borrow() {
-        for problem in &*network.problems().borrow() {
-            error("network-problem", problem.text.clone(), &problem.remedy);
-        }
-    }
     let storage = view.storage_problem.borrow().clone();
     let is_stranded = view.manager().is_some_and(|manager| manager.is_stranded());
     if !storage.is_empty() {
@@ -109,6 +105,9 @@ fn member(view: &View) -> Vec<Finding> {
             format!("no manager answers this node: {}", link.last_error),
             remedy,
         );
+    }
+    if let Some(network) = &*view.network.borrow() {
+        found.extend(network.problems().borrow().iter().map(Problem::finding));
     }
     found.extend(manager(view));
     found.extend(reach::findings(view));

@@ -41,7 +41,7 @@ fn all_names(folder: &Path, found: &mut BTreeSet<String>) {
             all_names(&path, found);
         } else {
             let source = std::fs::read_to_string(&path).unwrap();
-            if source.contains("Finding::") {
+            if source.contains("Finding::") || source.contains("Problem::warning") {
                 found.extend(names(&source));
             }
         }

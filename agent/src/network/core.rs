@@ -12,6 +12,8 @@
 //! - [`links`]: which interfaces are uplinks, and how large packets may be.
 //! - [`problems`]: what does not work, and what mends it.
 //! - [`limits`]: who may connect to ports that the node itself publishes, or by way of other interfaces.
+//! - [`source_ports`]: keeps outgoing connections away from published ports.
+//! - [`crowding`]: when the flow table counts as tight.
 //! - [`tunnel`]: encrypted networks: peers, keys and their replacement.
 //! - [`reach`]: which ways to other nodes do not work.
 //! - [`tables`]: makes the data plane's tables from items, liveness and local endpoints.
@@ -22,6 +24,7 @@
 //! - [`samples`]: all of these texts with every kind of rule, to try whether `nft` takes them.
 //! - [`refusal`]: what `nft` and `iptables` say, in one line.
 
+pub mod crowding;
 pub mod firewall;
 pub mod fixed;
 pub mod limits;
@@ -36,6 +39,7 @@ pub mod records;
 pub mod refusal;
 pub mod samples;
 pub mod sandbox;
+pub mod source_ports;
 pub mod tables;
 pub mod talk;
 pub mod tunnel;

@@ -1,5 +1,6 @@
-//! How often connections that are over or idle are removed from the flow tables, and the numbers of `skep net flows`. How long a
-//! connection may be idle: `ebpf/common/src/state.rs`. How many there may be: `ebpf/loader/src/core/sizes.rs`.
+//! How often connections that are over or idle are removed from the flow tables, how soon a full table gets room, and the numbers
+//! of `skep net flows`. How long a connection may be idle: `ebpf/common/src/state.rs`. How many there may be:
+//! `ebpf/loader/src/core/sizes.rs`.
 //!
 //! This runs on blocking threads with handles of their own, because reading a full table takes tens of milliseconds, and the
 //! keeper has other work.
@@ -9,24 +10,67 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::{Datapath, FlowTables, FlowUsage};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use crate::network::NetworkError;
+use crate::network::core::crowding::Crowding;
+use crate::network::core::problems::Problem;
 
 /// Flows that are over leave the table.
-const TICK: Duration = Duration::from_secs(10);
+const PERIOD: Duration = Duration::from_secs(10);
+/// A full table gets room.
+const TICK: Duration = Duration::from_secs(1);
 
-/// Removes flows that are over or idle for too long, for ever.
-pub async fn collect(tables: Arc<FlowTables>) -> Infallible {
-    let mut tick = interval(TICK);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+/// Removes flows that are over or idle for too long, and makes room in a full table, for ever. `warning`: the table is tight.
+pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
+    let mut crowding = Crowding::default();
+    let is_pressed = || {
+        let pressed = Datapath::now().and_then(|now| tables.is_pressed(now));
+        pressed
+            .inspect_err(|error| tracing::warn!(%error, "pressure on the flow table not read"))
+            .unwrap_or(false)
+    };
+    let mut pace = Pace::new();
     loop {
-        tick.tick().await;
-        let collected = ask(&tables, |tables| Ok(tables.collect(Datapath::now()?)?)).await;
-        match collected {
-            Ok(report) => tracing::trace!(?report, "flows collected"),
+        pace.wait(is_pressed).await;
+        let collected = ask(&tables, |tables| {
+            let now = Datapath::now()?;
+            Ok((tables.collect(now)?, now))
+        });
+        match collected.await {
+            Ok((report, now)) => {
+                tracing::trace!(?report, "flows collected");
+                warning.send_replace(crowding.judge(&report, now));
+            }
             Err(error) => tracing::warn!(%error, "flows not collected"),
+        }
+    }
+}
+
+/// When flows are collected.
+struct Pace {
+    tick: Interval,
+    due: Instant,
+}
+
+impl Pace {
+    fn new() -> Pace {
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let due = Instant::now();
+        Pace { tick, due }
+    }
+
+    /// Returns after [`PERIOD`], or with the first tick at which the table is full.
+    async fn wait(&mut self, is_pressed: impl Fn() -> bool) {
+        loop {
+            let now = self.tick.tick().await;
+            if now + TICK / 2 >= self.due || is_pressed() {
+                self.due = now + PERIOD;
+                return;
+            }
         }
     }
 }
@@ -44,4 +88,18 @@ async fn ask<T: Send + 'static>(
     let answered = spawn_blocking(move || question(&tables)).await;
     // A thread that does not answer was ended with the runtime.
     answered.map_err(|_| NetworkError::Stopped)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_table_does_not_wait_for_the_next_period() {
+        let (mut pace, began) = (Pace::new(), Instant::now());
+        for (is_pressed, second) in [(false, 0), (false, 10), (true, 11), (true, 12), (false, 22)] {
+            pace.wait(|| is_pressed).await;
+            assert_eq!(began.elapsed().as_secs(), second);
+        }
+    }
 }

@@ -39,7 +39,7 @@ use crate::network::core::probe_keys::probe_keys;
 use crate::network::core::problems::{Problem, Problems};
 use crate::network::core::records::Local;
 use crate::network::core::tables::{self, Inputs};
-use crate::network::core::{limits, problems};
+use crate::network::core::{limits, problems, source_ports};
 use crate::network::driver::{ApplyRequest, Driver};
 use crate::network::io::guard::Guards;
 use crate::network::io::links::NodeLinks;
@@ -74,6 +74,8 @@ pub enum Question {
 pub struct Sources {
     pub desired: watch::Receiver<Feed>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
+    /// Marked nodes whose kernel still answers.
+    pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
     /// By node: hashes of its tasks that it says have ended.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
     /// What the caretaker of ingress addresses could not do.
@@ -144,6 +146,8 @@ pub struct Keeper {
     pub driver: Driver,
     pub datapath: Datapath,
     pub flows: Arc<FlowTables>,
+    /// The warning that the flow table is tight.
+    pub crowding: watch::Sender<Option<Problem>>,
     pub links: NodeLinks,
     pub sources: Sources,
     pub sinks: Sinks,
@@ -162,7 +166,7 @@ impl Keeper {
     pub async fn run(mut self) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut collector = std::pin::pin!(flows::collect(self.flows.clone()));
+        let mut collector = std::pin::pin!(flows::collect(self.flows.clone(), self.crowding.clone()));
         let (mut link_due, mut link_pause) = (None, LINK_PAUSE);
         let mut fed = true;
         // Those who tell these stop before this task is told to.
@@ -175,6 +179,7 @@ impl Keeper {
                     continue;
                 },
                 changed = self.sources.alive.changed() => if changed.is_err() { break },
+                changed = self.sources.silent.changed() => if changed.is_err() { break },
                 changed = self.sources.withdrawn.changed() => if changed.is_err() { break },
                 changed = self.sources.ingress_problems.changed(), if caring => caring = changed.is_ok(),
                 changed = self.sources.tunnel.changed(), if tunnelling => tunnelling = changed.is_ok(),
@@ -231,6 +236,7 @@ impl Keeper {
         let began = Instant::now();
         let desired = self.sources.desired.borrow_and_update().clone();
         let mut problems = Problems::default();
+        problems.extend(self.crowding.borrow().clone());
         let result = self.apply(&desired, &mut problems).await;
         if let Err(error) = &result {
             tracing::warn!(%error, index = desired.index, "network pass failed");
@@ -274,6 +280,7 @@ impl Keeper {
         self.sources.link_changes.mark_unchanged();
         let snapshot = self.driver.prune().await?;
         let alive = self.sources.alive.borrow_and_update().clone();
+        let silent = self.sources.silent.borrow_and_update().clone();
         let withdrawn = self.withdrawn(desired);
         self.keep_links(&snapshot, problems).await?;
         let homes = self.ground(&desired.items, &snapshot, problems);
@@ -286,6 +293,7 @@ impl Keeper {
         let inputs = Inputs {
             items: &desired.items,
             alive: &alive,
+            silent: &silent,
             locals: &locals,
             uplinks: &uplinks,
             held: &held,
@@ -321,7 +329,7 @@ impl Keeper {
             .send_if_modified(|old| replace_if_new(old, watched(desired)));
         let index = self.config.self_index;
         self.zones
-            .follow(&desired.items, &alive, index, &uplinks, problems)
+            .follow(&desired.items, &alive, &silent, index, &uplinks, problems)
             .await;
         self.keep_firewall(desired, &built.tables, &locals, &held, problems)
             .await?;
@@ -489,7 +497,7 @@ impl Keeper {
             mesh_address: MESH_ADDRESS,
             node_address,
             data_path_port: self.config.data_path_port,
-            limits: limits::chain(tables),
+            limits: limits::chain(tables) + &source_ports::chains(tables),
         });
         problems.extend(self.sources.lookout.borrow().problems.iter().cloned());
         if text != self.firewall {

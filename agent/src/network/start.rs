@@ -96,6 +96,7 @@ pub async fn start(
     let sources = Sources {
         desired: desired.clone(),
         alive: peers.probe.alive.clone(),
+        silent: peers.probe.silent.clone(),
         withdrawn: peers.probe.withdrawn.clone(),
         ingress_problems: peers.caretaker.problems(),
         tunnel: tunnel.state.clone(),
@@ -116,6 +117,7 @@ pub async fn start(
         driver: driver.clone(),
         datapath,
         flows: flows.clone(),
+        crowding: watch::Sender::default(),
         links,
         sources,
         sinks,

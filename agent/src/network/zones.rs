@@ -61,6 +61,7 @@ impl Keeper {
         &mut self,
         items: &Items,
         alive: &BTreeMap<u32, bool>,
+        silent: &BTreeSet<u32>,
         self_index: u32,
         uplinks: &[UplinkEntry],
         problems: &mut Problems,
@@ -102,6 +103,7 @@ impl Keeper {
             let scene = Scene {
                 items,
                 alive,
+                silent,
                 self_index,
                 own: &own,
                 hosts: &hosts,

@@ -61,6 +61,11 @@ impl Hosts {
         up
     }
 
+    /// The marked peers whose host is up.
+    pub fn up(&self) -> &BTreeSet<u32> {
+        &self.told
+    }
+
     /// Of the peers that are marked: whether their host is up, where that has changed.
     pub fn changes(&mut self, alive: &BTreeMap<u32, bool>, now: Duration) -> Vec<(u32, bool)> {
         self.refusals.retain(|peer, _| alive.contains_key(peer));

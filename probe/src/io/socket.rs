@@ -47,6 +47,8 @@ pub struct ProbeConfig {
 pub struct Probe {
     /// By node index of every peer: false while it is marked as gone. Changes only with the marks.
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
+    /// The marked peers whose kernel still answers: only their agent is away.
+    pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
     /// Latest round-trip time of every peer that has answered; renewed with each round of probes.
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
     /// By index of the lease: who holds the address.
@@ -110,6 +112,7 @@ pub fn start(
     // Zero is no boot number; 63 bits of chance are enough.
     let boot = rand::random::<u64>() | 1;
     let (alive_sender, alive) = watch::channel(Arc::default());
+    let (silent_sender, silent) = watch::channel(Arc::default());
     let (rtt_sender, rtt) = watch::channel(Arc::default());
     let (held_sender, held) = watch::channel(Arc::default());
     let (withdrawn_sender, withdrawn) = watch::channel(Arc::default());
@@ -117,6 +120,7 @@ pub fn start(
     let (stopping, stop) = watch::channel(false);
     let told = Findings {
         alive: alive_sender,
+        silent: silent_sender,
         rtt: rtt_sender,
         held: held_sender,
         withdrawn: withdrawn_sender,
@@ -134,6 +138,7 @@ pub fn start(
         .map_err(ProbeError::Thread)?;
     Ok(Probe {
         alive,
+        silent,
         rtt,
         held,
         withdrawn,

@@ -34,6 +34,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Where the findings can be read.
 pub struct Findings {
     pub alive: watch::Sender<Arc<BTreeMap<u32, bool>>>,
+    pub silent: watch::Sender<Arc<BTreeSet<u32>>>,
     pub rtt: watch::Sender<Arc<BTreeMap<u32, Duration>>>,
     pub held: watch::Sender<Arc<BTreeMap<u32, Held>>>,
     pub withdrawn: watch::Sender<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
@@ -217,6 +218,7 @@ impl Prober {
         }
         for (node, up) in self.hosts.changes(self.node.alive(), self.now) {
             info!(node, up, "host of a marked peer");
+            self.has_news = true;
             if up {
                 self.outside.0.silent(node);
             } else {
@@ -296,6 +298,8 @@ impl Prober {
         if !std::mem::take(&mut self.has_news) {
             return;
         }
+        // Before the marks, so that no reader takes a silent peer for a dead one.
+        replace(&self.told.silent, self.hosts.up());
         replace(&self.told.alive, self.node.alive());
         replace(&self.told.withdrawn, &self.node.withdrawn());
         let held = self.node.held();

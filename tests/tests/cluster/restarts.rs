@@ -1,5 +1,6 @@
 //! Tests that open connections survive when agents are restarted, killed for some seconds, or told to attach their programs
-//! in another way (`--attach`). Also how long a connection may pause meanwhile.
+//! in another way (`--attach`). Also how long a connection may pause meanwhile, and that a service's only task gets new
+//! connections while its agent is away.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::session::Sessions;
 use skep_tests::suite::Test;
-use skep_tests::{Cluster, Session, SessionKind, swarm};
+use skep_tests::{Cluster, Session, SessionKind, swarm, until};
 
 use super::PATIENCE;
 
@@ -20,6 +21,10 @@ pub const TESTS: &[Test<Cluster>] = &[
     (
         "sessions_outlive_agents_that_are_killed_and_stay_away",
         sessions_outlive_agents_that_are_killed_and_stay_away,
+    ),
+    (
+        "the_only_task_gets_connections_while_its_agent_is_away",
+        the_only_task_gets_connections_while_its_agent_is_away,
     ),
     (
         "sessions_outlive_a_change_to_clsact_and_back",
@@ -125,6 +130,53 @@ fn sessions_outlive_agents_that_are_killed_and_stay_away(cluster: &Cluster) -> R
         })?;
     }
     Ok(())
+}
+
+fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> Result<()> {
+    let (entry, away) = (cluster.node(1), cluster.node(2));
+    let options = [
+        "--network",
+        "app",
+        "-p",
+        "8097:80",
+        "--constraint",
+        "node.hostname==node2",
+    ];
+    swarm::create(cluster, "only", &options, "1/1")?;
+    let tasks = swarm::containers(cluster, "web")?;
+    let inside = tasks.iter().find(|task| task.node == 1);
+    let inside = &inside.context("no task on node1")?.name;
+    let url = format!("http://{}:8097/", entry.address());
+    until("the task answers", PATIENCE, || {
+        Ok(cluster
+            .client
+            .get(&url, 1)?
+            .iter()
+            .any(|reply| reply.ok)
+            .then_some(()))
+    })?;
+    let (pause, timeout) = (Duration::from_millis(20), Duration::from_secs(5));
+    let outside = cluster.client.start_get(&url, 100_000, pause, timeout)?;
+    away.stop_agent(Signal::SIGTERM)?;
+    let asked = until("node2 is avoided", PATIENCE, || {
+        Ok((swarm::resolve(entry, inside, "tasks.web")?.len() < tasks.len()).then_some(()))
+    })
+    .and_then(|_| swarm::ask(entry, inside, "http://only/", 5))
+    .and_then(|_| swarm::ask(entry, inside, "http://tasks.only/", 5));
+    away.start_agent()?;
+    swarm::wait_for_nodes(entry, 3, PATIENCE)?;
+    let replies = outside.stop()?;
+    swarm::remove(cluster, &["only"])?;
+    swarm::wait_for_replicas(entry, "web", "6/6", PATIENCE)?;
+    let failed: Vec<_> = replies.iter().filter(|reply| !reply.ok).collect();
+    ensure!(
+        failed.is_empty(),
+        "{} of {} failed, first {:?}",
+        failed.len(),
+        replies.len(),
+        failed.first()
+    );
+    asked.map(drop)
 }
 
 fn sessions_outlive_a_change_to_clsact_and_back(cluster: &Cluster) -> Result<()> {

@@ -2,9 +2,11 @@
 //! `network create`, names, VIPs, published ports, and that nothing is left when the node leaves.
 
 mod alone;
+mod crowded;
 mod encrypted;
 mod fixture;
 mod ingress;
+mod outgoing;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,9 +14,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::{suite, until};
 
+use crowded::a_full_flow_table_gets_room_and_is_told;
 use encrypted::an_encrypted_network_can_be_read_by_nobody;
 use fixture::{Fixture, inside, start};
 use ingress::an_ingress_address_lives_on_its_holder;
+use outgoing::a_published_port_takes_no_answers_of_outgoing_connections;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -78,6 +82,10 @@ fn main() -> ExitCode {
                 published_ports_answer_on_every_node,
             ),
             (
+                "a_published_port_takes_no_answers_of_outgoing_connections",
+                a_published_port_takes_no_answers_of_outgoing_connections,
+            ),
+            (
                 "an_ingress_address_lives_on_its_holder",
                 an_ingress_address_lives_on_its_holder,
             ),
@@ -86,6 +94,10 @@ fn main() -> ExitCode {
                 docker_run_publishes_on_an_overlay,
             ),
             ("endpoints_outlive_the_agent", endpoints_outlive_the_agent),
+            (
+                "a_full_flow_table_gets_room_and_is_told",
+                a_full_flow_table_gets_room_and_is_told,
+            ),
             ("leaving_removes_everything", leaving_removes_everything),
         ],
     )

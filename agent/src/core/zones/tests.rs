@@ -5,6 +5,8 @@ use skep_control::model::{IngressAddressItem, PublishedTask, ZoneItem};
 use super::*;
 
 const ZONE: &str = "swarm.lan";
+/// The node whose kernel answers while the probes miss it.
+const SILENT: u32 = 4;
 
 fn node(index: u32, ready: bool) -> Items {
     Items::of(PeerItem {
@@ -55,6 +57,7 @@ fn entry(items: &Items, alive: &[(u32, bool)], hosts: &[&str], name: &str) -> Op
     let scene = Scene {
         items,
         alive: &alive.iter().copied().collect(),
+        silent: &BTreeSet::from([SILENT]),
         self_index: 2,
         own: &["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
         hosts: &hosts.iter().map(ToString::to_string).collect(),
@@ -96,6 +99,19 @@ fn every_living_node_answers_a_published_port() {
     );
     items.published.clear();
     assert_eq!(entry(&items, &[], &[], "shop_web"), None);
+}
+
+#[test]
+fn a_name_outlives_the_agent_of_its_only_task() {
+    let mut items = items();
+    items.extend([node(SILENT, true)]);
+    items.named.get_mut("web").unwrap().nodes = vec![SILENT];
+    let missed = [(SILENT, false)];
+    assert_eq!(addresses(&items, &missed, "shop_web"), ["192.0.2.1", "192.0.2.2"]);
+    items.named.get_mut("web").unwrap().host_ports = vec![port(5432, 5433, PublishMode::Host)];
+    assert_eq!(addresses(&items, &missed, "shop_web"), ["192.0.2.4"]);
+    items.named.get_mut("web").unwrap().nodes = vec![1, SILENT];
+    assert_eq!(addresses(&items, &missed, "shop_web"), ["192.0.2.1"]);
 }
 
 #[test]

@@ -31,7 +31,7 @@ pub struct FirewallInputs<'a> {
     pub node_address: Ipv4Addr,
     /// UDP port of the VXLAN device.
     pub data_path_port: u16,
-    /// See `network/core/limits.rs`.
+    /// More chains: see `network/core/limits.rs` and `network/core/source_ports.rs`.
     pub limits: String,
 }
 

@@ -1,5 +1,7 @@
 //! What does not work in this node's network, and what mends it. `skep status` and `skep doctor` show it as `network-problem`.
 
+use crate::core::finding::{Finding, Severity};
+
 /// Where nobody but the agent can do anything, or its log has more than the text.
 const RETRY: &str = "the agent tries again by itself; see journalctl -u skep";
 
@@ -12,6 +14,9 @@ pub const ADDRESS: &str = "give an interface of this host that address again, or
 pub struct Problem {
     pub text: String,
     pub remedy: String,
+    /// See [`Finding`].
+    id: &'static str,
+    severity: Severity,
 }
 
 impl Problem {
@@ -19,6 +24,24 @@ impl Problem {
         Problem {
             text: text.into(),
             remedy: remedy.into(),
+            id: "network-problem",
+            severity: Severity::Error,
+        }
+    }
+
+    /// Something that works for now.
+    pub fn warning(id: &'static str, text: String, remedy: &str) -> Problem {
+        Problem {
+            id,
+            severity: Severity::Warning,
+            ..Problem::new(text, remedy)
+        }
+    }
+
+    pub fn finding(&self) -> Finding {
+        Finding {
+            severity: self.severity,
+            ..Finding::error(self.id, &self.text, &self.remedy)
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::network::core::firewall::{Dedicated, FirewallInputs, script};
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::ports::Port;
 use crate::network::core::records::{Local, PortRecord};
-use crate::network::core::{limits, questions, sandbox};
+use crate::network::core::{limits, questions, sandbox, source_ports};
 
 /// Addresses of documentation.
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -49,7 +49,7 @@ fn host() -> String {
         mesh_address: STAND_IN,
         node_address: NODE,
         data_path_port: 4789,
-        limits: limits::chain(&limited()),
+        limits: limits::chain(&limited()) + &source_ports::chains(&limited()),
     })
 }
 
@@ -138,6 +138,7 @@ mod tests {
             "fib daddr type local tcp dport 8080 dnat ip to",
             "ip daddr 192.0.2.1 udp dport 8080 dnat ip to",
             "ip6 saddr != {",
+            "tcp masquerade to :",
             "ip6 saddr and ffff:ffff:ffff:ffff:: ct count over",
         ] {
             assert!(scripts.contains(rule), "{rule} in {scripts}");

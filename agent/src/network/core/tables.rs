@@ -2,7 +2,8 @@
 //! are not reachable. Also the problems of networks and ports that this node cannot serve, such as "has no subnet".
 //!
 //! Invariants: a VIP is in the tables even if it has no backends, so that connections to it are refused at once; a backend is
-//! a task that runs, is not draining, and whose node answers; a backend on this node is plugged in.
+//! a task that runs, is not draining, and whose node answers, or at least its kernel if the service has no other; a backend on
+//! this node is plugged in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -30,6 +31,8 @@ pub struct Inputs<'a> {
     pub items: &'a Items,
     /// By node index: `false` while probes miss it. Nodes that are absent count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
+    /// Nodes that the probes miss, but whose kernel answers: only their agent is away.
+    pub silent: &'a BTreeSet<u32>,
     /// By Engine endpoint id.
     pub locals: &'a BTreeMap<String, Local>,
     pub uplinks: &'a [UplinkEntry],
@@ -68,6 +71,26 @@ impl Inputs<'_> {
         self.locals
             .values()
             .any(|local| local.network_id == endpoint.network_id && Some(local.address) == address)
+    }
+
+    /// Tells which endpoints get new connections: those that are reachable. A service without such an endpoint on a network falls
+    /// back on nodes whose agent is away.
+    fn chooser(&self) -> impl Fn(&EndpointItem) -> bool {
+        let is_first = |endpoint: &EndpointItem| !endpoint.draining && self.is_reachable(endpoint);
+        // Nobody asks for these while no node is silent.
+        let endpoints = self.items.endpoints.values();
+        let first = endpoints.filter(|endpoint| !self.silent.is_empty() && is_first(endpoint));
+        let served: BTreeSet<(&str, &str)> = first
+            .filter(|endpoint| !endpoint.service_id.is_empty())
+            .map(|endpoint| (endpoint.network_id.as_str(), endpoint.service_id.as_str()))
+            .collect();
+        move |endpoint| {
+            let is_second = self.silent.contains(&endpoint.node_index)
+                && !endpoint.draining
+                && !self.is_withdrawn(endpoint.node_index, &endpoint.id)
+                && !served.contains(&(endpoint.network_id.as_str(), endpoint.service_id.as_str()));
+            is_second || is_first(endpoint)
+        }
     }
 }
 
@@ -118,9 +141,9 @@ fn is_same(one: &PublishedEntry, other: &PublishedEntry) -> bool {
 /// The items as names should see them: endpoints that nobody can reach now count as withdrawn.
 pub fn visible(inputs: &Inputs<'_>) -> Items {
     let mut items = inputs.items.clone();
+    let is_chosen = inputs.chooser();
     for endpoint in items.endpoints.values_mut() {
-        let reachable = inputs.is_reachable(endpoint);
-        endpoint.draining |= !reachable;
+        endpoint.draining = !is_chosen(endpoint);
     }
     items
 }
@@ -242,11 +265,12 @@ fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>
 
 fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<ServiceEntry> {
     let mut entries = Vec::new();
+    let is_chosen = inputs.chooser();
     for service in inputs.items.services.values() {
         let Some(network) = networks.get(service.network_id.as_str()) else {
             continue;
         };
-        let backends = backends(inputs, service);
+        let backends = backends(inputs.items, service, &is_chosen);
         entries.extend(service.vips.iter().map(|vip| {
             ServiceEntry {
                 vni: network.vni,
@@ -263,14 +287,12 @@ fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>)
 }
 
 /// The addresses of the service's tasks that can be reached.
-fn backends(inputs: &Inputs<'_>, service: &ServiceItem) -> Vec<IpAddr> {
-    let theirs = inputs.items.endpoints.values().filter(|endpoint| {
-        endpoint.service_id == service.service_id
-            && endpoint.network_id == service.network_id
-            && !endpoint.draining
+fn backends(items: &Items, service: &ServiceItem, is_chosen: impl Fn(&EndpointItem) -> bool) -> Vec<IpAddr> {
+    let theirs = items.endpoints.values().filter(|endpoint| {
+        endpoint.service_id == service.service_id && endpoint.network_id == service.network_id
     });
-    let reachable = theirs.filter(|endpoint| inputs.is_reachable(endpoint));
-    reachable
+    theirs
+        .filter(|endpoint| is_chosen(endpoint))
         .flat_map(|endpoint| &endpoint.addresses)
         .map(|address| address.ip())
         .collect()

@@ -118,6 +118,7 @@ fn with<T>(
     then(&Inputs {
         items,
         alive: &alive,
+        silent: &BTreeSet::new(),
         locals: &locals,
         uplinks: &[],
         held,
@@ -181,6 +182,36 @@ fn the_smaller_end_of_a_tunnel_counts() {
     let built = build_with(&all, &[], &[]);
     let mtus: Vec<u32> = built.tables.nodes.iter().map(|node| node.mtu).collect();
     assert_eq!(mtus, [1450, 1450, 1230]);
+}
+
+#[test]
+fn a_node_whose_agent_is_away_is_the_second_choice() {
+    let all = Items::from_iter([
+        network(),
+        service(),
+        endpoint(5, 2, false),
+        endpoint(6, 2, true),
+        endpoint(7, 3, false),
+    ]);
+    let cases: [(&[u32], &[u32], &[u8]); 4] = [
+        (&[2], &[2], &[7]),
+        (&[2, 3], &[2], &[5]),
+        (&[2, 3], &[2, 3], &[5, 7]),
+        (&[2, 3], &[], &[]),
+    ];
+    for (marked, silent, hosts) in cases {
+        let silent = &silent.iter().copied().collect();
+        let (built, visible) = with(&all, marked, &[], &BTreeSet::new(), |inputs| {
+            let inputs = Inputs { silent, ..*inputs };
+            (build(&inputs), visible(&inputs))
+        });
+        let expected: Vec<IpAddr> = hosts.iter().copied().map(address).collect();
+        assert_eq!(built.tables.services[0].backends, expected);
+        // Names and the gateway follow these.
+        let named = visible.endpoints.values().filter(|endpoint| !endpoint.draining);
+        let named: Vec<IpAddr> = named.map(|endpoint| endpoint.addresses[0].ip()).collect();
+        assert_eq!(named, expected);
+    }
 }
 
 #[test]

@@ -1,0 +1,134 @@
+//! Firewall rules that keep outgoing connections from leaving the node with a published port as their source port. The program on
+//! the uplinks cannot ask the kernel's connection tracking, and would give the answers to the service.
+//!
+//! The kernel's masquerading keeps a container's source port if it can, and sockets of the agent (`network/io/guard.rs`) do not stop
+//! that. So these rules come before Docker's and give such a connection another port.
+
+use std::collections::BTreeSet;
+
+use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
+
+use crate::network::core::links::ENDPOINT_GROUP;
+use crate::network::core::ports::protocol_name;
+
+/// Source ports that need no privileges begin here.
+const FIRST_PORT: u16 = 1024;
+
+/// The set and the chains for the node's table; empty if no port is published.
+///
+/// Connections from Docker's bridges and from overlay networks are known to be masqueraded. Of another interface, such as a VPN's,
+/// the rules learn it from the first packet that would leave with a published port. That packet is dropped, and the sender's next
+/// one gets another port.
+pub fn chains(tables: &Tables) -> String {
+    let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
+    let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
+    let uplinks: BTreeSet<u32> = uplinks.chain(ingress).filter(|ifindex| *ifindex != 0).collect();
+    let (mut sort, mut change, mut check) = (String::new(), String::new(), String::new());
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        let name = protocol_name(protocol);
+        let (v4, v6) = (
+            taken(&tables.published, protocol),
+            taken(&tables.published_v6, protocol),
+        );
+        let Some((first, last)) = widest_gap(&(&v4 | &v6)) else {
+            continue;
+        };
+        for (family, ports) in [("ipv4", v4), ("ipv6", v6)] {
+            if !ports.is_empty() {
+                let is_taken = format!("meta nfproto {family} {name} sport {{ {} }}", listed(&ports));
+                sort += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
+                check += &format!("\t\t{is_taken} goto skep_taken_port\n");
+            }
+        }
+        change += &other_port(name, first, last);
+    }
+    if sort.is_empty() || uplinks.is_empty() {
+        return String::new();
+    }
+    let uplinks = listed(&uplinks);
+    format!(
+        "\tset skep_masqueraded {{
+\t\ttype iface_index . nf_proto; flags dynamic; size 4096;
+\t}}
+{change}\tchain skep_source_ports {{
+\t\ttype nat hook postrouting priority srcnat - 1; policy accept;
+\t\toif != {{ {uplinks} }} accept
+{sort}\t}}
+\tchain skep_taken_port {{
+\t\tfib saddr type local add @skep_masqueraded {{ meta iif . meta nfproto }} counter drop
+\t}}
+\tchain skep_translated {{
+{check}\t}}
+\tchain skep_source_check {{
+\t\ttype filter hook postrouting priority srcnat + 1; policy accept;
+\t\tct status & (snat | confirmed) == snat oif {{ {uplinks} }} goto skep_translated
+\t}}
+"
+    )
+}
+
+/// The chain for a connection whose source port is published. The node's own sockets get such a port while the agent is away.
+fn other_port(name: &str, first: u16, last: u16) -> String {
+    let masquerade = format!("meta l4proto {name} masquerade to :{first}-{last}");
+    format!(
+        "\tchain skep_other_port_{name} {{
+\t\tfib saddr type local meta l4proto {name} snat to :{first}-{last}
+\t\tmeta nfproto ipv4 iifgroup {ENDPOINT_GROUP} {masquerade}
+\t\tmeta nfproto ipv4 iifname \"docker*\" {masquerade}
+\t\tmeta nfproto ipv4 iifname \"br-*\" {masquerade}
+\t\tmeta iif . meta nfproto @skep_masqueraded {masquerade}
+\t}}
+"
+    )
+}
+
+/// The ports on the node's own addresses whose packets the program takes or checks. A UDP server in host mode keeps its port when it
+/// sends first: its peers expect that.
+fn taken(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
+    let is_taken = |entry: &&PublishedEntry| {
+        let keeps_port = entry.flags & published::HOST != 0 && protocol == Protocol::Udp;
+        entry.protocol == protocol && entry.ingress_address.is_none() && !keeps_port
+    };
+    let entries = entries.iter().filter(is_taken);
+    entries.map(|entry| entry.published_port).collect()
+}
+
+/// The first and the last port of the longest range in which none is taken. `None`: none is taken, or all are.
+fn widest_gap(taken: &BTreeSet<u16>) -> Option<(u16, u16)> {
+    if taken.is_empty() {
+        return None;
+    }
+    let above = || taken.range(FIRST_PORT..).copied();
+    let firsts = [Some(FIRST_PORT)]
+        .into_iter()
+        .chain(above().map(|port| port.checked_add(1)));
+    let lasts = above().map(|port| port - 1).chain([u16::MAX]);
+    let gaps = firsts.zip(lasts).filter_map(|(first, last)| Some((first?, last)));
+    gaps.filter(|(first, last)| first <= last)
+        .max_by_key(|(first, last)| last - first)
+}
+
+fn listed<T: ToString>(numbers: &BTreeSet<T>) -> String {
+    let numbers: Vec<String> = numbers.iter().map(ToString::to_string).collect();
+    numbers.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_ports_come_from_the_widest_gap() {
+        let gap = |taken: &[u16]| widest_gap(&taken.iter().copied().collect());
+        assert_eq!(gap(&[]), None);
+        assert_eq!(gap(&[80, 443]), Some((1024, 65_535)));
+        assert_eq!(gap(&[1024, 8080, 51_820]), Some((8081, 51_819)));
+        assert_eq!(gap(&[60_000, 65_535]), Some((1024, 59_999)));
+        assert_eq!(gap(&(1..=u16::MAX).collect::<Vec<_>>()), None);
+    }
+
+    #[test]
+    fn nothing_published_leaves_no_rule() {
+        assert_eq!(chains(&Tables::default()), "");
+    }
+}

@@ -1,0 +1,47 @@
+//! Tests that containers get the answers to their outgoing connections, also if they send from a port that a service publishes.
+
+use anyhow::{Result, ensure};
+use skep_tests::client::replies;
+use skep_tests::until;
+
+use super::PATIENCE;
+use super::fixture::Fixture;
+
+const PUBLISHED: u16 = 8080;
+
+pub fn a_published_port_takes_no_answers_of_outgoing_connections(fixture: &Fixture) -> Result<()> {
+    let client = &fixture.cluster.client;
+    let _server = client.start(&["serve", "--port", "8099"])?;
+    let url = format!("http://{}:8099/", client.address());
+    until("the server listens", PATIENCE, || {
+        let own = replies(&fixture.node().testbox(&["get", &url])?)?;
+        Ok(own.iter().any(|reply| reply.ok).then_some(()))
+    })?;
+    fixture.ask("twin app")?;
+    fixture.tell(&format!("published web {PUBLISHED} 80"))?;
+    // No rule knows this bridge by its name.
+    let name = "com.docker.network.bridge.name=own0";
+    fixture
+        .node()
+        .docker_ok(&["network", "create", "-o", name, "own"])?;
+    let range = format!("net.ipv4.ip_local_port_range={PUBLISHED} {PUBLISHED}");
+    for (number, place) in [
+        (1, &["--network", "bridge"][..]),
+        (2, &["--network", "bridge"]),
+        (1, &["--network", "app", "--ip", "10.0.1.10"]),
+        (1, &["--network", "own"]),
+    ] {
+        let node = fixture.cluster.node(number);
+        let run = ["run", "--rm", "--sysctl", &range];
+        let get = ["skep-test", "skep-testbox", "get", &url, "--timeout-ms", "8000"];
+        let answers = replies(&node.docker(&[&run[..], place, &get].concat())?)?;
+        ensure!(answers.len() == 1, "{place:?}: {answers:?}");
+        let seen = answers[0].seen()?;
+        ensure!(
+            seen.client == node.address().to_string() && seen.client_port != PUBLISHED,
+            "{place:?}: {seen:?}"
+        );
+    }
+    fixture.node().docker_ok(&["network", "rm", "own"])?;
+    fixture.tell("remove published/web")
+}
