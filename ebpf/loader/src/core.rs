@@ -1,11 +1,12 @@
 //! The pure half of the loader. `contents` fills the maps, `published` groups published ports, `rows` ranks their tasks, `slots` says
-//! where both stand, `sizes` says how many flows fit, `sockets` lists the addresses on which a node's own processes find published
-//! ports. `regions` and `diff` help to write the maps.
+//! where both stand, `sizes` says how many flows fit and `room` which give way, `sockets` lists the addresses on which a node's own
+//! processes find published ports. `regions` and `diff` help to write the maps.
 
 pub mod contents;
 pub mod diff;
 pub mod published;
 pub mod regions;
+pub mod room;
 pub mod rows;
 pub mod sizes;
 pub mod slots;

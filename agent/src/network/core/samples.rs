@@ -12,7 +12,7 @@ use crate::network::core::firewall::{Dedicated, FirewallInputs, script};
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::ports::Port;
 use crate::network::core::records::{Local, PortRecord};
-use crate::network::core::{limits, questions, sandbox};
+use crate::network::core::{limits, questions, sandbox, source_ports};
 
 /// Addresses of documentation.
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -49,7 +49,7 @@ fn host() -> String {
         mesh_address: STAND_IN,
         node_address: NODE,
         data_path_port: 4789,
-        limits: limits::chain(&limited()),
+        limits: limits::chain(&limited()) + &source_ports::chains(&limited()),
     })
 }
 
@@ -152,6 +152,7 @@ mod tests {
             "ip saddr { 198.51.100.0/32,",
             "meta nfproto ipv6 fib daddr type {",
             "ip saddr { 192.0.2.1 } accept",
+            "tcp masquerade to :",
             "ip6 saddr and ffff:ffff:ffff:ffff:: limit rate over",
         ] {
             assert!(scripts.contains(rule), "{rule} in {scripts}");

@@ -2,7 +2,8 @@
 //! are not reachable. Also the problems of networks and ports that this node cannot serve, such as "has no subnet".
 //!
 //! Invariants: a VIP is in the tables even if it has no backends, so that connections to it are refused at once; a backend is
-//! a task that runs, is not draining, and whose node answers; a backend on this node is plugged in.
+//! a task that runs, is not draining, and whose node answers, or at least its kernel if the service has no other; a backend on
+//! this node is plugged in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -32,6 +33,8 @@ pub struct Inputs<'a> {
     pub items: &'a Items,
     /// By node index: `false` while probes miss it. Nodes that are absent count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
+    /// Nodes that the probes miss, but whose kernel answers: only their agent is away.
+    pub silent: &'a BTreeSet<u32>,
     /// By Engine endpoint id.
     pub locals: &'a BTreeMap<String, Local>,
     pub uplinks: &'a [UplinkEntry],
@@ -70,6 +73,26 @@ impl Inputs<'_> {
         self.locals
             .values()
             .any(|local| local.network_id == endpoint.network_id && Some(local.address) == address)
+    }
+
+    /// Tells which endpoints get new connections: those that are reachable. A service without such an endpoint on a network falls
+    /// back on nodes whose agent is away.
+    fn chooser(&self) -> impl Fn(&EndpointItem) -> bool {
+        let is_first = |endpoint: &EndpointItem| !endpoint.draining && self.is_reachable(endpoint);
+        // Nobody asks for these while no node is silent.
+        let endpoints = self.items.endpoints.values();
+        let first = endpoints.filter(|endpoint| !self.silent.is_empty() && is_first(endpoint));
+        let served: BTreeSet<(&str, &str)> = first
+            .filter(|endpoint| !endpoint.service_id.is_empty())
+            .map(|endpoint| (endpoint.network_id.as_str(), endpoint.service_id.as_str()))
+            .collect();
+        move |endpoint| {
+            let is_second = self.silent.contains(&endpoint.node_index)
+                && !endpoint.draining
+                && !self.is_withdrawn(endpoint.node_index, &endpoint.id)
+                && !served.contains(&(endpoint.network_id.as_str(), endpoint.service_id.as_str()));
+            is_second || is_first(endpoint)
+        }
     }
 }
 
@@ -118,9 +141,9 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
 /// The items as names should see them: endpoints that nobody can reach now count as withdrawn.
 pub fn visible(inputs: &Inputs<'_>) -> Items {
     let mut items = inputs.items.clone();
+    let is_chosen = inputs.chooser();
     for endpoint in items.endpoints.values_mut() {
-        let reachable = inputs.is_reachable(endpoint);
-        endpoint.draining |= !reachable;
+        endpoint.draining = !is_chosen(endpoint);
     }
     for on_host in items
         .exposed
@@ -277,8 +300,8 @@ fn service_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>)
 /// The addresses of the tasks that can be reached, by the ids of their service and network.
 fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>> {
     let mut backends: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
-    let endpoints = inputs.items.endpoints.values();
-    for endpoint in endpoints.filter(|endpoint| !endpoint.draining && inputs.is_reachable(endpoint)) {
+    let (endpoints, is_chosen) = (inputs.items.endpoints.values(), inputs.chooser());
+    for endpoint in endpoints.filter(|endpoint| is_chosen(endpoint)) {
         let key = (endpoint.service_id.as_str(), endpoint.network_id.as_str());
         let addresses = endpoint.addresses.iter().map(|address| address.ip());
         backends.entry(key).or_default().extend(addresses);
