@@ -18,6 +18,7 @@ const RAFT: &[Rpc] = &[
         "SnapshotReply",
     ),
     ("Member", "PreVote", "PreVoteRequest", "PreVoteReply"),
+    ("Member", "Meet", "Whereabouts", "Whereabouts"),
     ("Member", "TakeOver", "Nothing", "Nothing"),
     ("Member", "Pulse", "PulseRequest", "PulseReply"),
 ];

@@ -13,6 +13,7 @@ use crate::{agent, doctor, logging};
 
 pub mod alert;
 mod ask;
+pub mod backup;
 pub mod config;
 pub mod cron;
 pub mod dns;
@@ -25,6 +26,7 @@ pub mod licences;
 pub mod manuals;
 pub mod metrics;
 pub mod ps;
+pub mod restore;
 mod show;
 pub mod stats;
 pub mod status;
@@ -131,6 +133,10 @@ pub enum Command {
         #[command(subcommand)]
         command: swarm::SwarmCommand,
     },
+    /// Save the swarm to an encrypted file: services, networks, secrets, configs and nodes, but not the data of volumes
+    Backup(backup::Options),
+    /// Bring a swarm back from a backup, with this host as its only manager
+    Restore(restore::Options),
     /// Finish an upgrade of the swarm to a new version of Skep
     Upgrade {
         #[command(subcommand)]

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::core::desired::Desired;
 use crate::core::setting::Setting;
 use crate::docker_socket;
+use crate::finder::Finder;
 use crate::gateway::GatewayFiles;
 use crate::io::docker::Engine;
 use crate::io::task_files::TaskFiles;
@@ -92,6 +93,7 @@ pub struct View {
     /// Comes and goes with the node's role.
     pub(crate) manager: watch::Receiver<Option<Arc<Manager>>>,
     pub client: Arc<NodeClient>,
+    pub finder: Finder,
     pub managers: watch::Receiver<Managers>,
     pub desired: watch::Receiver<Desired>,
     pub network: watch::Receiver<Option<Arc<Network>>>,

@@ -18,6 +18,7 @@
 //! - [`role`]: the next step for the node's certificate and manager.
 //! - [`address`]: which address a node joins a swarm with.
 //! - [`card`]: which address replaces one that is gone.
+//! - [`own_addresses`]: which addresses a member takes on a new host.
 //! - [`local_networks`]: which networks a node has besides the swarm's.
 
 pub mod address;
@@ -31,6 +32,7 @@ pub mod leftover;
 pub mod local_networks;
 pub mod names;
 pub mod overview;
+pub mod own_addresses;
 pub mod payloads;
 pub mod plan;
 pub mod resolv;

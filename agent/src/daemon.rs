@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use skep_control::ca::UnlockKey;
 use skep_control::core::sockets::Sockets;
 use skep_control::daemon::{
     Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member as Who, Membership, NodeDaemon,
+    ReconnectRequest, RestoreRequest,
 };
 use skep_control::manager::Manager;
 use skep_control::model::{Flow, Items};
@@ -34,7 +36,9 @@ mod leave;
 mod moved;
 mod page;
 mod reach;
+mod reconnect;
 mod restart;
+mod restore;
 mod uninstall;
 
 pub use moved::watch as watch_address;
@@ -269,6 +273,14 @@ impl NodeDaemon for Daemon {
 
     async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError> {
         restart::unlock(self, key).await
+    }
+
+    async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError> {
+        self.restore_swarm(request, backup).await
+    }
+
+    async fn reconnect(&self, request: ReconnectRequest) -> Result<String, ApiError> {
+        self.reconnect_to(request).await
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -10,6 +10,7 @@
 //! - [`doctor`]: looks for what is wrong with this node.
 //! - [`member`]: the tasks that run while the node is in a swarm, and which channel each reads and writes.
 //! - [`session`]: assignments in, reports out.
+//! - [`finder`]: new addresses of managers.
 //! - [`storage`]: keeps the assignments on disk.
 //! - [`reconciler`]: observe, plan, execute, report.
 //! - [`network`]: the node's network: Docker driver, links, firewall, data plane tables, DNS.
@@ -39,6 +40,7 @@ pub mod core;
 pub mod daemon;
 pub mod docker_socket;
 pub mod doctor;
+pub mod finder;
 pub mod gateway;
 pub mod ingress;
 pub mod io;

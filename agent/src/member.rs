@@ -11,6 +11,7 @@
 //! | local networks | the kernel's routes | the list that the session reports |
 //! | network bring-up | `Desired`, `Statuses` | network |
 //! | attachments | `Desired`, Docker's events | (asks the managers) |
+//! | search | `Link`, `Desired`, network | managers |
 //! | metrics | `Desired`, and whatever they are about | why nobody can read them |
 //! | certificates, alerts | the manager's state and leader | (asks the managers) |
 //! | live page | the manager's state | whether it is served |
@@ -37,6 +38,7 @@ use crate::common::{Common, Duty, Link, View};
 use crate::core::backoff::Backoff;
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
+use crate::finder::Finder;
 use crate::ingress::core::ended::ended;
 use crate::io::local_networks;
 use crate::io::seen::SeenFile;
@@ -52,6 +54,7 @@ use crate::visits::Visits;
 mod attachments;
 mod description;
 mod role;
+mod search;
 
 /// What a membership begins with.
 pub struct Start {
@@ -81,6 +84,7 @@ pub struct Member {
     shutdown: CancellationToken,
     tasks: JoinSet<()>,
     leftover: Leftover,
+    first_lock: Option<UnlockKey>,
 }
 
 /// The writing ends of what the tasks tell each other.
@@ -150,6 +154,11 @@ impl Member {
             data_path_address: start.data_path_address,
             manager: channels.manager.subscribe(),
             client: Arc::new(NodeClient::new(credentials.clone())),
+            finder: Finder {
+                credentials: credentials.clone(),
+                managers: channels.managers.clone(),
+                manager: channels.manager.subscribe(),
+            },
             managers: channels.managers.subscribe(),
             desired: channels.desired.subscribe(),
             network: channels.network.subscribe(),
@@ -165,7 +174,7 @@ impl Member {
         let seat = Seat {
             running: running.clone(),
             stored: start.stored,
-            lock: start.lock,
+            lock: start.lock.clone(),
             is_new,
         };
         let client = SessionConfig { credentials, hello };
@@ -176,7 +185,13 @@ impl Member {
             shutdown,
             tasks,
             leftover: common.leftover(),
+            first_lock: start.lock,
         }
+    }
+
+    /// What the stored keys were locked with when the membership began.
+    pub fn first_lock(&self) -> Option<UnlockKey> {
+        self.first_lock.clone()
     }
 
     pub fn view(&self) -> &View {
@@ -280,6 +295,7 @@ fn spawn(
     }));
     let attachments = attachments::run(common.engine.clone(), view.client.clone(), view.desired.clone());
     tasks.spawn(until(shutdown.clone(), attachments));
+    tasks.spawn(until(shutdown.clone(), search::run(view.clone())));
     let certificates = certificates::run(
         view.node_id.clone(),
         channels.manager.subscribe(),

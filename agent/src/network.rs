@@ -258,6 +258,12 @@ impl Network {
         self.probe.alive.clone()
     }
 
+    /// Addresses that probes of other nodes come from, but that those nodes are not known by.
+    pub fn new_sources(&self) -> Vec<IpAddr> {
+        let troubles = self.probe.troubles.borrow();
+        troubles.values().filter_map(|trouble| trouble.source).collect()
+    }
+
     /// By index of the ingress address: who holds it.
     pub fn held(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()

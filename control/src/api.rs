@@ -25,6 +25,7 @@ mod networks;
 mod nodes;
 mod pass;
 mod payloads;
+mod recovery;
 mod route;
 mod services;
 mod swarm;

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 
@@ -75,6 +77,30 @@ pub struct JoinRequest {
     pub availability: Availability,
 }
 
+/// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`; empty where one is not given.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AddressOptions {
+    pub listen: String,
+    pub advertise: String,
+    pub data_path: String,
+}
+
+/// `POST /skep/restore`, without the backup. Never logged.
+#[derive(Serialize, Deserialize)]
+pub struct RestoreRequest {
+    pub key: String,
+    pub addresses: AddressOptions,
+}
+
+/// `POST /skep/reconnect`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReconnectRequest {
+    /// Where a manager is now: a host, with or without a port.
+    pub manager: String,
+    pub addresses: AddressOptions,
+}
+
 /// An HTTP status and the text of `{"message": ...}`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
@@ -121,6 +147,20 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn leave(&self, force: bool) -> Result<(), ApiError>;
     /// Opens what a locked manager stored; 401 for another key.
     async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError>;
+    /// Makes this node the only manager of the swarm in `backup`. Answers the manager's `host:port`.
+    async fn restore(&self, _request: RestoreRequest, _backup: Bytes) -> Result<String, ApiError> {
+        Err(ApiError {
+            status: 501,
+            message: "this node restores no backups".to_string(),
+        })
+    }
+    /// Tells this node where a manager is now. Answers the manager's `host:port`.
+    async fn reconnect(&self, _request: ReconnectRequest) -> Result<String, ApiError> {
+        Err(ApiError {
+            status: 501,
+            message: "this node does not look for managers".to_string(),
+        })
+    }
     /// What is wrong with this node's network, for `docker info`.
     fn warnings(&self) -> Vec<String> {
         Vec::new()

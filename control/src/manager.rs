@@ -109,6 +109,8 @@ pub trait Propose: Send + Sync + 'static {
     }
     /// Why this manager stopped, if it did ([`crate::raft::halt`]).
     fn halted(&self) -> watch::Receiver<Option<String>>;
+    /// Another manager may be at this `host:port`. This manager looks there while it has no leader.
+    fn look_at(&self, _address: &str) {}
     /// Whether it stopped because its disk took no writes: the agent starts it again when the disk does.
     fn is_stranded(&self) -> bool {
         false
@@ -215,6 +217,11 @@ impl Manager {
     /// See [`Propose::is_stranded`].
     pub fn is_stranded(&self) -> bool {
         self.proposer.is_stranded()
+    }
+
+    /// See [`Propose::look_at`].
+    pub fn look_at(&self, address: &str) {
+        self.proposer.look_at(address);
     }
 
     /// See [`Propose::is_settling`].

@@ -11,6 +11,8 @@
 //! leader), [`snapshots`] (when one is due), [`halt`] (why a manager stopped), [`damage`] (a store that cannot be read), [`time`]
 //! (whose clock is right).
 //!
+//! For recovery: [`seed`] (the store of a restored backup), [`meet`] (members whose addresses have all changed).
+//!
 //! Against disks that were set back: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed),
 //! [`recall`] (asks the other members for it), [`confirmed`] (what each member confirmed to this leader), [`admit`] (what
 //! openraft must not see), [`audit`] (hashes of the state).
@@ -26,6 +28,7 @@ pub mod hand_over;
 pub mod lineage;
 pub mod log;
 pub mod machine;
+pub mod meet;
 pub mod network;
 pub mod past;
 pub mod propose;
@@ -34,6 +37,7 @@ pub mod recall;
 pub mod record;
 pub mod runtime;
 pub mod seal;
+pub mod seed;
 pub mod snapshots;
 pub mod tickets;
 pub mod time;

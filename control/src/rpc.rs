@@ -13,6 +13,7 @@ pub mod gate;
 pub mod inbox;
 pub mod join;
 pub mod line;
+pub mod moves;
 pub mod server;
 pub mod tls;
 pub mod wire;

@@ -10,6 +10,7 @@ mod join;
 mod kept;
 mod lock;
 mod promote;
+mod restore;
 mod start;
 pub mod whole;
 
@@ -39,6 +40,7 @@ pub use join::{JoinError, join};
 pub use kept::{kept, take_back};
 pub use lock::{relock, store_identity};
 pub use promote::{demote, enter, promote};
+pub use restore::restore;
 pub use start::start;
 
 /// Of [`Moment`]: certificates of a swarm are newer than what a node in no swarm knows.
@@ -160,13 +162,23 @@ pub enum RunError {
         WAY_BACK
     )]
     Missing { missing: PathBuf, found: PathBuf },
-    #[error("a `docker swarm {step}` of this node was cut short: run it again")]
+    #[error("a `{}` of this node was cut short: run it again", step.command())]
     Unfinished { step: whole::Step },
     #[error("this node is part of a swarm already")]
     AlreadyMember,
     /// Another unlock key is needed, or one at all.
     #[error("what this node stored is locked")]
     Locked,
+    #[error("the swarm's unlock key")]
+    UnlockKey(#[source] crate::ca::InvalidKey),
+    #[error(transparent)]
+    Backup(#[from] crate::core::backup::BackupError),
+    #[error(
+        "a manager of this swarm still runs at {address}, and a restore would make a second swarm of the same nodes. If that manager \
+         has no leader, run `docker swarm init --force-new-cluster` there: its data is newer. To go back to the backup, run \
+         `docker swarm leave --force` on all managers first"
+    )]
+    StillRuns { address: String },
     #[error("the lock of the Raft store")]
     Lock(#[source] SealError),
     #[error("this node is in no swarm")]

@@ -19,6 +19,7 @@ use crate::config::File;
 
 pub const DEFAULT_SOCKET: &str = "/run/skep/docker.sock";
 const DEADLINE: Duration = Duration::from_secs(15);
+const SLOW_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Reads a page.
 pub async fn ask(page: &str) -> anyhow::Result<Value> {
@@ -39,6 +40,17 @@ pub async fn request(method: Method, path: &str, body: Option<&Value>) -> anyhow
     let socket = agent()?;
     let answer = timeout(DEADLINE, call(&socket, method, path, body)).await;
     answer.with_context(|| silent(&socket))?
+}
+
+/// Posts any bytes, for work that grows with the swarm's state. What the agent refuses is an error in its words.
+pub async fn post_slowly(page: &str, body: Bytes) -> anyhow::Result<Bytes> {
+    let (socket, path) = (agent()?, format!("/skep/{page}"));
+    let request = Request::post(&path).header("Host", "skep");
+    let request = request.body(Full::new(body))?;
+    let call = async { read(&socket, &path, send(&socket, request).await?).await };
+    timeout(SLOW_DEADLINE, call)
+        .await
+        .with_context(|| silent(&socket))?
 }
 
 /// Its socket.

@@ -9,8 +9,8 @@ use hyper::Method;
 use serde_json::json;
 
 use super::ask::{ask, tell};
-use super::show;
 use super::token::{self, TokenCommand};
+use super::{restore, show};
 
 /// How long other nodes may take to learn a new key; one that is away is not waited for.
 const REKEY_DEADLINE: Duration = Duration::from_secs(60);
@@ -20,6 +20,13 @@ const LOOK: Duration = Duration::from_millis(200);
 pub enum SwarmCommand {
     /// Show which overlay networks are encrypted, or say which shall be
     Encrypt { which: Option<Which> },
+    /// Tell this node where a manager is now, after addresses have changed or a backup was restored
+    Reconnect {
+        /// The manager's address, with its port if that is not 2377
+        manager: String,
+        #[command(flatten)]
+        addresses: restore::Addresses,
+    },
     /// Join tokens with an end: a number of uses, a time, or both
     Token {
         #[command(subcommand)]
@@ -40,6 +47,7 @@ pub enum Which {
 pub async fn run(command: SwarmCommand) -> anyhow::Result<()> {
     match command {
         SwarmCommand::Encrypt { which } => encrypt(which).await,
+        SwarmCommand::Reconnect { manager, addresses } => restore::reconnect(manager, addresses).await,
         SwarmCommand::Token { command } => token::run(command).await,
     }
 }

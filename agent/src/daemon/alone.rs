@@ -1,24 +1,21 @@
 //! `docker swarm init --force-new-cluster`: a manager that lost the others goes on alone. When this is refused ("the swarm
-//! works"), and which addresses the node has afterwards. What changes in the stored swarm: `control/src/run/alone.rs`.
-
-use std::net::SocketAddr;
+//! works"). Which addresses the node has afterwards: `core/own_addresses.rs`. What changes in the stored swarm:
+//! `control/src/run/alone.rs`.
 
 use skep_control::ca::UnlockKey;
-use skep_control::daemon::{ApiError, InitRequest};
-use skep_control::run::{self, Facts};
+use skep_control::daemon::{AddressOptions, ApiError, InitRequest};
+use skep_control::run;
 
 use super::errors::{error, not_in_a_swarm};
-use super::join::{Addresses, addresses, interfaces};
 use super::{Daemon, Slot, State, first_assignments, restart};
 use crate::common::View;
 use crate::core::causes::chain;
-use crate::core::desired::Desired;
+use crate::core::own_addresses::OwnAddresses;
 use crate::io::ledger::Ledger;
 use crate::member::Member;
 
 impl Daemon {
-    /// Containers and forwarding go on meanwhile. On an error the manager is started as it was with the agent's next
-    /// start.
+    /// Containers and forwarding go on meanwhile. On an error the membership is taken up again as it is stored.
     pub(super) async fn go_on_alone(&self, request: InitRequest, mut slot: Slot) -> Result<String, ApiError> {
         if let Some(member) = slot.as_ref()
             && let Some(address) = led_by(member.view()).await
@@ -32,24 +29,20 @@ impl Daemon {
                 ),
             ));
         }
-        // Where none is named, the addresses stay what they are.
-        let found = if request.advertise_addr.is_empty() {
-            None
-        } else {
-            Some(addresses(
-                &request.listen_addr,
-                &request.advertise_addr,
-                &request.data_path_addr,
-                &interfaces()?,
-            )?)
+        let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
+        let lock = lock_of(member)?;
+        let options = AddressOptions {
+            listen: request.listen_addr,
+            advertise: request.advertise_addr,
+            data_path: request.data_path_addr,
         };
-        let lock = slot.as_ref().map(lock_of).transpose()?.flatten();
+        let (_, own) = self.own_addresses(member.view(), lock.as_ref(), &options, None)?;
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         for failure in member.stop(false).await {
             tracing::warn!(error = %failure, "force a new cluster");
         }
         self.state.send_replace(State::Pending(String::new()));
-        match self.restart_alone(found, lock).await {
+        match self.restart_alone(own, lock.clone()).await {
             Ok(member) => {
                 let node_id = member.view().node_id.clone();
                 let view = self.take_up(member, &mut slot);
@@ -58,36 +51,33 @@ impl Daemon {
                 Ok(node_id)
             }
             Err(failure) => {
-                self.state.send_replace(State::Pending(failure.message.clone()));
+                restart::take_up(self, lock, &mut slot).await;
                 Err(failure)
             }
         }
     }
 
-    async fn restart_alone(
-        &self,
-        found: Option<Addresses>,
-        lock: Option<UnlockKey>,
-    ) -> Result<Member, ApiError> {
+    async fn restart_alone(&self, own: OwnAddresses, lock: Option<UnlockKey>) -> Result<Member, ApiError> {
         let state_dir = &self.common.state_dir;
         let failed = |failure: run::RunError| error(500, chain(&failure));
         let after = run::take_back(state_dir).map_err(failed)?;
         let stored = run::stored(state_dir, lock.as_ref()).map_err(failed)?;
-        let (before, identity) = stored.ok_or_else(not_in_a_swarm)?;
-        let listen = found.as_ref().map(|found| found.listen);
-        let advertise = found.as_ref().map(|found| found.advertise.to_string());
+        let (_, identity) = stored.ok_or_else(not_in_a_swarm)?;
+        let (listen, advertise) = (Some(own.listen), Some(own.advertise.to_string()));
+        let ledger = Ledger::new(state_dir);
+        let mut desired = ledger.load(&identity.node_id);
+        desired.move_to(own.data_path.to_string());
+        ledger
+            .store(&desired)
+            .map_err(|failure| error(500, chain(&failure)))?;
         let running = run::force_new_cluster(state_dir, &identity, lock.clone(), listen, advertise, after)
             .await
             .map_err(failed)?;
         let stored = run::stored(state_dir, lock.as_ref()).map_err(failed)?;
         let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
-        let mut desired = Ledger::new(state_dir).load(&identity.node_id);
-        if let Some(address) = found.and_then(|found| data_path(&before, &desired, &found)) {
-            desired.move_to(address);
-            let stored = Ledger::new(state_dir).store(&desired);
-            stored.map_err(|failure| error(500, chain(&failure)))?;
-        }
-        let start = restart::start(facts, identity, Some(running), lock, desired);
+        let mut start = restart::start(facts, identity, Some(running), lock, desired);
+        // A ledger that was lost does not have the address.
+        start.data_path_address = own.data_path.to_string();
         Ok(Member::start(&self.common, start))
     }
 }
@@ -101,20 +91,11 @@ async fn led_by(view: &View) -> Option<String> {
     }
 }
 
-/// Where the node's data goes from now on. `None`: it has an address of its own for that, which stays.
-fn data_path(before: &Facts, desired: &Desired, found: &Addresses) -> Option<String> {
-    if !found.data_path.is_empty() {
-        return Some(found.data_path.clone());
-    }
-    let advertised: SocketAddr = before.advertise.parse().ok()?;
-    let data_path = desired.underlay_of(&desired.node_id)?;
-    (data_path == advertised.ip().to_string()).then(|| found.advertise.ip().to_string())
-}
-
-/// What the stored keys of a running manager are locked with.
+/// What the stored keys of a manager are locked with.
 pub(super) fn lock_of(member: &Member) -> Result<Option<UnlockKey>, ApiError> {
     let Some(manager) = member.view().manager() else {
-        return Ok(None);
+        let is_starting = member.view().duty.borrow().is_starting;
+        return Ok(member.first_lock().filter(|_| is_starting));
     };
     let state = manager.state().borrow().clone();
     let key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);

@@ -10,7 +10,9 @@ use super::{Daemon, State, reach};
 use crate::common::View;
 use crate::core::finding::Finding;
 use crate::core::overview;
+use crate::core::own_addresses::is_here;
 use crate::doctor::{Known, Member};
+use crate::io::system;
 use crate::network::core::reach::words::data_path_port;
 use crate::network::core::tunnel;
 use crate::ui;
@@ -19,6 +21,10 @@ const RECOVERY: &str = "docs/recovery.md says what to do";
 /// A manager that goes on alone while the others work makes a second swarm.
 const CUT_OFF: &str = "mend the network of this node first: it reaches no other node. Only if the others are lost for good, see docs/recovery.md";
 const RECOVER: &str = "start the managers that are down. Only if more than half of them are lost for good, see docs/recovery.md";
+const MOVED: &str =
+    "If the managers have new addresses, run `skep swarm reconnect ADDRESS` with the address of one manager";
+const NEW_HOST: &str = "give this host the address again. If the address has changed for good, run `skep swarm reconnect ADDRESS` with the \
+    address of one manager. If you copied a backup to this host, run `docker swarm init --force-new-cluster`";
 const LOG: &str = "the agent tries again by itself; see journalctl -u skep";
 
 /// All that is wrong as far as the agent knows. Nothing is asked or tried for it.
@@ -60,7 +66,10 @@ fn member(view: &View) -> Vec<Finding> {
     let mut error = |id: &str, text: String, remedy: &str| found.push(Finding::error(id, text, remedy));
     let network_error = view.network_error.borrow().clone();
     if !network_error.is_empty() {
-        let remedy = "sudo skep doctor looks for the reason; the agent tries again by itself";
+        let remedy = match lacks_address(view) {
+            true => NEW_HOST,
+            false => "sudo skep doctor looks for the reason; the agent tries again by itself",
+        };
         error(
             "network",
             format!("the network of this node is not up: {network_error}"),
@@ -103,16 +112,26 @@ fn member(view: &View) -> Vec<Finding> {
     }
     let link = view.link.borrow().clone();
     if link.manager.is_none() && !link.last_error.is_empty() {
-        let remedy = "start the managers, and open TCP 2377 to them. The tasks of this node go on meanwhile";
+        let remedy = format!(
+            "start the managers, and open TCP 2377 to them. {MOVED}. The tasks of this node go on meanwhile"
+        );
         error(
             "session",
             format!("no manager answers this node: {}", link.last_error),
-            remedy,
+            &remedy,
         );
     }
     found.extend(manager(view));
     found.extend(reach::findings(view));
     found
+}
+
+/// Whether no card of this host has the node's data path address.
+fn lacks_address(view: &View) -> bool {
+    match (view.data_path_address.parse(), system::interfaces()) {
+        (Ok(address), Ok(interfaces)) => !is_here(address, &interfaces),
+        _ => false,
+    }
 }
 
 /// The fault may be this node's own.
@@ -140,10 +159,11 @@ fn manager(view: &View) -> Vec<Finding> {
     let notice = manager.notice();
     found.extend(notice.map(|notice| Finding::warning("manager-data", notice, RECOVERY)));
     if manager.leader().borrow().is_none() {
+        let remedy = if reaches_nobody(view) { CUT_OFF } else { RECOVER };
         found.push(Finding::error(
             "leader",
             "the swarm has no leader, so it takes no changes: more than half of its managers must answer",
-            if reaches_nobody(view) { CUT_OFF } else { RECOVER },
+            format!("{remedy}. {MOVED}"),
         ));
     }
     let state = manager.state().borrow().clone();

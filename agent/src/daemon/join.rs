@@ -97,7 +97,7 @@ impl Daemon {
     }
 
     /// For a swarm that this node is not in yet.
-    async fn free(&self, slot: Slot) -> Result<Slot, ApiError> {
+    pub(super) async fn free(&self, slot: Slot) -> Result<Slot, ApiError> {
         if slot.is_some() {
             return Err(already_in_a_swarm());
         }
@@ -193,7 +193,7 @@ fn join_error(failure: &JoinError) -> ApiError {
     }
 }
 
-fn with_port(remote: &str) -> String {
+pub(super) fn with_port(remote: &str) -> String {
     let bare: Result<IpAddr, _> = remote.parse();
     match bare {
         Ok(IpAddr::V6(v6)) => format!("[{v6}]:{DEFAULT_PORT}"),

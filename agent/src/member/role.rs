@@ -271,11 +271,18 @@ impl Setup {
         let running = self.running.lock().await;
         let Some(running) = &*running else { return Ok(()) };
         let mut managers = self.managers.borrow().clone();
+        let listed = managers.addresses.clone();
         managers.addresses.retain(|address| *address != running.advertise);
         // A voter that only has another address may be the one that leads.
         let own = running.is_voter().then(|| running.advertise.clone());
         managers.addresses.extend(own);
-        run::enter(running, managers).await.map_err(RoleError::Enter)?;
+        // The leader may have moved too. This step is then taken again with the leader's new address.
+        let mut told = self.managers.clone();
+        let has_news = async { told.wait_for(|now| now.addresses != listed).await.is_ok() };
+        tokio::select! {
+            entered = run::enter(running, managers) => entered.map_err(RoleError::Enter)?,
+            true = has_news, if running.is_voter() => return Ok(()),
+        }
         self.manager.send_replace(Some(Arc::new(running.manager.clone())));
         Ok(())
     }

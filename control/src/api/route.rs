@@ -13,8 +13,8 @@ use super::pass::{Call, pass};
 use super::visits::{Caller, uid_of};
 use super::{
     Api, containers, cron, dns, events, explain, flows, forward, gateway, ingress, join_tokens, logs,
-    measures, metrics, networks, nodes, payloads, services, swarm, system, tasks, ui, upgrade, visits,
-    volumes, watch,
+    measures, metrics, networks, nodes, payloads, recovery, services, swarm, system, tasks, ui, upgrade,
+    visits, volumes, watch,
 };
 use crate::model::PayloadKind;
 
@@ -84,6 +84,9 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
         ("GET", ["skep", "swarm", "tokens"]) => join_tokens::list(api).await,
         ("POST", ["skep", "swarm", "tokens"]) => join_tokens::create(api, call.request.into_body()).await,
         ("DELETE", ["skep", "swarm", "tokens", id]) => join_tokens::remove(api, id).await,
+        ("POST", ["skep", "backup" | "restore" | "reconnect", ..]) => {
+            recovery::answer(api, &segments[1..], call.request.into_body()).await
+        }
         ("GET", ["skep", ..]) => page(api, &segments[1..].join("/")).await,
         ("POST", ["skep", ..]) => order(api, &segments[1..].join("/")).await,
         (_, ["networks", ..]) => networks::answer(api, method.as_str(), &segments, call, &query).await,

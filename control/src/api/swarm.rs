@@ -97,6 +97,8 @@ pub async fn init(api: &Api, body: Incoming) -> Answer {
     match &membership {
         _ if !body.force_new_cluster => refuse_if_member(&membership)?,
         Membership::Manager(..) | Membership::Inactive | Membership::Broken { .. } => {}
+        // The manager does not start, for example because it listens at an address of another host.
+        Membership::Pending { error } if !error.is_empty() => {}
         Membership::Worker(_) if api.daemon.has_kept_store() => {}
         _ => drop(manager(membership)?),
     }

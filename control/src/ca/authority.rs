@@ -11,7 +11,7 @@ use rcgen::{
 use time::{Duration, OffsetDateTime};
 
 use super::names::{SERIAL_NUMBER, Subject, key_digest, role_name};
-use crate::model::ClusterSpec;
+use crate::model::{Cluster, ClusterSpec, Moment, Node};
 
 /// swarmkit `DefaultNodeCertExpiration`: 90 days.
 pub const NODE_LIFE: Duration = Duration::days(90);
@@ -138,6 +138,38 @@ impl Authority {
     }
 }
 
+/// A certificate for a node as the state of the moment `since` has it, by the root that signs now. During a rotation, the new
+/// root's key follows as the old root signed it. `now` in Unix seconds. PEM.
+pub fn certify(
+    cluster: &Cluster,
+    node: &Node,
+    since: Moment,
+    request: &KeyRequest,
+    now: i64,
+) -> Result<String, AuthorityError> {
+    let (root_pem, key, chain) = match &cluster.root_rotation {
+        Some(rotation) => (
+            &rotation.ca_cert,
+            &rotation.ca_key,
+            rotation.cross_signed.as_str(),
+        ),
+        None => (&cluster.root_ca_cert, &cluster.root_ca_key, ""),
+    };
+    let authority = Authority {
+        root_pem: root_pem.clone(),
+        root_key_pem: key.clone(),
+    };
+    let subject = Subject {
+        node_id: node.id.clone(),
+        cluster_id: cluster.id.clone(),
+        // Not what its spec asks for: a manager is one until it is out of Raft.
+        raft_id: node.raft_id,
+        since,
+    };
+    let leaf = authority.sign(request, &subject, now, node_life(&cluster.spec))?;
+    Ok(format!("{leaf}{chain}"))
+}
+
 /// Unix seconds as a date that a certificate can name.
 fn date(unix_s: i64) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(unix_s.clamp(0, NO_END)).unwrap_or(OffsetDateTime::UNIX_EPOCH)
@@ -173,7 +205,7 @@ mod tests {
 
     use super::*;
     use crate::ca::names::names;
-    use crate::model::{Moment, Role};
+    use crate::model::Role;
 
     fn subject(raft_id: u64) -> Subject {
         Subject {

@@ -29,8 +29,8 @@ pub fn restored_text(restored: &Restored) -> String {
         (days, hours, _) => format!("{days} d {hours} h"),
     };
     format!(
-        "this swarm was made anew from the data of one manager (--force-new-cluster). Its newest change was {age} old then: later \
-         ones are lost"
+        "this swarm was made anew from the data of one manager (--force-new-cluster or skep restore). Its newest change was {age} \
+         old then: later ones are lost"
     )
 }
 

@@ -151,9 +151,19 @@ impl View<'_> {
         subject.raft_id != 0 && node.raft_id == subject.raft_id && (stays || self.is_member)
     }
 
+    /// Whether another host has taken this manager's place by `skep restore`, which gives the node a new Raft id in a new
+    /// generation. The lost host must not come back as the same node.
+    fn is_of_lost_host(&self, node: &Node, subject: &Subject) -> bool {
+        let is_older = subject.since.generation < moment(self.state).generation;
+        is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
+    }
+
     /// Whether a certificate is the last one that its node was given, as far as it is known here, or has not ended.
     fn counts(&self, node: &Node, names: &CertNames) -> Result<(), Denied> {
         let is_last = names.key == node.key || names.key == node.former_key;
+        if !is_last && self.is_of_lost_host(node, &names.subject) {
+            return Err(Denied::Removed);
+        }
         if is_last || names.subject.since > moment(self.state) || names.not_after >= self.now {
             Ok(())
         } else {

@@ -85,6 +85,8 @@ pub enum GroupError {
     Machine(#[from] MachineError),
     #[error("the Raft store in {path} is damaged. {}", WAY_BACK)]
     Damaged { path: PathBuf, source: Box<GroupError> },
+    #[error("write the restored Raft store")]
+    Seed(#[source] Box<StorageError>),
     #[error("configure Raft")]
     Config(#[source] Box<ConfigError>),
     #[error("the Raft core does not run")]
@@ -99,7 +101,7 @@ pub enum GroupError {
 pub const KEYS: &str = "raft.key";
 /// File of log and vote.
 pub const LOG: &str = "raft.redb";
-const SNAPSHOT: &str = "raft.snapshot";
+pub(super) const SNAPSHOT: &str = "raft.snapshot";
 
 /// How a member's store is opened.
 #[derive(Clone, Debug)]

@@ -111,6 +111,11 @@ impl Peers {
         self.calls.to(member)
     }
 
+    /// For connections that are not shared.
+    pub fn dialer(&self) -> &Dialer {
+        &self.calls.dialer
+    }
+
     /// Dials anew from now on: members refuse calls on a connection once the certificate that it was made with has expired.
     pub fn dial_anew(&self) {
         for channels in [&self.calls, &self.bulk, &self.pulses] {

@@ -413,6 +413,10 @@ impl Propose for Group {
         recall::led_elsewhere(self).await
     }
 
+    fn look_at(&self, address: &str) {
+        self.peers().dialer().moves().hint(address);
+    }
+
     fn halted(&self) -> watch::Receiver<Option<String>> {
         Group::halted(self)
     }

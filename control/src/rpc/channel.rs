@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::gate::{Closable, Gate, Peer};
+use super::moves::Moves;
 use super::tls::{self, TlsError};
 use crate::ca::{CertNames, Identity};
 use crate::clock::Clock;
@@ -118,6 +119,7 @@ pub struct Dialer {
     trust: Trust,
     gate: Arc<Gate>,
     kind: Kind,
+    moves: Arc<Moves>,
 }
 
 impl Dialer {
@@ -126,7 +128,21 @@ impl Dialer {
             trust,
             gate,
             kind: Kind::Calls,
+            moves: Arc::default(),
         }
+    }
+
+    /// For the manager at `address`.
+    pub fn of_manager_at(self, address: &str) -> Dialer {
+        Dialer {
+            moves: Arc::new(Moves::new(address)),
+            ..self
+        }
+    }
+
+    /// Shared by all clones.
+    pub fn moves(&self) -> &Moves {
+        &self.moves
     }
 
     pub fn of_kind(&self, kind: Kind) -> Dialer {
@@ -159,6 +175,8 @@ impl Dialer {
 
     async fn dial(&self, address: &str, name: &str) -> Result<Closable<TlsStream<TcpStream>>, DialError> {
         let token = self.gate.token();
+        let address = self.moves.follow(name, address);
+        let address = address.as_str();
         let is_any = name == ANY_MANAGER;
         let name = ServerName::try_from(name.to_string()).map_err(|source| DialError::Name {
             name: name.to_string(),

@@ -1,9 +1,10 @@
 //! A node's session with the leader: how long a manager may take to accept it, how long the node waits before it tries the
 //! managers again, and its heartbeats. Other calls of a node, such as renewing its certificate: `client/single.rs`.
 
+pub mod greet;
 mod single;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -127,6 +128,7 @@ pub fn session(config: SessionConfig) -> SessionHandle {
         hello: config.hello,
         events: events_sender,
         messages,
+        failed: BTreeSet::new(),
     };
     tokio::spawn(client.run());
     SessionHandle { events, sender }
@@ -139,6 +141,8 @@ struct SessionClient {
     seen: Option<Seen>,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
+    /// Addresses whose last call failed.
+    failed: BTreeSet<String>,
 }
 
 /// The handle was dropped.
@@ -197,12 +201,21 @@ impl SessionClient {
     async fn round(&mut self) -> Result<Round, Dropped> {
         let mut managers = self.credentials.managers.borrow().addresses.clone();
         managers.shuffle(&mut rand::rng());
+        // Each dead address takes its time, so the dead ones come last.
+        self.failed.retain(|address| managers.contains(address));
+        managers.sort_by_key(|address| self.failed.contains(address));
+        let mut listed: BTreeSet<String> = managers.iter().cloned().collect();
         let mut candidates = VecDeque::from(managers);
         let mut redirects = 0;
         // In order, so that the same reasons make the same text.
         let mut reasons = BTreeMap::new();
         while let Some(address) = candidates.pop_front() {
-            match self.open(&address).await {
+            let opened = self.open(&address).await;
+            match opened {
+                Ok(_) => self.failed.remove(&address),
+                Err(_) => self.failed.insert(address.clone()),
+            };
+            match opened {
                 Ok(Opened::Session(session)) => {
                     self.discard_stale()?;
                     self.say(SessionEvent::Connected { manager: address }).await?;
@@ -219,6 +232,13 @@ impl SessionClient {
                 }
                 Err(status) => {
                     reasons.insert(address, described(&status));
+                }
+            }
+            // An address that was found during this round comes next.
+            let known = self.credentials.managers.borrow().addresses.clone();
+            for found in known {
+                if listed.insert(found.clone()) {
+                    candidates.push_front(found);
                 }
             }
         }

@@ -130,6 +130,17 @@ pub struct PreVoteRequest {
     pub stands: Option<Candidate>,
 }
 
+/// Where managers are, as `host:port`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Whereabouts {
+    /// Of the sender.
+    #[prost(string, tag = "1")]
+    pub address: String,
+    /// Of other managers that the sender knows to have moved.
+    #[prost(string, repeated, tag = "2")]
+    pub others: Vec<String>,
+}
+
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Candidate {
     #[prost(message, optional, tag = "1")]

@@ -17,6 +17,7 @@ use crate::manager::Manager;
 use crate::model::Managers;
 use crate::raft::elect::elections;
 use crate::raft::group::{Group, Store, Timing};
+use crate::raft::meet::meet;
 use crate::raft::network::Peers;
 use crate::raft::pulse;
 use crate::raft::recall::keep_past;
@@ -74,7 +75,7 @@ pub(super) async fn assemble_on(
         managers: watch::Sender::new(Managers::default()).subscribe(),
         clock: config.clock.clone(),
     };
-    let dialer = Dialer::new(Trust::Member(credentials), gate.clone());
+    let dialer = Dialer::new(Trust::Member(credentials), gate.clone()).of_manager_at(&config.advertise);
     let timing = Timing {
         clock: config.clock,
         ..Timing::default()
@@ -129,6 +130,7 @@ pub(super) async fn assemble_on(
     spawn(Box::pin(desk.watch_access()));
     spawn(Box::pin(group.clone().watch_leader()));
     spawn(Box::pin(group.clone().watch_reachable()));
+    spawn(Box::pin(meet(group.clone())));
     spawn(Box::pin(group.clone().watch_core()));
     spawn(Box::pin(group.clone().watch_store()));
     spawn(Box::pin(group.clone().keep_time()));
@@ -185,7 +187,14 @@ impl RunningManager {
     pub fn is_member(&self) -> bool {
         let membership = self.group.membership();
         let known = membership.get_node(&self.raft_id);
-        self.is_voter() && known.is_some_and(|member| member.address == self.advertise)
+        // The state hears of a new address after the membership does, and a request may break off in between.
+        let state = self.manager.state().borrow().clone();
+        let told = state
+            .nodes
+            .get(&self.identity.node_id)
+            .map(|node| &node.manager_address);
+        let is_outdated = told.is_some_and(|told| !told.is_empty() && *told != self.advertise);
+        self.is_voter() && !is_outdated && known.is_some_and(|member| member.address == self.advertise)
     }
 
     /// Hands the lead over, ends the loops and closes the connections. The store closes with the last request that is under

@@ -497,5 +497,6 @@ mod load;
 mod members;
 mod pieces;
 mod port;
+mod restore;
 mod roles;
 mod versions;

@@ -23,23 +23,27 @@ pub enum Step {
     Init,
     Join,
     Leave,
+    Restore,
 }
 
 impl Step {
-    const ALL: [Step; 3] = [Step::Init, Step::Join, Step::Leave];
+    const ALL: [Step; 4] = [Step::Init, Step::Join, Step::Leave, Step::Restore];
 
     fn name(self) -> &'static str {
         match self {
             Step::Init => "init",
             Step::Join => "join",
             Step::Leave => "leave",
+            Step::Restore => "restore",
         }
     }
-}
 
-impl std::fmt::Display for Step {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name())
+    /// What users run for this step.
+    pub fn command(self) -> String {
+        match self {
+            Step::Restore => "skep restore".to_string(),
+            _ => format!("docker swarm {}", self.name()),
+        }
     }
 }
 
@@ -105,7 +109,7 @@ pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
     }
 }
 
-/// Makes the directories for an init or a join. What an earlier one left that a crash cut short goes; anything else is an
+/// Makes the directories for an init, a join or a restore. What an earlier one left that a crash cut short goes; anything else is an
 /// error.
 pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
     if files::stored_facts(state_dir)?.is_some() {
@@ -113,7 +117,7 @@ pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
     }
     match check_empty(state_dir) {
         Err(RunError::Unfinished {
-            step: Step::Init | Step::Join,
+            step: Step::Init | Step::Join | Step::Restore,
         }) => files::clear(state_dir)?,
         checked => checked?,
     }

@@ -123,7 +123,7 @@ fn a_dead_agent_holds_nobody_up(node: &Node) -> Result<()> {
 }
 
 /// As after a new lease of DHCP.
-fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
+pub fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
     let script = format!(
         "way=$(ip route show default) && ip address del {before}/24 dev eth0 && ip address add {after}/24 dev eth0 && \
          {{ test -z \"$way\" || ip route replace $way; }}"

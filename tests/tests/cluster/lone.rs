@@ -59,7 +59,8 @@ fn a_swarm_is_locked_and_goes_on_alone(_: &Cluster) -> Result<()> {
     swarm::wait_for_replicas(one, "web", "1/1", PATIENCE)?;
     is_locked_and_unlocked(one)?;
     goes_on_alone(one, two)?;
-    goes_back_to_what_it_had(one, two)
+    goes_back_to_what_it_had(one, two)?;
+    super::recovery::run(&cluster)
 }
 
 fn subnets_run_out(node: &Node) -> Result<()> {

@@ -8,9 +8,9 @@ use tonic::{Request, Response, Status};
 
 use super::guard::Caller;
 use super::{Desk, joining};
-use crate::ca::authority::{Authority, AuthorityError, KeyRequest, node_life};
+use crate::ca::authority::{AuthorityError, KeyRequest, certify};
 use crate::ca::invitation::Invitation;
-use crate::ca::{Subject, token};
+use crate::ca::token;
 use crate::core::state::ClusterState;
 use crate::core::{root, trust};
 use crate::manager::{ControlError, Propose};
@@ -43,36 +43,13 @@ impl Desk {
         cluster.ok_or_else(unknown_swarm)
     }
 
-    /// A certificate for a node as the state has it, by the root that signs now; during a rotation with the new root's key as the
-    /// old root signed it.
+    /// A certificate for a node as the state has it.
     fn sign(&self, state: &ClusterState, request: &KeyRequest, node_id: &str) -> Result<String, Status> {
         let (Some(cluster), Some(node)) = (&state.cluster, state.nodes.get(node_id)) else {
             return Err(Status::unavailable("this manager does not know the node yet"));
         };
-        let (root_pem, key, chain) = match &cluster.root_rotation {
-            Some(rotation) => (
-                &rotation.ca_cert,
-                &rotation.ca_key,
-                rotation.cross_signed.as_str(),
-            ),
-            None => (&cluster.root_ca_cert, &cluster.root_ca_key, ""),
-        };
-        let authority = Authority {
-            root_pem: root_pem.clone(),
-            root_key_pem: key.clone(),
-        };
-        let life = node_life(&cluster.spec);
-        let subject = Subject {
-            node_id: node_id.to_string(),
-            cluster_id: self.cluster_id.clone(),
-            // Not what its spec asks for: a manager is one until it is out of Raft.
-            raft_id: node.raft_id,
-            since: trust::moment(state),
-        };
-        authority
-            .sign(request, &subject, self.group.clock().now_s(), life)
-            .map(|leaf| format!("{leaf}{chain}"))
-            .map_err(signing)
+        let now = self.group.clock().now_s();
+        certify(cluster, node, trust::moment(state), request, now).map_err(signing)
     }
 
     /// The answer to a node that the state has: its certificate says what it is there.

@@ -152,6 +152,12 @@ impl Raft for Desk {
         }))
     }
 
+    async fn meet(&self, request: Request<Whereabouts>) -> Result<Response<Whereabouts>, Status> {
+        Ok(Response::new(
+            self.group.met(&caller(&request)?, request.get_ref()),
+        ))
+    }
+
     async fn take_over(&self, request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
         let node_id = caller(&request)?.node_id;
         let leader = self.group.leader().borrow().clone();

@@ -44,8 +44,10 @@ impl Dispatcher for Desk {
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
         let Some(session) = opened else {
             let leader = self.group.leader().borrow().clone();
+            let moves = self.group.peers().dialer().moves();
+            let address = leader.map(|leader| moves.follow(&leader.node_id, &leader.address));
             let redirect = ManagerWord::Redirect(Redirect {
-                leader: leader.map(|leader| leader.address).unwrap_or_default(),
+                leader: address.unwrap_or_default(),
             });
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok(say(redirect))))));
         };

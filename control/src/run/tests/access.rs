@@ -35,6 +35,7 @@ const SERVED: &[(&str, &str)] = &[
     ("Raft/Vote", "-----+----+-"),
     ("Raft/InstallSnapshot", "-----+----+-"),
     ("Raft/PreVote", "-----+----+-"),
+    ("Raft/Meet", "-----+----+-"),
     ("Raft/Pulse", "-----+----+-"),
     ("Raft/TakeOver", "-----+----+-"),
     ("Control/Propose", "-----+----+-"),

@@ -2,10 +2,8 @@
 
 use super::*;
 
-/// Its start has found the address; the manager tells the others.
-async fn come_back_elsewhere(node: Node, others: &[&Node]) -> Node {
-    let directory = node.directory;
-    node.running.stop().await;
+/// Starts a stopped manager at a new address, which the others do not know.
+async fn start_elsewhere(directory: TempDir) -> Node {
     let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
     let listen = free_address();
     let facts = Facts {
@@ -17,14 +15,21 @@ async fn come_back_elsewhere(node: Node, others: &[&Node]) -> Node {
     let config = facts.manager_config(directory.path(), identity, None);
     let running = start_again(config).await.unwrap();
     assert!(running.is_voter() && !running.is_member());
-    let others = others.iter().map(|node| node.listen);
-    let managers: Vec<String> = others.chain([listen]).map(|a| a.to_string()).collect();
-    enter(&running, managers.into()).await.unwrap();
     Node {
         directory,
         listen,
         running,
     }
+}
+
+/// Its start has found the address; the manager tells the others.
+async fn come_back_elsewhere(node: Node, others: &[&Node]) -> Node {
+    node.running.stop().await;
+    let node = start_elsewhere(node.directory).await;
+    let others = others.iter().map(|node| node.listen);
+    let managers: Vec<String> = others.chain([node.listen]).map(|a| a.to_string()).collect();
+    enter(&node.running, managers.into()).await.unwrap();
+    node
 }
 
 /// Whether the swarm looks for the node's manager where it is.
@@ -57,4 +62,56 @@ async fn one_of_two_managers_goes_on_at_another_address() {
     one.write("after").await.unwrap();
     assert!(two.has("by-the-other"));
     stop_all([one, two]).await;
+}
+
+/// Two of the managers are told where the first one is, and nothing else.
+#[tokio::test(flavor = "multi_thread")]
+async fn managers_that_all_moved_find_each_other_by_one_address() {
+    let mut directories = Vec::new();
+    for node in three().await {
+        node.running.stop().await;
+        directories.push(node.directory);
+    }
+    let mut nodes = Vec::new();
+    for directory in directories {
+        nodes.push(start_elsewhere(directory).await);
+    }
+    for node in &nodes[1..] {
+        node.running.manager.look_at(&nodes[0].listen.to_string());
+    }
+    until("a leader", || nodes.iter().any(Node::leads)).await;
+    let addresses: Vec<String> = nodes.iter().map(|node| node.listen.to_string()).collect();
+    for node in &nodes {
+        enter(&node.running, addresses.clone().into()).await.unwrap();
+    }
+    until("all are found", || {
+        nodes.iter().all(|node| is_found(node, &nodes[0]))
+    })
+    .await;
+    for (number, node) in nodes.iter().enumerate() {
+        node.write(&format!("by-{number}")).await.unwrap();
+    }
+    stop_all(nodes).await;
+}
+
+/// The request of a move broke off after the membership had changed, and before the state had.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_that_was_half_done_is_asked_for_again() {
+    let one = first().await;
+    let report = ReportNode {
+        id: one.running.identity.node_id.clone(),
+        manager_address: Some("127.0.0.1:1".to_string()),
+        ..Default::default()
+    };
+    one.running
+        .manager
+        .propose(Change::ReportNode(report))
+        .await
+        .unwrap();
+    assert!(!one.running.is_member());
+    enter(&one.running, vec![one.listen.to_string()].into())
+        .await
+        .unwrap();
+    until("it is found", || is_found(&one, &one)).await;
+    stop_all([one]).await;
 }

@@ -1,0 +1,145 @@
+//! `skep swarm reconnect`: tells this node where a manager is now, and gives the node a new address if this host has lost the old
+//! one. Which address that is: `core/own_addresses.rs`. What the node tries by itself: `member/search.rs`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use skep_control::ca::UnlockKey;
+use skep_control::daemon::{AddressOptions, ApiError, ReconnectRequest};
+use skep_control::rpc::client::greet::GreetError;
+use skep_control::run::{self, Facts};
+use tokio::time::{Instant, sleep};
+
+use super::alone::lock_of;
+use super::errors::{error, not_in_a_swarm};
+use super::join::{interfaces, with_port};
+use super::{Daemon, Slot, State, restart};
+use crate::common::View;
+use crate::core::causes::chain;
+use crate::core::own_addresses::OwnAddresses;
+use crate::io::cards::CardFile;
+use crate::io::ledger::Ledger;
+use crate::io::system;
+
+/// How long the manager may take to answer: it may be this node's own manager, which is starting at its new address.
+const PATIENCE: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(250);
+
+impl Daemon {
+    /// Answers the manager's `host:port`. Containers go on meanwhile.
+    pub(super) async fn reconnect_to(&self, request: ReconnectRequest) -> Result<String, ApiError> {
+        let manager = resolve(&request.manager).await?;
+        let mut slot = self.turn().await;
+        self.refuse_if_broken()?;
+        if matches!(&*self.state.borrow(), State::Locked(_)) {
+            return Err(error(
+                503,
+                "this manager is locked: run `docker swarm unlock` first",
+            ));
+        }
+        let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
+        let lock = lock_of(member)?;
+        let towards = system::address_towards(manager).map_err(|failure| error(503, chain(&failure)))?;
+        let (before, next) =
+            self.own_addresses(member.view(), lock.as_ref(), &request.addresses, Some(towards))?;
+        if next != before {
+            self.move_to(next, lock, &mut slot).await?;
+        }
+        drop(slot);
+        greet(&self.member_view()?, manager.to_string()).await
+    }
+
+    /// The addresses that this node has stored, and the addresses that it should have.
+    pub(super) fn own_addresses(
+        &self,
+        view: &View,
+        lock: Option<&UnlockKey>,
+        options: &AddressOptions,
+        preferred: Option<IpAddr>,
+    ) -> Result<(OwnAddresses, OwnAddresses), ApiError> {
+        let facts = self.facts(lock)?;
+        let advertise = facts.advertise.parse();
+        let advertise: SocketAddr =
+            advertise.map_err(|e| error(500, format!("the stored address {}: {e}", facts.advertise)))?;
+        // Without a data path address of its own, the node uses the advertised address.
+        let before = OwnAddresses {
+            listen: facts.listen,
+            advertise,
+            data_path: view.data_path_address.parse().unwrap_or(advertise.ip()),
+        };
+        let cards = CardFile::new(&self.common.state_dir).load();
+        let had_card = cards.contains_key(&advertise.ip());
+        let next = before.next(options, had_card, preferred, &interfaces()?);
+        Ok((before, next.map_err(|failure| error(400, failure.to_string()))?))
+    }
+
+    fn facts(&self, lock: Option<&UnlockKey>) -> Result<Facts, ApiError> {
+        let stored = run::stored(&self.common.state_dir, lock);
+        let stored = stored.map_err(|failure| error(500, chain(&failure)))?;
+        Ok(stored.ok_or_else(not_in_a_swarm)?.0)
+    }
+
+    /// The membership is taken up again even if the addresses cannot be stored.
+    async fn move_to(
+        &self,
+        next: OwnAddresses,
+        lock: Option<UnlockKey>,
+        slot: &mut Slot,
+    ) -> Result<(), ApiError> {
+        let member = slot.take().ok_or_else(not_in_a_swarm)?;
+        let node_id = member.view().node_id.clone();
+        for failure in member.stop(false).await {
+            tracing::warn!(error = %failure, "go on at another address");
+        }
+        self.state.send_replace(State::Pending(String::new()));
+        let stored = self.store_addresses(&node_id, next, lock.as_ref());
+        restart::take_up(self, lock, slot).await;
+        stored
+    }
+
+    fn store_addresses(
+        &self,
+        node_id: &str,
+        next: OwnAddresses,
+        lock: Option<&UnlockKey>,
+    ) -> Result<(), ApiError> {
+        let state_dir = &self.common.state_dir;
+        let facts = Facts {
+            listen: next.listen,
+            advertise: next.advertise.to_string(),
+            ..self.facts(lock)?
+        };
+        let ledger = Ledger::new(state_dir);
+        let mut desired = ledger.load(node_id);
+        desired.move_to(next.data_path.to_string());
+        ledger
+            .store(&desired)
+            .map_err(|failure| error(500, chain(&failure)))?;
+        run::store_facts(state_dir, &facts).map_err(|failure| error(500, chain(&failure)))
+    }
+}
+
+async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
+    let found = tokio::net::lookup_host(with_port(manager)).await;
+    let mut found = found.map_err(|failure| error(400, format!("look up {manager}: {failure}")))?;
+    let address = found.find(SocketAddr::is_ipv4);
+    address.ok_or_else(|| error(400, format!("{manager} has no IPv4 address")))
+}
+
+/// The node keeps the address even if nobody answers there yet: the manager may be about to be restored.
+async fn greet(view: &View, address: String) -> Result<String, ApiError> {
+    let end = Instant::now() + PATIENCE;
+    loop {
+        let greeted = view.finder.greet(&address).await;
+        view.finder.add(&address);
+        match greeted {
+            Ok(()) => return Ok(address),
+            Err(GreetError::Nobody { .. }) if Instant::now() < end => sleep(PAUSE).await,
+            Err(failure @ GreetError::Nobody { .. }) => {
+                let text = format!("{failure}. This node keeps trying that address until its agent restarts");
+                return Err(error(503, text));
+            }
+            Err(failure @ GreetError::Refused { .. }) => return Err(error(403, failure.to_string())),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! `skep restore` on the node: which hosts refuse it, and which addresses the node takes. The steps on disk:
+//! `control/src/run/restore.rs`; the command: `cli/restore.rs`.
+
+use bytes::Bytes;
+use skep_control::core::backup::{Backup, BackupKey};
+use skep_control::core::restore::Host;
+use skep_control::daemon::{AddressOptions, ApiError, RestoreRequest};
+use skep_control::run::{self, RunError};
+
+use super::errors::error;
+use super::join::{addresses, describe, interfaces};
+use super::{Daemon, State, first_assignments};
+use crate::core::causes::chain;
+use crate::core::desired::Desired;
+use crate::core::own_addresses::{OwnError, is_here};
+use crate::member::{Member, Start};
+
+fn in_a_swarm() -> ApiError {
+    let text = "this host is in a swarm already. To give that swarm up on this host, with its containers, run \
+                `docker swarm leave --force` first";
+    error(409, text)
+}
+
+impl Daemon {
+    /// Answers the manager's `host:port`. On an error, this node is in no swarm, or in the swarm that it was in before.
+    pub(super) async fn restore_swarm(
+        &self,
+        request: RestoreRequest,
+        file: Bytes,
+    ) -> Result<String, ApiError> {
+        let slot = self.turn().await;
+        self.refuse_if_broken()?;
+        if slot.is_some() || matches!(&*self.state.borrow(), State::Locked(_)) {
+            return Err(in_a_swarm());
+        }
+        let backup = open(file, &request.key, self.common.newest_level).await?;
+        let (listen, host) = self.host(&request.addresses).await?;
+        let mut slot = self.free(slot).await?;
+        let (state_dir, clock) = (&self.common.state_dir, self.common.clock.clone());
+        let restored = run::restore(state_dir, backup, listen, &host, clock).await;
+        let (running, lock) = restored.map_err(|failure| match failure {
+            RunError::AlreadyMember => in_a_swarm(),
+            RunError::StillRuns { .. } => error(409, chain(&failure)),
+            _ => error(500, chain(&failure)),
+        })?;
+        let start = Start {
+            identity: running.identity.clone(),
+            managers: vec![host.manager_address.clone()].into(),
+            advertise: host.manager_address.clone(),
+            running: Some(running),
+            stored: None,
+            lock,
+            address: host.address,
+            data_path_address: host.data_path_address,
+            description: Some(host.description),
+            desired: Desired::default(),
+        };
+        let view = self.take_up(Member::start(&self.common, start), &mut slot);
+        drop(slot);
+        first_assignments(&view).await;
+        Ok(host.manager_address)
+    }
+
+    /// Chooses addresses as `docker swarm init` does. Also returns where the manager listens.
+    async fn host(&self, options: &AddressOptions) -> Result<(std::net::SocketAddr, Host), ApiError> {
+        let interfaces = interfaces()?;
+        let found = addresses(
+            &options.listen,
+            &options.advertise,
+            &options.data_path,
+            &interfaces,
+        );
+        let found = found.map_err(|failure| match options.advertise.as_str() {
+            "" => error(
+                400,
+                format!("{failure}. The option --advertise-addr names the address"),
+            ),
+            _ => failure,
+        })?;
+        let data_path = found.data_path.parse().unwrap_or(found.advertise.ip());
+        if !is_here(data_path, &interfaces) {
+            return Err(error(400, OwnError::DataPath(data_path).to_string()));
+        }
+        let host = Host {
+            address: found.advertise.ip().to_string(),
+            data_path_address: data_path.to_string(),
+            manager_address: found.advertise.to_string(),
+            description: describe(&self.common).await,
+            newest_level: self.common.newest_level,
+        };
+        Ok((found.listen, host))
+    }
+}
+
+async fn open(file: Bytes, key: &str, newest_level: u32) -> Result<Backup, ApiError> {
+    let key = BackupKey::parse(key).map_err(|failure| error(400, chain(&failure)))?;
+    let opened = tokio::task::spawn_blocking(move || Backup::open(&file, &key, newest_level)).await;
+    let opened = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    opened.map_err(|failure| error(400, chain(&failure)))
+}

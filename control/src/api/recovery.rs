@@ -1,0 +1,115 @@
+//! The requests of `skep backup`, `skep restore` and `skep swarm reconnect`. Makes the swarm's backup key. The file: `core/backup.rs`.
+//!
+//! All are `POST` requests, so a proxy that lets only `GET` through gives away neither the key nor a backup.
+
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Response, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Api;
+use super::answer::{Answer, bad_request, fail, full_body, manager, ok, read_own_json};
+use super::events::now;
+use crate::core::backup::{Backup, BackupKey, KEY_SECRET};
+use crate::core::state::ClusterState;
+use crate::daemon::{ApiError, Membership};
+use crate::model::id::object_id;
+use crate::model::{Change, CreatePayload, PayloadKind, PayloadSpec};
+
+/// Larger than any state that managers can send to each other.
+const LARGEST_BACKUP: usize = 2 << 30;
+
+/// `path`: behind `/skep/`.
+pub async fn answer(api: &Api, path: &[&str], body: Incoming) -> Answer {
+    api.daemon.started().await;
+    match path {
+        ["backup"] => backup(api).await,
+        ["backup", "key"] => key(api, body).await,
+        ["restore"] => restore(api, body).await,
+        ["reconnect"] => ok(&api.daemon.reconnect(read_own_json(body).await?).await?),
+        _ => Err(fail(StatusCode::NOT_FOUND, "page not found")),
+    }
+}
+
+fn stored_key(state: &ClusterState) -> Result<Option<BackupKey>, ApiError> {
+    BackupKey::of(state).map_err(|error| {
+        let text = format!("the secret {KEY_SECRET}: {error}. Remove that secret to get a new key");
+        fail(StatusCode::CONFLICT, text)
+    })
+}
+
+fn no_key() -> ApiError {
+    let text =
+        "the swarm has no backup key: run `skep backup --show-key`, and keep the key outside of the swarm";
+    fail(StatusCode::CONFLICT, text)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KeyBody {
+    /// Makes a key if the swarm has none. Only for callers that show the key to a person.
+    create: bool,
+}
+
+async fn key(api: &Api, body: Incoming) -> Answer {
+    let KeyBody { create } = read_own_json(body).await?;
+    let manager = manager(api.daemon.membership())?;
+    manager.barrier().await?;
+    let state = manager.state().borrow().clone();
+    match stored_key(&state)? {
+        Some(key) => return ok(&json!({"key": key.text(), "is_new": false})),
+        None if !create => return Err(no_key()),
+        None => {}
+    }
+    let key = BackupKey::new(rand::random()).text();
+    let change = CreatePayload {
+        kind: PayloadKind::Secret.into(),
+        id: object_id(rand::random()),
+        spec: PayloadSpec {
+            name: KEY_SECRET.to_string(),
+            data: key.clone().into(),
+            ..PayloadSpec::default()
+        },
+    };
+    manager.propose(Change::CreatePayload(change)).await?;
+    ok(&json!({"key": key, "is_new": true}))
+}
+
+/// The backup contains every change that was answered before. A manager without a leader cannot promise that, and refuses.
+async fn backup(api: &Api) -> Answer {
+    let membership = api.daemon.membership();
+    let node_id = match &membership {
+        Membership::Manager(member, _) => member.node_id.clone(),
+        _ => String::new(),
+    };
+    let manager = manager(membership)?;
+    manager.barrier().await?;
+    let state = ClusterState::clone(&manager.state().borrow());
+    let key = stored_key(&state)?.ok_or_else(no_key)?;
+    let backup = Backup {
+        made_at: now(),
+        node_id,
+        state,
+    };
+    let sealed = tokio::task::spawn_blocking(move || backup.seal(&key, rand::random())).await;
+    let sealed = sealed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    let file = sealed.map_err(|error| fail(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let mut response = Response::new(full_body(file));
+    let binary = HeaderValue::from_static("application/octet-stream");
+    response.headers_mut().insert(CONTENT_TYPE, binary);
+    Ok(response)
+}
+
+/// The body is one line of JSON, followed by the backup.
+async fn restore(api: &Api, body: Incoming) -> Answer {
+    let body = Limited::new(body, LARGEST_BACKUP).collect().await;
+    let body = body.map_err(|error| bad_request(format!("reading the request body: {error}")))?;
+    let body = body.to_bytes();
+    let end = body.iter().position(|byte| *byte == b'\n');
+    let end = end.ok_or_else(|| bad_request("the request contains no backup"))?;
+    let request = serde_json::from_slice(&body[..end]);
+    let request = request.map_err(|error| bad_request(format!("invalid JSON: {error}")))?;
+    ok(&api.daemon.restore(request, body.slice(end + 1..)).await?)
+}

@@ -1,0 +1,77 @@
+//! The state that a swarm goes on with after `skep restore`: the new host takes the place of the manager that made the backup,
+//! and is the only manager. The file: `backup.rs`; writing the state to disk: `run/restore.rs`.
+//!
+//! No other manager ever applies these changes, so they need no level.
+
+use std::sync::Arc;
+
+use super::backup::{Backup, BackupError};
+use super::root;
+use super::state::ClusterState;
+use crate::model::*;
+
+/// Nodes and clients have seen later indexes than the backup has. The log goes on far behind them, so that no index and no
+/// version of an object gets a second meaning.
+const INDEX_GAP: u64 = 1_000_000_000;
+
+/// The host that a backup is restored on.
+#[derive(Clone, Debug)]
+pub struct Host {
+    /// Without port.
+    pub address: String,
+    pub data_path_address: String,
+    /// `host:port`.
+    pub manager_address: String,
+    pub description: NodeDescription,
+    /// The newest level that its version knows.
+    pub newest_level: u32,
+}
+
+/// `key` is the digest of the host's new public key. `seen_key` must be random.
+pub fn take_over(
+    backup: Backup,
+    host: &Host,
+    key: Vec<u8>,
+    seen_key: Vec<u8>,
+    now: Timestamp,
+) -> Result<ClusterState, BackupError> {
+    let mut state = backup.state;
+    let change = Change::ForceNewCluster(ForceNewCluster {
+        node_id: backup.node_id.clone(),
+        manager_address: host.manager_address.clone(),
+        seen_key,
+        after: 0,
+    });
+    let command = Command {
+        now,
+        change: Some(change),
+        ticket: None,
+    };
+    // The command is refused only without the swarm or the node.
+    state.apply(state.index + INDEX_GAP, &command);
+    let (Some(cluster), Some(node)) = (&mut state.cluster, state.nodes.get_mut(&backup.node_id)) else {
+        return Err(BackupError::NoManager);
+    };
+    let (cluster, node) = (Arc::make_mut(cluster), Arc::make_mut(node));
+    // The age of the backup must not use up the time in which nodes can go back to their old version.
+    if cluster.next_level_since != 0 {
+        cluster.next_level_since = now;
+    }
+    // With a new Raft id, the certificate of the lost host is no manager's certificate any more.
+    state.last_raft_id += 1;
+    node.raft_id = state.last_raft_id;
+    node.spec.role = Role::Manager as i32;
+    node.has_left = false;
+    node.manager_address.clone_from(&host.manager_address);
+    node.address.clone_from(&host.address);
+    node.data_path_address.clone_from(&host.data_path_address);
+    node.description = Some(host.description.clone());
+    node.newest_level = host.newest_level;
+    (node.key, node.former_key) = (key, Vec::new());
+    node.trust_digest = root::digest(&root::trusted(cluster));
+    node.issuer_digest = root::digest(root::signing(cluster));
+    // The host has not said yet whether it can take tasks.
+    (node.state, node.down_since) = (NodeState::Unknown as i32, 0);
+    (node.message, node.is_cut_off, node.clock_ahead_s) = (String::new(), false, 0);
+    Ok(state)
+}

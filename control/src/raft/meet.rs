@@ -1,0 +1,107 @@
+//! Managers without a leader tell each other their addresses, so that they can elect a leader after all addresses have changed.
+//! Decides where a manager looks for the others, and how often. What is learned: `rpc/moves.rs`.
+//!
+//! One known address is enough: the manager there passes on where the others are. Once there is a leader, each manager asks
+//! it to put the new address into the membership (`run/promote.rs`).
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::group::Group;
+use super::types::Member;
+use crate::ca::Subject;
+use crate::rpc::wire::Whereabouts;
+use crate::rpc::wire::service::raft_client::RaftClient;
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// An ordinary election takes less.
+const LEADERLESS: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs for ever.
+pub async fn meet(group: Arc<Group>) {
+    loop {
+        sleep(PAUSE).await;
+        let membership = group.membership();
+        let all: Vec<Member> = membership.nodes().map(|(_, member)| member.clone()).collect();
+        let is_listed = |id: &str, at: &str| all.iter().any(|m| m.node_id == id && m.address == at);
+        group.peers().dialer().moves().retain(is_listed);
+        let has_stopped = group.halted().borrow().is_some();
+        if !has_stopped && group.without_leader() >= LEADERLESS {
+            look(&group, &all).await;
+        }
+    }
+}
+
+/// Asks each member at its known address, and then the silent members at all other addresses.
+async fn look(group: &Group, all: &[Member]) {
+    let moves = group.peers().dialer().moves();
+    let others: Vec<&Member> = all.iter().filter(|m| m.node_id != group.node_id()).collect();
+    let mut asked = Vec::new();
+    for member in &others {
+        asked.push(ask(group, member, &member.address));
+    }
+    let answers = join_all(asked).await;
+    // Hosts may have swapped their addresses.
+    let mut places: BTreeSet<String> = all.iter().map(|member| member.address.clone()).collect();
+    places.extend(moves.hints());
+    places.retain(|place| place != moves.own() && !answers.iter().flatten().any(|taken| taken == place));
+    let mut asked = Vec::new();
+    for (member, answer) in others.iter().zip(&answers) {
+        for place in &places {
+            if answer.is_none() && *place != member.address {
+                asked.push(ask(group, member, place));
+            }
+        }
+    }
+    join_all(asked).await;
+}
+
+/// Returns the member's address, if the member answers at `place`.
+async fn ask(group: &Group, member: &Member, place: &str) -> Option<String> {
+    let dialer = group.peers().dialer();
+    let mut client = RaftClient::new(dialer.channel(place, &member.node_id).ok()?);
+    let reply = timeout(TIMEOUT, client.meet(group.whereabouts())).await;
+    let reply = reply.ok()?.ok()?.into_inner();
+    group.learn(member, &reply);
+    Some(reply.address)
+}
+
+impl Group {
+    /// Answers another manager that says where it is.
+    pub fn met(&self, caller: &Subject, told: &Whereabouts) -> Whereabouts {
+        let membership = self.membership();
+        let member = membership.get_node(&caller.raft_id);
+        if let Some(member) = member.filter(|member| member.node_id == caller.node_id) {
+            // A leader decides on new addresses itself.
+            if self.leader().borrow().is_none() || told.address == member.address {
+                self.learn(member, told);
+            }
+        }
+        self.whereabouts()
+    }
+
+    fn whereabouts(&self) -> Whereabouts {
+        let moves = self.peers().dialer().moves();
+        Whereabouts {
+            address: moves.own().to_string(),
+            others: moves.known(),
+        }
+    }
+
+    fn learn(&self, member: &Member, told: &Whereabouts) {
+        let moves = self.peers().dialer().moves();
+        let is_address = |text: &str| text.parse::<SocketAddr>().is_ok();
+        if is_address(&told.address) {
+            moves.note(&member.node_id, &member.address, &told.address);
+        }
+        for other in told.others.iter().filter(|other| is_address(other)) {
+            moves.hint(other);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Finds out whether a manager of a swarm answers at one address: for a node that looks for its managers, and before a restore.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tonic::{Code, Status};
+
+use crate::clock::Clock;
+use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described};
+use crate::rpc::tls;
+use crate::rpc::wire::service::ca_client::CaClient;
+use crate::rpc::wire::{Nothing, RootRequest};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub enum GreetError {
+    #[error("no manager of this node's swarm answers at {address}: {reason}")]
+    Nobody { address: String, reason: String },
+    #[error("the manager at {address} refuses this node: {reason}")]
+    Refused { address: String, reason: String },
+}
+
+/// Succeeds if a manager of this node's swarm answers at `address`, and accepts this node. The manager needs no leader for that.
+pub async fn greet(credentials: &Credentials, address: &str) -> Result<(), GreetError> {
+    let call = async {
+        let mut client = client(Trust::Member(credentials.clone()), address)?;
+        client.prove(Nothing {}).await
+    };
+    let answer = timeout(TIMEOUT, call).await;
+    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it did not answer in time")));
+    let Err(status) = answer else { return Ok(()) };
+    let (address, reason) = (address.to_string(), described(&status));
+    Err(match status.code() {
+        Code::PermissionDenied => GreetError::Refused { address, reason },
+        _ => GreetError::Nobody { address, reason },
+    })
+}
+
+/// Whether a manager with a certificate of these roots answers at `address`.
+pub async fn is_manager_at(root_pem: &str, clock: &Clock, address: &str) -> bool {
+    let call = async {
+        let config = tls::pinned(root_pem).map_err(|error| Status::internal(error.to_string()))?;
+        let mut client = client(Trust::Pinned(Arc::new(config), clock.clone()), address)?;
+        client.get_root(RootRequest {}).await
+    };
+    matches!(timeout(TIMEOUT, call).await, Ok(Ok(_)))
+}
+
+fn client(trust: Trust, address: &str) -> Result<CaClient<tonic::transport::Channel>, Status> {
+    let channel = Dialer::new(trust, Arc::default()).channel(address, ANY_MANAGER);
+    channel
+        .map(CaClient::new)
+        .map_err(|error| Status::invalid_argument(error.to_string()))
+}

@@ -1,0 +1,107 @@
+//! Where managers are now whose new addresses are not in the Raft membership yet. Connections to those managers go to the new
+//! addresses. How the addresses are learned: `raft/meet.rs`.
+//!
+//! Nothing of this is stored. Every connection checks the other manager's certificate, so a wrong address does no harm.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// How many hints are kept. The oldest hint goes first.
+const HINTS: usize = 16;
+
+/// All addresses are `host:port`.
+#[derive(Default)]
+pub struct Moves {
+    own: String,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// By node id: the address in the membership, and the address now.
+    moved: BTreeMap<String, (String, String)>,
+    /// Addresses where some manager may be.
+    hints: VecDeque<String>,
+}
+
+impl Moves {
+    /// `own` is the address of this manager.
+    pub fn new(own: &str) -> Moves {
+        Moves {
+            own: own.to_string(),
+            inner: Mutex::default(),
+        }
+    }
+
+    pub fn own(&self) -> &str {
+        &self.own
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Where to dial the node that the caller expects at `address`.
+    pub fn follow(&self, node_id: &str, address: &str) -> String {
+        match self.lock().moved.get(node_id) {
+            Some((listed, now)) if listed == address => now.clone(),
+            _ => address.to_string(),
+        }
+    }
+
+    /// A manager that the membership lists at `listed` says that it is at `now`.
+    pub fn note(&self, node_id: &str, listed: &str, now: &str) {
+        let mut inner = self.lock();
+        if listed == now {
+            inner.moved.remove(node_id);
+            return;
+        }
+        let new = (listed.to_string(), now.to_string());
+        if inner.moved.insert(node_id.to_string(), new.clone()) != Some(new) {
+            tracing::info!(node_id, listed, now, "a manager is at another address");
+        }
+    }
+
+    /// Forgets the managers for which `is_listed(node id, old address)` is no longer true.
+    pub fn retain(&self, is_listed: impl Fn(&str, &str) -> bool) {
+        let mut inner = self.lock();
+        inner
+            .moved
+            .retain(|node_id, (listed, _)| is_listed(node_id, listed));
+    }
+
+    /// The new addresses of all managers that have moved.
+    pub fn known(&self) -> Vec<String> {
+        self.lock().moved.values().map(|(_, now)| now.clone()).collect()
+    }
+
+    pub fn hint(&self, address: &str) {
+        let hints = &mut self.lock().hints;
+        hints.retain(|known| known != address);
+        hints.push_front(address.to_string());
+        hints.truncate(HINTS);
+    }
+
+    pub fn hints(&self) -> Vec<String> {
+        self.lock().hints.iter().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_counts_only_until_the_manager_is_back_or_listed_elsewhere() {
+        let moves = Moves::default();
+        moves.note("n1", "a:1", "b:1");
+        assert_eq!(moves.follow("n1", "a:1"), "b:1");
+        assert_eq!(moves.follow("n1", "c:1"), "c:1");
+        assert_eq!(moves.follow("n2", "a:1"), "a:1");
+        moves.note("n1", "a:1", "a:1");
+        assert_eq!(moves.follow("n1", "a:1"), "a:1");
+        moves.note("n1", "a:1", "b:1");
+        moves.retain(|_, listed| listed != "a:1");
+        assert_eq!(moves.follow("n1", "a:1"), "a:1");
+    }
+}

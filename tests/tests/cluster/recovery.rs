@@ -1,0 +1,174 @@
+//! Tests the steps of docs/recovery.md for new addresses and lost hosts: `skep swarm reconnect`, `skep backup` and `restore`, and a
+//! copy of the state directory on another host. Goes on with the cluster of `lone`.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use skep_tests::{Cluster, Node, swarm, until};
+
+use super::PATIENCE;
+use super::life::readdress;
+
+const SPARE: [Ipv4Addr; 2] = [Ipv4Addr::new(192, 168, 50, 35), Ipv4Addr::new(192, 168, 50, 36)];
+
+/// Where the first node is after it has moved twice.
+const LAST: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 37);
+
+/// The first node is the only manager, and the second node is in no swarm.
+pub fn run(cluster: &Cluster) -> Result<()> {
+    let (one, two) = (cluster.node(1), cluster.node(2));
+    let folder = cluster.logs().join("backups");
+    std::fs::create_dir_all(&folder)?;
+    let password = folder.join("password");
+    std::fs::write(&password, "swordfish")?;
+    one.docker_ok(&["node", "rm", "--force", two.name()])?;
+    let token = one.docker_ok(&["swarm", "join-token", "--quiet", "manager"])?;
+    two.docker_ok(&["swarm", "join", "--token", &token, &one.address().to_string()])?;
+    one.docker_ok(&["secret", "create", "password", text(&password)?])?;
+    let create = "service create --quiet --detach --name shop --mode global --restart-delay 0s --secret password --publish 8126:80 skep-test";
+    one.docker_ok(&create.split(' ').collect::<Vec<_>>())?;
+    serves_at(cluster, one, one.address(), 2)?;
+    managers_that_all_moved_meet_again(cluster).context("all addresses change")?;
+    a_backup_is_restored_at_another_address(cluster, &folder).context("skep restore")?;
+    a_copy_of_the_state_runs_on_another_host(cluster, &folder).context("a copy of /var/lib/skep")?;
+    Ok(std::fs::remove_dir_all(folder)?)
+}
+
+fn text(path: &Path) -> Result<&str> {
+    path.to_str().context("a path that is no text")
+}
+
+fn sh(node: &Node, script: &str) -> Result<String> {
+    node.exec(&["sh", "-ec", script])?.ok()
+}
+
+/// The swarm knows the manager by `address`, and all `tasks` of the service answer there and have their secret.
+fn serves_at(cluster: &Cluster, manager: &Node, address: Ipv4Addr, tasks: usize) -> Result<()> {
+    let format = "{{.Status.State}} {{.Status.Addr}} {{.ManagerStatus.Addr}}";
+    until(&format!("the manager at {address}"), PATIENCE, || {
+        let shown = manager.docker_ok(&["node", "inspect", "--format", format, "self"])?;
+        ensure!(shown == format!("ready {address} {address}:2377"), "{shown}");
+        Ok(Some(()))
+    })?;
+    until(
+        &format!("answers of {tasks} tasks at {address}"),
+        PATIENCE,
+        || {
+            let running = swarm::containers(cluster, "shop")?;
+            ensure!(running.len() == tasks, "{running:?}");
+            let answers = cluster.client.get(&format!("http://{address}:8126/"), 8)?;
+            for task in running {
+                let mut seen = answers.iter().filter_map(|answer| answer.seen().ok());
+                ensure!(
+                    seen.any(|seen| seen.hostname == task.hostname()),
+                    "no answer of {task:?}"
+                );
+                let read = ["exec", &task.id, "cat", "/run/secrets/password"];
+                ensure!(cluster.node(task.node).engine(&read)?.ok()? == "swordfish");
+            }
+            Ok(Some(()))
+        },
+    )?;
+    Ok(())
+}
+
+fn status_says(node: &Node, advice: &str) -> Result<()> {
+    until(&format!("the advice {advice}"), PATIENCE, || {
+        let status = node.skep(&["status", "--output", "json"])?;
+        ensure!(status.contains(advice), "{status}");
+        Ok(Some(()))
+    })?;
+    Ok(())
+}
+
+fn move_all(cluster: &Cluster, from: [Ipv4Addr; 2], to: [Ipv4Addr; 2]) -> Result<()> {
+    for node in &cluster.nodes {
+        node.stop_agent(Signal::SIGKILL)?;
+    }
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        readdress(node, from[at], to[at])?;
+    }
+    cluster.nodes.iter().try_for_each(Node::start_agent)
+}
+
+fn managers_that_all_moved_meet_again(cluster: &Cluster) -> Result<()> {
+    let (one, two) = (cluster.node(1), cluster.node(2));
+    let usual = [one.address(), two.address()];
+    move_all(cluster, usual, SPARE)?;
+    status_says(two, "skep swarm reconnect")?;
+    two.skep(&["swarm", "reconnect", &SPARE[0].to_string()])?;
+    serves_at(cluster, one, SPARE[0], 2)?;
+    serves_at(cluster, two, SPARE[1], 2)?;
+    // Where the name of a manager leads to its address, nobody has to help.
+    sh(two, &format!("echo {LAST} {} >>/etc/hosts", one.name()))?;
+    move_all(cluster, SPARE, [LAST, usual[1]])?;
+    serves_at(cluster, one, LAST, 2)?;
+    serves_at(cluster, two, usual[1], 2)
+}
+
+fn a_backup_is_restored_at_another_address(cluster: &Cluster, folder: &Path) -> Result<()> {
+    let (one, two) = (cluster.node(1), cluster.node(2));
+    swarm::demote(one, two, PATIENCE)?;
+    let (file, key_file) = (folder.join("swarm.backup"), folder.join("key"));
+    let (file, key_file) = (text(&file)?, text(&key_file)?);
+    let refused = |node: &Node, arguments: &[&str], reason: &str| {
+        let error = node.skep_output(arguments)?.refused()?;
+        ensure!(error.contains(reason), "{arguments:?}: {error}");
+        Ok(())
+    };
+    let nightly = ["backup", "--keep", "2", text(folder)?];
+    refused(one, &nightly, "no backup key")?;
+    refused(two, &["backup", file], "not a swarm manager")?;
+    let said = one.skep(&["backup", file])?;
+    let key = one.skep(&["backup", "--show-key"])?;
+    ensure!(said.contains(&key) && said.contains("2 services"), "{said}");
+    ensure!(!one.skep(&nightly)?.contains(&key));
+    let restore = ["restore", file, "--key-file", key_file];
+    std::fs::write(key_file, format!("SKEPKEY-1-{}", "A".repeat(43)))?;
+    refused(one, &restore, "the key does not open this backup")?;
+    std::fs::write(key_file, &key)?;
+    refused(one, &restore, "in a swarm already")?;
+    two.skep(&[&restore[..], &["--check"]].concat())?;
+
+    let of_worker = || {
+        let all = swarm::containers(cluster, "shop")?;
+        anyhow::Ok(all.into_iter().find(|task| task.node == two.number()))
+    };
+    let before = of_worker()?;
+    // The only manager leaves without a word to the worker, and keeps nothing: a new host.
+    one.docker_ok(&["swarm", "leave", "--force"])?;
+    readdress(one, LAST, SPARE[0])?;
+    let said = one.skep(&restore)?;
+    ensure!(said.contains(&format!("reconnect {}:2377", SPARE[0])), "{said}");
+    until("the worker finds the manager", PATIENCE, || {
+        let status: serde_json::Value = serde_json::from_str(&two.skep(&["status", "--output", "json"])?)?;
+        let session = &status["swarm"]["session"];
+        ensure!(session["manager"] == format!("{}:2377", SPARE[0]), "{session}");
+        Ok(Some(()))
+    })?;
+    serves_at(cluster, one, SPARE[0], 2)?;
+    ensure!(of_worker()? == before, "the worker's task was replaced");
+    ensure!(one.skep(&["backup", "--show-key"])? == key);
+    Ok(())
+}
+
+fn a_copy_of_the_state_runs_on_another_host(cluster: &Cluster, folder: &Path) -> Result<()> {
+    let (one, two) = (cluster.node(1), cluster.node(2));
+    let archive = folder.join("state.tar");
+    let archive = text(&archive)?;
+    two.docker_ok(&["swarm", "leave"])?;
+    one.stop_agent(Signal::SIGTERM)?;
+    sh(one, &format!("tar -cf {archive} -C /var/lib skep"))?;
+    one.kill()?;
+    two.stop_agent(Signal::SIGTERM)?;
+    sh(
+        two,
+        &format!("rm -rf /var/lib/skep/* && tar -xf {archive} -C /var/lib"),
+    )?;
+    two.start_agent()?;
+    status_says(two, "--force-new-cluster")?;
+    two.docker_ok(&["swarm", "init", "--force-new-cluster"])?;
+    serves_at(cluster, two, two.address(), 1)
+}
