@@ -97,7 +97,7 @@ remove_files() {
 remove_skep() {
 	if [ -e "$list" ]; then
 		"$here/scripts/prerm" remove
-		systemctl --quiet disable --now skep.service skep-shutdown.service
+		systemctl --quiet disable --now skep.service skep-shutdown.service skep-backup.timer
 		installed=$(cat "$list")
 		rm "$list"
 		echo "$installed" | remove_files
