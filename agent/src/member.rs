@@ -12,6 +12,7 @@
 //! | network bring-up | `Desired`, `Statuses` | network |
 //! | attachments | `Desired`, Docker's events | (asks the managers) |
 //! | autostart | `Desired`, network | (starts containers) |
+//! | search | `Link`, `Desired`, network | managers |
 //! | metrics | `Desired`, and whatever they are about | why nobody can read them |
 //! | certificates, alerts | the manager's state and leader | (asks the managers) |
 //! | live page | the manager's state | whether it is served |
@@ -39,6 +40,7 @@ use crate::common::{Common, Duty, Link, View};
 use crate::core::backoff::Backoff;
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
+use crate::finder::Finder;
 use crate::ingress::core::ended::ended;
 use crate::io::local_networks;
 use crate::io::seen::SeenFile;
@@ -55,6 +57,7 @@ mod attachments;
 mod autostart;
 mod description;
 mod role;
+mod search;
 
 /// What a membership begins with.
 pub struct Start {
@@ -86,6 +89,7 @@ pub struct Member {
     /// Writes to the state directory that the tasks have begun.
     writes: TaskTracker,
     leftover: Leftover,
+    first_lock: Option<UnlockKey>,
 }
 
 /// The writing ends of what the tasks tell each other.
@@ -159,6 +163,11 @@ impl Member {
             data_path_address: start.data_path_address,
             manager: channels.manager.subscribe(),
             client: Arc::new(NodeClient::new(credentials.clone())),
+            finder: Finder {
+                credentials: credentials.clone(),
+                managers: channels.managers.clone(),
+                manager: channels.manager.subscribe(),
+            },
             managers: channels.managers.subscribe(),
             desired: channels.desired.subscribe(),
             network: channels.network.subscribe(),
@@ -174,7 +183,7 @@ impl Member {
         let seat = Seat {
             running: running.clone(),
             stored: start.stored,
-            lock: start.lock,
+            lock: start.lock.clone(),
             is_new,
         };
         let client = SessionConfig { credentials, hello };
@@ -186,7 +195,13 @@ impl Member {
             tasks,
             writes,
             leftover: common.leftover(),
+            first_lock: start.lock,
         }
+    }
+
+    /// What the stored keys were locked with when the membership began.
+    pub fn first_lock(&self) -> Option<UnlockKey> {
+        self.first_lock.clone()
     }
 
     pub fn view(&self) -> &View {
@@ -301,6 +316,7 @@ fn spawn(
     tasks.spawn(until(shutdown.clone(), attachments));
     let autostart = autostart::run(common.engine.clone(), view.desired.clone(), view.network.clone());
     tasks.spawn(until(shutdown.clone(), autostart));
+    tasks.spawn(until(shutdown.clone(), search::run(view.clone())));
     let certificates = certificates::run(
         view.node_id.clone(),
         channels.manager.subscribe(),

@@ -267,6 +267,12 @@ impl Network {
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
+    /// Addresses that probes of other nodes come from, but that those nodes are not known by.
+    pub fn new_sources(&self) -> Vec<IpAddr> {
+        let troubles = self.probe.troubles.borrow();
+        troubles.values().filter_map(|trouble| trouble.source).collect()
+    }
+
     /// By index of the ingress address: who holds it.
     pub fn held(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()

@@ -11,6 +11,8 @@
 //! leader), [`snapshots`] (when one is due), [`halt`] (why a manager stopped), [`damage`] (a store that cannot be read), [`time`]
 //! (whose clock is right), [`rounds`] and [`roll_call`] (who hears the leader now), [`catch_up`] (how far a new member is).
 //!
+//! For recovery: [`seed`] (the store of a restored backup), [`meet`] (members whose addresses have all changed).
+//!
 //! Against disks that were set back: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed),
 //! [`recall`] (asks the other members for it), [`confirmed`] (what each member confirmed to this leader), [`admit`] (what
 //! openraft must not see), [`audit`] (hashes of the state).
@@ -27,6 +29,7 @@ pub mod hand_over;
 pub mod lineage;
 pub mod log;
 pub mod machine;
+pub mod meet;
 pub mod network;
 pub mod past;
 pub mod propose;
@@ -37,6 +40,7 @@ pub mod roll_call;
 pub mod rounds;
 pub mod runtime;
 pub mod seal;
+pub mod seed;
 pub mod snapshots;
 pub mod tickets;
 pub mod time;

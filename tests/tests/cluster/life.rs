@@ -186,7 +186,7 @@ fn a_mount_that_hangs_holds_no_other_task_up(cluster: &Cluster) -> Result<()> {
 }
 
 /// As after a new lease of DHCP.
-fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
+pub fn readdress(node: &Node, before: Ipv4Addr, after: Ipv4Addr) -> Result<()> {
     let script = format!(
         "way=$(ip route show default) && ip address del {before}/24 dev eth0 && ip address add {after}/24 dev eth0 && \
          {{ test -z \"$way\" || ip route replace $way; }}"

@@ -43,7 +43,7 @@ fn lab() -> Lab {
         let mut entry = published(PORT, [(ingress(10), 1)]);
         entry.protocol = protocol;
         lab.tables.published.push(entry.clone());
-        entry.tasks[0].address = TASK_V6.into();
+        std::sync::Arc::make_mut(&mut entry.tasks)[0].address = TASK_V6.into();
         lab.tables.published_v6.push(entry);
     }
     lab.sync();
