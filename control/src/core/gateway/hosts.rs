@@ -1,7 +1,9 @@
 //! What a host name in a label means, such as `auth` in `forwardauth.address=http://auth:9091`. The name belongs to the networks of
 //! the service that has the label. The gateway's own resolver cannot answer this, because it sees the networks of all stacks at once.
 //!
-//! Names have the forms that DNS knows: a service, an alias or a container, also as `tasks.NAME` and `NAME.NETWORK`.
+//! Names have the forms that DNS knows: a service, an alias or a container, also as `tasks.NAME` and `NAME.NETWORK`. The own stack
+//! comes first, then the full name of a service, then an alias in another stack. Such an alias never stands for a name with a dot,
+//! which may be a name outside of the swarm.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +31,8 @@ pub struct Directory<'a> {
     joined: BTreeSet<&'a str>,
     /// By name in lower case, and by network id. Made when the first name is looked up.
     names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
+    /// By name in lower case. Made when they are first needed.
+    services: OnceCell<BTreeMap<String, &'a Service>>,
 }
 
 /// Whoever has one name on one network. Plain containers and services without a stack have the empty stack.
@@ -51,6 +55,7 @@ impl<'a> Directory<'a> {
             state,
             joined,
             names: OnceCell::new(),
+            services: OnceCell::new(),
         }
     }
 
@@ -58,54 +63,82 @@ impl<'a> Directory<'a> {
     pub fn of_service(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
         let hosts = named(&spec.labels).filter_map(|name| {
             let networks = networks_of(spec).iter().map(|network| network.target.as_str());
-            let host = self.find(&name, networks.collect(), stack_of(spec));
-            let host = host.or_else(|| self.elsewhere(&name, &spec.name))?;
+            let (networks, stack): (Vec<&str>, _) = (networks.collect(), stack_of(spec));
+            let host = self
+                .find(&name, networks.clone(), Some(stack))
+                .or_else(|| self.in_full(&name, &networks, stack))
+                .or_else(|| self.by_alias(&name, networks))
+                .or_else(|| self.elsewhere(&name, &spec.name))?;
             Some((name, host))
         });
         hosts.collect()
     }
 
-    /// The host names in the gateway's own labels. The gateway has the networks of all routes, and the full name of a service means
-    /// that service on any network.
+    /// The host names in the gateway's own labels. The gateway has no stack, and looks for aliases on the networks of all routes.
     pub fn of_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
         let hosts = named(&spec.labels).filter_map(|name| {
-            let host = match self
-                .state
-                .service_named(name.strip_prefix("tasks.").unwrap_or(&name))
-            {
-                Some(service) => {
-                    let networks = networks_of(&service.spec)
-                        .iter()
-                        .map(|network| network.target.as_str());
-                    self.find(&name, networks.collect(), stack_of(&service.spec))
-                }
-                None => self.find(&name, self.joined.iter().copied().collect(), ""),
-            };
-            let host = host.or_else(|| self.elsewhere(&name, &spec.name))?;
+            let host = self
+                .in_full(&name, &[], "")
+                .or_else(|| self.by_alias(&name, self.joined.iter().copied().collect()))
+                .or_else(|| self.elsewhere(&name, &spec.name))?;
             Some((name, host))
         });
         hosts.collect()
     }
 
-    /// Looks a name up on these networks. If several stacks have the name there, `stack` is meant.
-    fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: &str) -> Option<HostItem> {
+    /// The service whose full name this is, whatever aliases others have. `own` and `stack` are the asker's networks and stack.
+    ///
+    /// The service may be on any network, with two exceptions that need one of `own`. `NAME.NETWORK` may be a name outside of the
+    /// swarm. And a stack that says `auth` may mean its own service that is not deployed yet, rather than a service without a stack.
+    fn in_full(&self, name: &str, own: &[&str], stack: &str) -> Option<HostItem> {
+        let services = self.services.get_or_init(|| {
+            let services = self.state.services.values();
+            services
+                .map(|service| (service.spec.name.to_ascii_lowercase(), &**service))
+                .collect()
+        });
+        readings(name).into_iter().find_map(|(bare, network)| {
+            let service = services.get(bare)?;
+            let is_anywhere = network.is_none() && (stack.is_empty() || !stack_of(&service.spec).is_empty());
+            let theirs = networks_of(&service.spec)
+                .iter()
+                .map(|network| network.target.as_str());
+            let usable = theirs.filter(|id| {
+                !self.state.is_node_local(id)
+                    && self.is_called(id, network)
+                    && (is_anywhere || own.contains(id))
+            });
+            Some(HostItem {
+                network_id: usable.min_by_key(|id| !self.joined.contains(id))?.to_string(),
+                ids: vec![service.id.clone()],
+                meant: service.spec.name.clone(),
+                obstacle: String::new(),
+            })
+        })
+    }
+
+    /// An alias in any stack, for a name without a dot.
+    fn by_alias(&self, name: &str, networks: Vec<&'a str>) -> Option<HostItem> {
+        let is_short = !name.strip_prefix("tasks.").unwrap_or(name).contains('.');
+        is_short.then(|| self.find(name, networks, None))?
+    }
+
+    /// Looks a name up on these networks, in one stack or in all.
+    fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostItem> {
         // The gateway joins no further network without need.
         networks.sort_by_key(|id| !self.joined.contains(id));
-        let found = readings(name).into_iter().find_map(|(bare, network)| {
+        let groups = readings(name).into_iter().find_map(|(bare, network)| {
             let known = self.names().get(bare)?;
             let meant = networks.iter().filter(|id| self.is_called(id, network));
-            let found: Vec<_> = meant.filter_map(|id| Some((*id, known.get(id)?))).collect();
-            (!found.is_empty()).then_some(found)
-        })?;
-        let own = found
-            .iter()
-            .filter_map(|(id, stacks)| Some((*id, stacks.get(stack)?)));
-        let mut groups: Vec<(&str, &Vec<Bearer<'_>>)> = own.collect();
-        if groups.is_empty() {
-            for (id, stacks) in &found {
-                groups.extend(stacks.values().take(SHOWN).map(|bearers| (*id, bearers)));
+            let mut groups: Vec<(&str, &Vec<Bearer<'_>>)> = Vec::new();
+            for (id, stacks) in meant.filter_map(|id| Some((*id, known.get(id)?))) {
+                match stack {
+                    Some(stack) => groups.extend(stacks.get(stack).map(|bearers| (id, bearers))),
+                    None => groups.extend(stacks.values().take(SHOWN).map(|bearers| (id, bearers))),
+                }
             }
-        }
+            (!groups.is_empty()).then_some(groups)
+        })?;
         let bearers = groups.iter().flat_map(|(_, bearers)| bearers.iter());
         let all: BTreeSet<&str> = bearers.map(|bearer| bearer.name).collect();
         let all = Vec::from_iter(all);
@@ -126,7 +159,7 @@ impl<'a> Directory<'a> {
         )
     }
 
-    /// A name that only foreign networks know must not reach the gateway's resolver. A name with a dot can still be one outside of
+    /// A name that is known only where it does not count must not reach the gateway's resolver. A name with a dot can still be one outside of
     /// the swarm, unless the gateway is on such a network.
     fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
         readings(name).into_iter().find_map(|(bare, network)| {
@@ -135,6 +168,11 @@ impl<'a> Directory<'a> {
                 .find(|(id, _)| self.is_called(id, network) && (!name.contains('.') || self.joined.contains(*id)))?;
             let bearer = stacks.values().flatten().next()?.name;
             let network = &self.state.networks.get(*id)?.spec.name;
+            if name.contains('.') {
+                return Some(unusable(format!(
+                    "the name `{name}` is ambiguous: it can be one outside of the swarm, or mean {bearer} on network {network}. Write the full name of the service, or take the alias away"
+                )));
+            }
             Some(unusable(format!(
                 "no network of service {asker} has the name `{name}`; it means {bearer} only on network {network}"
             )))

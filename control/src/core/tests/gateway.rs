@@ -112,7 +112,50 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
     }
     // Now the gateway's resolver knows the name.
     add(state, "b_web", &["b_back"], &[ROUTER]);
-    assert!(ask(state, "a_web", "login.example.com").ends_with("only on network b_back"));
+    assert!(ask(state, "a_web", "login.example.com").contains("is ambiguous"));
+    // Nor does it help to share a network with the asker, or to name a network like the domain.
+    add(state, "b_sso.example.com", &["a_back"], &[ROUTER]);
+    add(state, "b_id", &["example.com"], &[ROUTER]);
+    add(state, "idp", &["example.com"], &[]);
+    for asker in ["a_web", "gate"] {
+        for name in [
+            "login.example.com",
+            "sso.example.com",
+            "id.example.com",
+            "idp.example.com",
+        ] {
+            let meant = ask(state, asker, name);
+            assert!(meant.contains("outside of the swarm"), "{asker}: {meant}");
+        }
+    }
+    assert_eq!(
+        ask(state, "b_web", "login.example.com"),
+        "b_login.example.com on b_back"
+    );
+}
+
+#[test]
+fn the_full_name_of_a_service_means_that_service() {
+    let state = &mut swarm(3);
+    add(state, "a_web", &["public"], &[("traefik.enable", "true")]);
+    add(state, "sso_auth", &["sso_back"], &[]);
+    assert_eq!(ask(state, "a_web", "sso_auth"), "sso_auth on sso_back");
+    assert!(routed(state).contains("sso_back"));
+    // Another stack has the full name as an alias.
+    add(state, "b_sso_auth", &["public"], &[]);
+    for asker in ["a_web", "gate"] {
+        assert_eq!(ask(state, asker, "tasks.sso_auth"), "sso_auth on sso_back");
+    }
+    add(state, "sso_auth", &["public"], &[]);
+    for name in ["sso_auth", "sso_auth.public"] {
+        assert_eq!(ask(state, "a_web", name), "sso_auth on public");
+    }
+    // The stack's own `auth` may be deployed a moment later.
+    add(state, "auth", &["other"], &[]);
+    add(state, "c_web", &["c_back"], &[ROUTER]);
+    assert!(ask(state, "c_web", "auth").starts_with("no network of service c_web"));
+    add(state, "c_auth", &["c_back"], &[]);
+    assert_eq!(ask(state, "c_web", "auth"), "c_auth on c_back");
 }
 
 #[test]
