@@ -224,10 +224,7 @@ impl Reconciler {
                     self.finish(finished);
                     Ok(())
                 }
-                Some(results) = self.inspections.next() => {
-                    results.into_iter().for_each(|inspected| self.learn(inspected));
-                    Ok(())
-                }
+                Some(results) = self.inspections.next() => self.learn_all(results).await,
                 Some(Ok(found)) = self.search.join_next() => {
                     match found {
                         Ok(task_ids) => self.made.extend(task_ids),
@@ -268,7 +265,7 @@ impl Reconciler {
             self.made.remove(&task_id);
             self.remove_files(task_id);
         }
-        if self.tidy && self.observed.busy.is_empty() && self.observed.inspected.is_empty() {
+        if self.tidy && self.observed.busy.is_empty() {
             self.tidy = false;
             self.tidy_networks();
         }
@@ -380,6 +377,19 @@ impl Reconciler {
             return;
         }
         self.inspections.changed(id, event.task_id);
+    }
+
+    /// After a failed inspection, the list must say how the container is before its task goes on. Otherwise a job that has run and
+    /// ended could still count as created, and be started again.
+    async fn learn_all(&mut self, results: Vec<Inspected>) -> Result<(), EngineError> {
+        let needs_list = results
+            .iter()
+            .any(|result| result.answer.is_err() && result.row.is_none());
+        results.into_iter().for_each(|inspected| self.learn(inspected));
+        if needs_list {
+            self.list().await?;
+        }
+        Ok(())
     }
 
     /// A container that cannot be inspected never counts as gone: a second one would start on its volumes.

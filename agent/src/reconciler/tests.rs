@@ -172,3 +172,13 @@ async fn what_happened_while_no_events_came_is_found() {
     assert!(status.err.starts_with("No such container"), "{status:?}");
     assert!(!node.statuses.borrow().contains_key("stays"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_cannot_be_inspected_is_created_and_started_once() {
+    let node = Node::start(&[]);
+    node.assign("job", Assigned, Some(Fault::InspectFails));
+    node.reaches("job", Running, AT_ONCE).await;
+    sleep(SOME_LISTS).await;
+    assert_eq!(node.engine.count("POST /containers/create"), 1);
+    assert_eq!(node.engine.count("POST /containers/job/start"), 1);
+}
