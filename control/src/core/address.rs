@@ -1,8 +1,7 @@
-//! Chooses what a user left open: the subnet and VNI of a network, and the published port of a service. The default address pool,
-//! the ingress network's subnet and the range of ports are here. The addresses of containers and virtual IPs:
-//! `core/address/book.rs`.
+//! Chooses what a user did not specify: the subnet and VNI of a network, and the published port of a service. Defines the default address
+//! pool, the ingress network's subnet and the range of dynamic ports. The addresses of containers and virtual IPs: `core/address/book.rs`.
 //!
-//! It stores nothing: each command reads from the state what is in use, so that replicas cannot differ.
+//! Nothing is cached. Each command reads from the state what is in use, so all managers make the same choice.
 
 mod book;
 
@@ -17,22 +16,21 @@ use super::ingress::scope_of;
 use super::state::*;
 use crate::model::*;
 
-/// The first VNI that a network gets by itself, the ingress network's.
+/// The first VNI that is assigned automatically. The ingress network gets it.
 pub const FIRST_VNI: u32 = 4096;
 /// VNIs have 24 bits (RFC 7348).
 const LAST_VNI: u32 = (1 << 24) - 1;
-/// What a user can choose. Lower numbers carry the mesh and the tests between nodes.
+/// The VNIs that a user can choose. Lower numbers are reserved for the routing mesh and for network tests between nodes.
 pub const VNIS: std::ops::RangeInclusive<u32> = 16..=LAST_VNI;
 /// From this level on, a user can choose a VNI below [`FIRST_VNI`].
 pub const LOW_VNI_LEVEL: u32 = 4;
-/// Where published ports come from that the user left open.
+/// The range for published ports whose number the user did not specify.
 const DYNAMIC_PORTS: std::ops::RangeInclusive<u32> = 30000..=32767;
-/// Where subnets come from, unless the swarm was told otherwise at its init.
+/// The pool that subnets are taken from, unless `docker swarm init` named other pools.
 pub const DEFAULT_POOL: &str = "10.0.0.0/8";
-/// The ingress network's, unless something else is there.
+/// The subnet of the ingress network, unless a node already uses these addresses.
 pub const DEFAULT_INGRESS_SUBNET: &str = "10.255.0.0/16";
 
-/// Which of the two kinds of addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
     V4,
@@ -59,7 +57,7 @@ pub fn subnets_of(network: &Network, family: Family) -> impl Iterator<Item = (&I
     parsed.filter(move |(_, subnet)| Family::of(subnet.addr()) == family)
 }
 
-/// An address as a number, to count with, and back.
+/// An address as a number, for arithmetic. [`numbered`] converts it back.
 fn number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(u32::from(address)),
@@ -74,7 +72,7 @@ fn numbered(family: Family, number: u128) -> Option<IpAddr> {
     }
 }
 
-/// The next VNI after the last one given out that no network has.
+/// The next free VNI after the last one that was assigned. The search wraps around.
 pub fn next_vni(state: &ClusterState) -> Option<u32> {
     let used: BTreeSet<u32> = state.networks.values().map(|n| n.vni).collect();
     let after = state.last_vni.max(FIRST_VNI - 1) + 1;
@@ -104,13 +102,13 @@ pub fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(b) || b.contains(a)
 }
 
-/// The swarm's ingress addresses: clients could not reach one in a subnet of ours.
+/// The swarm's ingress addresses. No subnet may contain one, or the address could not be reached.
 pub fn ingress(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
     let addresses = state.ingress_addresses.values();
     addresses.filter_map(|a| ip_of(&a.spec.address))
 }
 
-/// The addresses of nodes: a subnet that holds one would cut the node off from its peers.
+/// The addresses of all nodes, each with its node's id. A subnet that contains such an address would cut the node off from its peers.
 pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
     state.nodes.values().flat_map(|n| {
         [&n.address, &n.data_path_address]
@@ -120,15 +118,16 @@ pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
     })
 }
 
-/// Networks that nodes have beside the swarm's: containers could not reach what is there, nor could the node make the network.
+/// The networks that hosts have outside of the swarm. If a subnet overlaps one of them, containers cannot reach that network, or the node
+/// cannot create the overlay.
 pub fn local(state: &ClusterState) -> BTreeSet<IpNet> {
     let descriptions = state.nodes.values().filter_map(|n| n.description.as_ref());
     let networks = descriptions.flat_map(|d| &d.local_networks);
     networks.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Which of the swarm's networks has addresses that a node uses for something else, in words. A route to all of a pool (10.0.0.0/8
-/// through a VPN) says nothing about what is really there.
+/// A warning for each swarm network that overlaps one of the node's own networks. Very broad routes (10.0.0.0/8 through a VPN) are ignored,
+/// because they do not show which addresses are really in use.
 pub fn overlaps(state: &ClusterState, node: &Node) -> Vec<String> {
     let own = node.description.iter().flat_map(|d| &d.local_networks);
     let own: Vec<IpNet> = own
@@ -145,20 +144,20 @@ pub fn overlaps(state: &ClusterState, node: &Node) -> Vec<String> {
     pairs.collect()
 }
 
-/// Whether a node's route to there says that something is there.
+/// Whether a node's route is narrow enough to show that its addresses are in use.
 pub fn is_exact(network: &IpNet) -> bool {
     network.prefix_len() > 8
 }
 
-/// What is wrong where a host has a network of its own in the subnet of one of the swarm's, and what to do.
+/// The warning and remedy for a host whose own network overlaps the subnet of a swarm network.
 pub fn overlap_text(own: &IpNet, subnet: &IpNet, name: &str) -> String {
     format!(
         "its own network {own} overlaps the swarm's network {name} ({subnet}), whose containers do not reach it: make {name} anew with another --subnet"
     )
 }
 
-/// The first subnet of the pools that overlaps neither a network nor a node's or an ingress address. Subnets of networks that were
-/// just removed, and such as a node has for itself, come last.
+/// The first subnet of the pools that overlaps no network, no node address and no ingress address. Subnets of networks that were just
+/// removed, and subnets that a host uses itself, are chosen last.
 pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
     let (pools, size) = pools(state, family);
     let mut avoid: Vec<IpNet> = subnets(state).into_iter().map(|(s, _)| s).collect();
@@ -171,7 +170,7 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
         .map(|((_, subnet), _)| *subnet)
         .collect();
     let local: Vec<IpNet> = local(state).into_iter().collect();
-    // A route to all of a pool (10.0.0.0/8 through a VPN) leaves no choice. What is more exact is avoided all the same.
+    // A route that covers a whole pool (10.0.0.0/8 through a VPN) cannot be avoided. Narrower routes are still avoided then.
     let is_narrow = |net: &&IpNet| !pools.iter().any(|pool| net.contains(pool));
     let narrow: Vec<IpNet> = local.iter().filter(is_narrow).copied().collect();
     [local, narrow, Vec::new()].iter().find_map(|local| {
@@ -181,11 +180,11 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
     })
 }
 
-/// The ingress network's subnet if nobody names one: the last /16 of the default pool that no node has a part of for itself.
+/// The default subnet of the ingress network: the last /16 of the default pool that no node uses any part of.
 pub fn ingress_subnet(state: &ClusterState) -> String {
     let mut avoid = local(state);
     avoid.extend(underlay(state).map(|(address, _)| IpNet::from(address)));
-    // As above.
+    // A route that covers the whole pool cannot be avoided.
     avoid.retain(|net| net.prefix_len() > 8);
     let of_pool = (0..=255).rev().map(|part| format!("10.{part}.0.0/16"));
     let free = |text: &String| {
@@ -198,11 +197,11 @@ pub fn ingress_subnet(state: &ClusterState) -> String {
         .unwrap_or_else(|| DEFAULT_INGRESS_SUBNET.to_string())
 }
 
-/// Where subnets come from, and the length of their prefixes.
+/// The pools that subnets are taken from, and the prefix length of a subnet.
 fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
     let cluster = state.cluster.as_ref();
     if family == Family::V6 {
-        // Unique local addresses of the swarm's own (RFC 4193, 3.2.2): 40 random bits after fd00::/8.
+        // The swarm's own range of unique local addresses (RFC 4193, 3.2.2): 40 random bits after fd00::/8.
         let random = cluster.map_or(0, |c| c.mesh_seed) & ((1 << 40) - 1);
         let own = Ipv6Addr::from(0xfd_u128 << 120 | u128::from(random) << 80);
         return (Ipv6Net::new(own, 48).map(IpNet::V6).into_iter().collect(), 64);
@@ -218,8 +217,8 @@ fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
     (pools, size)
 }
 
-/// The first prefix of the given length in the pools that overlaps none of `avoid`. Jumps over what it meets, so the
-/// cost follows the number of networks and not the size of a pool.
+/// The first prefix of the given length in the pools that overlaps none of `avoid`. The search jumps over each overlapping network, so its
+/// cost depends on the number of networks, not on the size of a pool.
 fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> {
     for pool in pools {
         let step = 1_u128 << pool.max_prefix_len().saturating_sub(prefix_len);
@@ -237,8 +236,8 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
     None
 }
 
-/// Published ports that other services have and this one cannot, as `(protocol, port)`: those that answer on the same
-/// addresses, and every host port.
+/// The published ports that `own` cannot have, as `(protocol, port)`: other services' ports on the same addresses, and all their ports in
+/// host mode.
 pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(own);
     let others = state.services.values().filter(|s| s.id != own.id);
@@ -252,25 +251,25 @@ pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
     others.flat_map(|s| taken(s)).collect()
 }
 
-/// A dynamic port that is not in `used`, which it joins.
+/// Finds a dynamic port that is not in `used`, and adds it to `used`.
 pub fn take_port(used: &mut BTreeSet<(i32, u32)>, protocol: i32) -> Option<u32> {
     DYNAMIC_PORTS
         .into_iter()
         .find(|port| used.insert((protocol, *port)))
 }
 
-/// Whether its addresses are unicast and mean the same everywhere in the network (RFC 4291, 2.4; RFC 4193).
+/// Whether the subnet has global or unique local unicast addresses (RFC 4291, 2.4; RFC 4193).
 pub fn is_routable(subnet: &Ipv6Net) -> bool {
     let first = subnet.network().octets()[0];
     first & 0xfe == 0xfc || first & 0xe0 == 0x20
 }
 
-/// The first address that an endpoint can have: the gateway's, unless the user chose another.
+/// The first usable address of a subnet. The network's gateway gets it, unless the user chose another address.
 pub fn first_host(subnet: &IpNet) -> Option<IpAddr> {
     numbered(Family::of(subnet.addr()), number(subnet.network()) + 1)
 }
 
-/// Whether the address can be given to an endpoint of the subnet. The first one means all routers in IPv6 (RFC 4291, 2.6.1).
+/// Whether an endpoint of the subnet can have the address. In IPv6, a subnet's first address stands for all its routers (RFC 4291, 2.6.1).
 pub fn is_host(subnet: &IpNet, address: IpAddr) -> bool {
     let is_small = subnet.prefix_len() >= subnet.max_prefix_len() - 1;
     let is_broadcast = address.is_ipv4() && address == subnet.broadcast();

@@ -1,6 +1,6 @@
-//! Whether all connections of one client to a service's published ports reach one task: reads the label `skep.ingress.affinity`. The
-//! gateway has that by default, because each of its tasks counts rate limits for itself, unless proxies are in front of it. What
-//! the data plane does with it: `ebpf/programs/src/bin/datapath/row.rs`.
+//! Reads the label `skep.ingress.affinity`, which sends all connections of one client to the same task. The gateway has affinity by
+//! default, because each of its tasks counts rate limits separately; behind a proxy, the default is none. How the data plane applies
+//! affinity: `ebpf/programs/src/bin/datapath/row.rs`.
 
 use super::gateway;
 use super::state::ClusterState;
@@ -9,9 +9,9 @@ use crate::model::*;
 
 /// Label of a service: `client` or `none`.
 pub const LABEL: &str = "skep.ingress.affinity";
-/// Label of the gateway: the proxies in front of it.
+/// Label of the gateway that lists the proxies in front of the gateway.
 const PROXIES: &str = "skep.gateway.trusted-ips";
-/// The level that a swarm needs for it: nodes of earlier versions would choose another task.
+/// The level that affinity needs: nodes of earlier versions would choose a different task.
 const LEVEL: u32 = 4;
 
 fn parse(text: &str) -> Option<bool> {
@@ -22,19 +22,19 @@ fn parse(text: &str) -> Option<bool> {
     }
 }
 
-/// A proxy in front is one address for all its clients, and one gateway may be too small for them.
+/// All clients of a proxy share its address. With affinity they would all reach one gateway task, which may be too much for that task.
 fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
     let mut labels = spec.labels.iter();
     labels.any(|(key, value)| key.eq_ignore_ascii_case(PROXIES) && !value.trim().is_empty())
 }
 
-/// Whether the client's address alone chooses the task. An invalid label from before the level is ignored.
+/// Whether the client's address alone chooses the task. An invalid label that was set before [`LEVEL`] is ignored.
 pub fn is_by_client(state: &ClusterState, spec: &ServiceSpec) -> bool {
     let asked = spec.labels.get(LABEL).and_then(|text| parse(text));
     state.level() >= LEVEL && asked.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))
 }
 
-/// The label's value, unless the service had it before.
+/// The label's value, unless the `old` spec already had that value.
 fn newly_asked<'a>(spec: &'a ServiceSpec, old: Option<&ServiceSpec>) -> Option<&'a str> {
     let had = old.and_then(|old| old.labels.get(LABEL));
     let asked = spec.labels.get(LABEL).filter(|text| Some(*text) != had);

@@ -1,6 +1,6 @@
-//! Who may connect to published ports from outside: reads the label `skep.ingress.allow` of services, and that of the swarm,
-//! which is the default (`skep ingress allow`). Refuses values that are no networks, and too many of them. What the data plane
-//! does with it: `ebpf/programs/src/bin/datapath/allowed.rs`.
+//! Decides who may connect to published ports from outside. Reads the label `skep.ingress.allow` of each service, and the swarm's label,
+//! which is the default (`skep ingress allow`). Refuses invalid networks and lists that are too long. How the data plane enforces the
+//! lists: `ebpf/programs/src/bin/datapath/allowed.rs`.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -13,17 +13,19 @@ use crate::model::*;
 
 /// Label of a service, and of the swarm.
 pub const LABEL: &str = "skep.ingress.allow";
-/// Its value where everybody may connect.
+/// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
-/// The level that a swarm needs for it: nodes of earlier versions would let everybody in.
+/// The level that [`LABEL`] needs: nodes of earlier versions would let everybody in.
 const LEVEL: u32 = 2;
-/// Networks that one label may name, and those of all labels together. The data plane has room for twice as many.
+/// The most networks in one label.
 const MAX_OF_ONE: usize = 1024;
+/// The most networks in all labels together. The data plane has room for twice as many.
 const MAX: usize = 65_536;
-/// Nodes are told the default with each service that uses it. So many networks make a message of 20 MB, and the largest has 64 MB.
+/// The limit for the default's networks times the services that use the default. Nodes get a copy of the default with each such service. At
+/// this limit their message has 20 MB, and a message may have 64 MB.
 const MAX_OF_DEFAULTS: usize = 1_000_000;
 
-/// The networks in a label, none where everybody may connect. The error says what is wrong with which of them.
+/// The networks in a label; empty if everybody may connect. The error names the invalid network.
 pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
     if text.trim() == ALL {
         return Ok(Vec::new());
@@ -66,8 +68,8 @@ fn is_mapped(address: Ipv6Addr) -> bool {
     address.to_ipv4_mapped().is_some()
 }
 
-/// The level that a change needs: one that sets a limit needs that of the limits. A label that was there before had no meaning
-/// yet, and whoever keeps it asks for nothing new.
+/// The level that a change needs: [`LEVEL`] if it sets or changes the label. Keeping a label unchanged needs no level, because the label
+/// may date from a version that ignored it.
 pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     let (asked, had) = match change {
         Change::CreateService(c) => (&c.spec.labels, None),
@@ -122,7 +124,7 @@ fn uses_default(spec: &ServiceSpec) -> bool {
     publishes && !spec.labels.contains_key(LABEL)
 }
 
-/// Checks that nodes can be told a default of so many networks, with so many `more` services that use it.
+/// Checks that a default with this many `networks` still fits into a node's message. `more` is the number of new services that use it.
 fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<(), Refused> {
     if networks == 0 || state.level() < ports::LEVEL {
         return Ok(());
@@ -140,7 +142,7 @@ fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<
     ))
 }
 
-/// `service`: whose label it is, if not the swarm's.
+/// Checks a label and returns its networks. `service` names the service that has the label; `None` means the swarm.
 fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result<Vec<IpNet>, Refused> {
     let Some(text) = labels.get(LABEL).filter(|_| state.level() >= LEVEL) else {
         return Ok(Vec::new());
@@ -176,11 +178,11 @@ pub fn default(state: &ClusterState) -> Vec<IpNet> {
     limit.and_then(Result::ok).unwrap_or_default()
 }
 
-/// A service whose own label counts, or is ignored.
+/// A service that has the label itself.
 pub struct Own<'a> {
     pub service: &'a str,
     pub text: &'a str,
-    /// The error: it is from before the swarm's level gave it a meaning, and has none. The default applies.
+    /// An error means that the label is invalid and was set before the swarm checked such labels. The default applies then.
     pub networks: Result<Vec<IpNet>, String>,
 }
 
@@ -202,7 +204,7 @@ pub fn own(state: &ClusterState) -> Vec<Own<'_>> {
     services
 }
 
-/// Says who may connect to each service. Reads the default once.
+/// Finds out who may connect to each service, and parses the swarm's default only once.
 pub struct Limits {
     is_known: bool,
     default: Vec<Address>,

@@ -1,8 +1,7 @@
-//! Makes sure that a change is applied only once, even if a manager sends it again because it lost its leader. The second time,
-//! the manager gets the first answer.
+//! Makes sure that a change is applied only once, even if a manager sends it again after losing its leader. A repeated change gets the
+//! answer of the first attempt.
 //!
-//! See Ongaro's thesis, 6.3. Neither time nor number limits how long an answer is kept: with a later command, the proposer says
-//! which answers it no longer needs.
+//! See Ongaro's thesis, 6.3. Answers do not expire. Instead, each later command says which answers its proposer no longer needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +11,8 @@ use prost::Message;
 use super::validate::refuse;
 use crate::model::{Applied, Code, Ticket};
 
-/// Proposers that are remembered: every start of a manager makes a new one. The one that was silent for longest is forgotten.
+/// The most proposers that are remembered. Each start of a manager creates a new proposer. Beyond the limit, the proposer that has been
+/// silent longest is forgotten.
 const PROPOSERS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -20,9 +20,9 @@ pub struct Answers(BTreeMap<u64, Proposer>);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Proposer {
-    /// Of its last command.
+    /// The Raft index of the proposer's last command.
     index: u64,
-    /// It waits for no command before this one.
+    /// The lowest command number that the proposer still waits for.
     first_waiting: u64,
     answers: BTreeMap<u64, Arc<Applied>>,
 }
@@ -48,7 +48,8 @@ struct Answered {
 }
 
 impl Answers {
-    /// The answer to a command that must not be applied: it was before, or its proposer has given up on it.
+    /// The answer to a command that must not be applied, because it was already applied or its proposer has given up on it. `None`: apply
+    /// the command.
     pub fn find(&self, ticket: Ticket) -> Option<Applied> {
         let proposer = self.0.get(&ticket.proposer)?;
         if let Some(applied) = proposer.answers.get(&ticket.number) {

@@ -1,8 +1,8 @@
-//! Applies a change from the Raft log to the swarm's state, or refuses it. One file in `apply/` for each kind of object
-//! decides. Here are the errors "update out of sequence" and "name conflicts with an existing object".
+//! Applies a change from the Raft log to the swarm's state, or refuses the change. `apply/` has one file for each kind of object. This file
+//! has the errors "update out of sequence" and "name conflicts with an existing object".
 //!
-//! This is deterministic, because time, ids and seeds come with the command. A refused command changes only the
-//! index, because each handler checks first and writes last.
+//! Applying is deterministic, because time, ids and seeds come with the command. A refused command changes only the index, because each
+//! handler checks first and writes last.
 
 mod attachment;
 mod cluster;
@@ -24,7 +24,7 @@ use crate::model::*;
 /// Text of swarmkit's store (manager/state/store/memory.go, `ErrSequenceConflict`); tools match it and retry.
 const OUT_OF_SEQUENCE: &str = "update out of sequence";
 
-/// Where and when a command is applied.
+/// The Raft index and the time of the command that is being applied.
 #[derive(Clone, Copy)]
 pub(crate) struct At {
     index: u64,
@@ -49,7 +49,7 @@ impl At {
 type Answer = Result<Applied, Refused>;
 
 impl ClusterState {
-    /// Applies the entry at `index`. A command that was applied before is only answered.
+    /// Applies the entry at `index`. A command that was already applied only gets its first answer again.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         self.index = index;
         if let Some(known) = command.ticket.and_then(|ticket| self.answers.find(ticket)) {
@@ -136,8 +136,8 @@ fn exists(kind: &str, name: &str) -> Refused {
     )
 }
 
-/// Every update names the version its author saw. `asked` is that of the last change which a user asked for: what the swarm
-/// itself wrote since then (a node's state, how an update goes) is in nobody's way.
+/// Checks the `version` that the author of an update saw. `asked` is the version of the last change by a user. Later writes by the swarm
+/// itself (a node's state, an update's progress) cause no conflict.
 fn in_sequence(meta: &Meta, asked: u64, version: u64) -> Result<(), Refused> {
     if (asked..=meta.version).contains(&version) {
         Ok(())

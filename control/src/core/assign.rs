@@ -1,8 +1,7 @@
-//! Selects what each node is told: its own tasks, their networks and secrets, all nodes, and all published ports. Also
-//! decides when a task is in DNS, virtual IPs and published ports, and so gets connections. The messages:
-//! `model/assignment.rs`.
+//! Selects what each node is told: its own tasks with their networks and secrets, all nodes, and all published ports. The messages:
+//! `model/assignment.rs`. When a task gets connections: `in_tables` in `core/state.rs`.
 //!
-//! Nothing else leaves the managers.
+//! Nodes are told nothing else about the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +11,8 @@ use super::state::*;
 use super::{affinity, gateway, ingress, metrics, payload, rollout, root, trust, zones};
 use crate::model::*;
 
-/// Tasks that left the tables and may still run, as (task id, node id, Raft index at which they left). Such a task may
-/// be stopped once every node in reach has applied its sets up to that index.
+/// Tasks that left the tables and may still run, as (task id, node id, Raft index at which they left). Such a task may be stopped once
+/// every reachable node has applied its items up to that index.
 pub fn withdrawn(state: &ClusterState) -> Vec<(String, String, u64)> {
     state
         .tasks
@@ -32,7 +31,7 @@ pub fn withdrawn(state: &ClusterState) -> Vec<(String, String, u64)> {
 ///   tasks.
 /// - A node is told everything about its own tasks, with the secrets and configs that they use; once they have ended, only
 ///   their ids.
-/// - A node with a task of the gateway is told what that one needs: routes, certificates, and answers for ACME servers.
+/// - A node with a task of the gateway is told what the gateway needs: routes, certificates, and answers for ACME servers.
 /// - While the swarm has DNS zones, every node is told what it answers for them.
 ///
 /// Empty for a node that does not exist.
@@ -159,8 +158,8 @@ fn peer(node: &Node, keys_are_shown: bool) -> PeerItem {
     }
 }
 
-/// A task on its way to run is in no name and no VIP, but its address has to be known: other nodes would take the first
-/// packets of its process for forged ones.
+/// Whether the task is starting. Such a task is not yet in DNS or behind a VIP, but other nodes must know its address. Otherwise they would
+/// drop its first packets as forged.
 fn starts(state: &ClusterState, task: &Task) -> bool {
     let on_its_way = (TaskState::Assigned as i32..TaskState::Running as i32).contains(&task.status.state);
     on_its_way && is_wanted(task) && state.may_run(&task.node_id)
@@ -314,11 +313,11 @@ fn endpoints(state: &ClusterState, hosted: &BTreeMap<&str, &Network>) -> Vec<End
     items
 }
 
-/// A task that never was in the tables waits for nobody: it is released as soon as it is unwanted.
+/// A task that was never in the tables is released as soon as it is unwanted, because no node has to remove it first.
 fn task(state: &ClusterState, task: &Task, node: &Node, released: &BTreeSet<String>) -> TaskItem {
     let service = state.services.get(&task.service_id);
     let has_host_port = task.ports.iter().any(|p| p.publish_mode() == PublishMode::Host);
-    // Of a service that is gone, its tasks know the labels.
+    // If the service was removed, use the task's copy of its labels.
     let labels = service.map_or(&task.service.labels, |s| &s.spec.labels);
     TaskItem {
         id: task.id.clone(),

@@ -1,8 +1,8 @@
-//! The file that `skep backup` writes, and its key. Tells a wrong key from a damaged file, and refuses a backup of a newer
+//! The file that `skep backup` writes, and its key. Distinguishes a wrong key from a damaged file, and refuses a backup from a newer
 //! version of Skep. What a restore changes in the state: `restore.rs`.
 //!
-//! A file is its first line, a nonce, the encrypted content, and the SHA-256 of all that. Later formats must keep the first words
-//! and the checksum. The key is a secret of the swarm, so all managers use the same key, and autolock protects the key too.
+//! A file consists of a first line, a nonce, the encrypted content, and the SHA-256 of these three. Later formats must keep the first words
+//! and the checksum. The key is a secret of the swarm, so all managers use the same key, and autolock protects it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -49,7 +49,7 @@ pub enum BackupError {
     TooLarge,
 }
 
-/// Opens all backups of one swarm. Never logged.
+/// The key for all backups of one swarm. It is never logged.
 pub struct BackupKey(Zeroizing<[u8; 32]>);
 
 impl BackupKey {
@@ -57,7 +57,7 @@ impl BackupKey {
         BackupKey(Zeroizing::new(random))
     }
 
-    /// Spaces and line ends around the key do not count.
+    /// Ignores white space around the key.
     pub fn parse(text: &str) -> Result<BackupKey, BackupError> {
         let encoded = text.trim().strip_prefix(KEY_PREFIX);
         let bytes = encoded.and_then(|encoded| STANDARD_NO_PAD.decode(encoded).ok());
@@ -83,10 +83,10 @@ impl BackupKey {
     }
 }
 
-/// What a backup contains.
+/// The content of a backup, decrypted.
 pub struct Backup {
     pub made_at: Timestamp,
-    /// The manager that made the backup. The host of a restore takes its place.
+    /// The manager that made the backup. The host that restores the backup takes this manager's place.
     pub node_id: String,
     pub state: ClusterState,
 }
@@ -98,7 +98,7 @@ struct Content {
     made_at: Timestamp,
     #[prost(string, tag = "2")]
     node_id: String,
-    /// Outside of the state, because an older version may not be able to read that.
+    /// The swarm's level is stored outside of `state`, because an older version may be unable to decode `state`.
     #[prost(uint32, tag = "3")]
     level: u32,
     #[prost(bytes = "vec", tag = "4")]
@@ -137,7 +137,7 @@ impl Backup {
     }
 }
 
-/// Checks all that needs no key. Returns the nonce and the encrypted content.
+/// Runs the checks that need no key. Returns the nonce and the encrypted content.
 pub fn check(file: &[u8]) -> Result<&[u8], BackupError> {
     if !file.starts_with(FIRST_WORDS) {
         return Err(BackupError::NoBackup);

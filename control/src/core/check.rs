@@ -1,8 +1,8 @@
 //! Refuses invalid requests before they are written to the Raft log. `core/validate.rs` checks services, `core/payload.rs`
 //! secrets and configs, `core/check/` networks and ingress addresses.
 //!
-//! These checks need no state. They never run in `apply`: a later version may be stricter, and must still get the same
-//! state as its peers from an old log.
+//! These checks need no state. They never run in `apply`, because a later version may be stricter and must still compute the same state
+//! from an old log as other managers.
 
 mod ingress;
 mod network;
@@ -18,7 +18,7 @@ pub fn change(change: &Change) -> Result<(), Refused> {
         Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), cluster),
         Change::CreateNode(c) if c.node.id.is_empty() => Err(validate::invalid("node id must be provided")),
         Change::CreateService(c) => service(&c.spec),
-        // The spec that is rolled back to was accepted once.
+        // A rollback is not checked: its spec was accepted before.
         Change::UpdateService(c) if !c.rollback => service(&c.spec),
         Change::CreateNetwork(c) => network::spec(&c.spec),
         Change::CreateIngressAddress(c) => ingress::spec(&c.spec),

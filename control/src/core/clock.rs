@@ -1,25 +1,25 @@
-//! Decides whose clock is wrong when those of the nodes differ, and how large a difference `docker node inspect` reports
-//! ("ahead of most others: set it"). Also which time managers use then.
+//! Decides which node's clock is wrong when clocks differ, which time the managers use then, and which difference `docker node inspect`
+//! reports ("ahead of most others: set it").
 
 use crate::model::{Nanos, Timestamp};
 
 const SECOND: Nanos = 1_000_000_000;
-/// Clocks that are about right are used as they are.
+/// A node uses its own clock if that is at most this far from the expected time.
 const TOLERANCE: Nanos = 5 * SECOND;
-/// A clock that differs by less is about right; in seconds.
+/// The smallest difference that is reported, in seconds.
 const WORTH_TELLING: i64 = 60;
-/// A difference that was told is told to be gone only below this, in seconds: it must not come and go.
+/// A reported difference is cleared only below this many seconds, so that the warning does not flap.
 const GONE: i64 = 45;
 
-/// The time by most clocks. Of two in the middle the later one: a certificate that lasts too long does less harm than one
-/// that has ended.
+/// The median of the clocks. With an even number of clocks, the later time wins: a certificate that lasts too long does less harm than an
+/// expired one.
 pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.sort_unstable();
     times.get(times.len() / 2).copied()
 }
 
-/// The time where `expected` is what most clocks said, with the time that has passed since: this node's own clock unless that
-/// is wrong.
+/// The time to use: the node's `own` clock, unless that is too far from `expected`. `expected` is the last median of all clocks plus the
+/// time that has passed since.
 pub fn settled(own: Timestamp, expected: Timestamp) -> Timestamp {
     if own.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
         own
@@ -28,8 +28,8 @@ pub fn settled(own: Timestamp, expected: Timestamp) -> Timestamp {
     }
 }
 
-/// How far one of these clocks, which are in order, is ahead of most others; negative if it is behind. It is neither while the
-/// middle of the others is on both sides of it: of two that disagree, none is known to be right.
+/// How far `own` is ahead of the median of the other clocks; negative if it is behind. `clocks` is sorted and includes `own`. The result is
+/// 0 if `own` lies between the two middle values, or if there is no other clock.
 pub fn ahead(clocks: &[i64], own: i64) -> i64 {
     let place = clocks.partition_point(|clock| *clock < own);
     let other = |n: usize| clocks.get(n + usize::from(n >= place)).copied();
@@ -40,8 +40,8 @@ pub fn ahead(clocks: &[i64], own: i64) -> i64 {
     }
 }
 
-/// What to record of a clock that is `now` seconds ahead, if it is something else than what was recorded. Seconds; 0: about
-/// right.
+/// The new difference to record for a clock that is `now` seconds ahead; `None` if the `recorded` value can stay. A difference of 0 means
+/// that the clock is about right.
 pub fn news(recorded: i64, now: i64) -> Option<i64> {
     let now = if now.abs() < GONE || (recorded == 0 && now.abs() < WORTH_TELLING) {
         0
@@ -53,7 +53,7 @@ pub fn news(recorded: i64, now: i64) -> Option<i64> {
     is_news.then_some(now)
 }
 
-/// A recorded difference for people, to follow "the clock is"; `None` for a clock that is about right.
+/// A recorded difference as text that continues "the clock is"; `None` if the clock is about right.
 pub fn text(ahead_s: i64) -> Option<String> {
     let minutes = (ahead_s.unsigned_abs() + 30) / 60;
     let amount = match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     proptest! {
-        /// A minority of wrong clocks moves the time no further than the right ones differ.
+        /// With a minority of wrong clocks, the median stays within the range of the right ones.
         #[test]
         fn a_minority_changes_nothing(right in prop::collection::vec(-1000i64..1000, 1..6), wrong in prop::collection::vec(any::<i64>(), 0..5)) {
             prop_assume!(wrong.len() < right.len());
@@ -130,7 +130,7 @@ mod tests {
             }
         }
 
-        /// What is recorded settles: the same difference is told once.
+        /// The same difference is reported only once.
         #[test]
         fn telling_ends(recorded in -1_000_000i64..1_000_000, now in -1_000_000i64..1_000_000) {
             if let Some(next) = news(recorded, now) {

@@ -41,10 +41,10 @@ pub fn parse(text: &str) -> Result<Constraint, String> {
     })
 }
 
-/// What can be asked of a node.
+/// The valid keys of constraints, for error messages.
 pub const KNOWN_KEYS: &str = "node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, node.labels.NAME and engine.labels.NAME";
 
-/// Parses one constraint whose key names something. Swarm takes any key, and then no node meets it.
+/// Parses one constraint and refuses unknown keys. Swarm accepts any key, and no node meets a constraint with an unknown key.
 pub fn parse_known(text: &str) -> Result<Constraint, String> {
     let constraint = parse(text)?;
     if value(&constraint.key, &Node::default()).is_some() {
@@ -70,17 +70,17 @@ fn is_value(value: &str) -> bool {
         })
 }
 
-/// Parses all; those that do not parse cannot be stored, so they are met by no node.
+/// Parses all constraints; `None` if any is invalid. Invalid constraints cannot be stored, and no node meets them.
 pub fn parse_all(texts: &[String]) -> Option<Vec<Constraint>> {
     texts.iter().map(|t| parse(t).ok()).collect()
 }
 
-/// Whether the node meets all of them. A label that is missing equals "", an unknown key is met by no node.
+/// Whether the node meets all constraints. A missing label counts as "". No node meets a constraint with an unknown key.
 pub fn all_met(constraints: &[Constraint], node: &Node) -> bool {
     constraints.iter().all(|c| c.is_met(node))
 }
 
-/// The first that the node does not meet, and what the node has there.
+/// The first constraint that the node does not meet, and the node's value for its key.
 pub fn unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a str)> {
     let mut texts = texts.iter().map(|text| (text, parse(text)));
     let (text, constraint) = texts.find(|(_, parsed)| !parsed.as_ref().is_ok_and(|c| c.is_met(node)))?;
@@ -120,8 +120,7 @@ impl Constraint {
     }
 }
 
-/// What the node has under a key of constraints and placement preferences; "" if it has nothing there, `None` if nothing can
-/// stand under it.
+/// The node's value for a key of a constraint or placement preference: "" if the node has no value, `None` if the key is unknown.
 pub fn value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     let description = node.description.as_ref();
     let platform = description.and_then(|d| d.platform.as_ref());
@@ -152,7 +151,7 @@ fn label_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     Some(labels.and_then(|l| l.get(name)).map_or("", String::as_str))
 }
 
-/// One name for each architecture: the kernel's names become the registry's.
+/// Translates the kernel's name of an architecture into the name that registries use.
 pub fn common_arch(arch: &str) -> &str {
     match arch {
         "x86_64" => "amd64",

@@ -1,6 +1,6 @@
-//! Services that run by a schedule: reads their labels `skep.cron.*`, and those of swarm-cronjob (`swarm.cronjob.*`) once `skep cron
-//! on` was said. Decides the defaults: which time zone, how late a run may start, how many are remembered. When a schedule is due:
-//! `cron/schedule.rs`. What is started then: `core/plan/orchestrate/cron.rs`.
+//! Reads the labels of services that run on a schedule: `skep.cron.*`, and after `skep cron on` also those of swarm-cronjob
+//! (`swarm.cronjob.*`). Sets the defaults for the time zone, for how late a run may start, and for how many runs are remembered. When a
+//! schedule is due: `cron/schedule.rs`. What is started then: `core/plan/orchestrate/cron.rs`.
 
 pub mod schedule;
 #[cfg(test)]
@@ -12,18 +12,18 @@ use super::validate::invalid;
 use crate::model::*;
 use schedule::Schedule;
 
-/// The level that a swarm needs for it.
+/// The level that schedules need.
 pub const LEVEL: u32 = 3;
 pub const SCHEDULE: &str = "skep.cron.schedule";
-/// Of a service, and of the swarm for all that have none of their own.
+/// Label of a service. As a label of the swarm, it sets the default for all services.
 pub const TIMEZONE: &str = "skep.cron.timezone";
 const CONCURRENCY: &str = "skep.cron.concurrency";
 const DEADLINE: &str = "skep.cron.deadline";
 const HISTORY: &str = "skep.cron.history";
-/// Label of the swarm: the labels of swarm-cronjob count.
+/// Label of the swarm that makes Skep follow the labels of swarm-cronjob.
 pub const ADOPTS: &str = "skep.cron.swarm-cronjob";
 
-/// How late a run may start if nothing else is said: a night's job does not run at noon because the swarm was down.
+/// How late a run may start by default. A nightly job must not run at noon because the swarm was down at night.
 const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
 const DEFAULT_HISTORY: u32 = 20;
 const MAX_HISTORY: u32 = 200;
@@ -38,7 +38,7 @@ pub struct Settings {
     pub history: u32,
 }
 
-/// The texts of a service's schedule and time zone, if it has a schedule. This is all that `apply` reads of them.
+/// The texts of a service's schedule and time zone, if it has a schedule. `apply` reads no other cron label.
 pub fn asked<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> {
     let text = |name: &str| labels.get(name).map(String::as_str);
     let zone = swarm.get(TIMEZONE).map_or("", String::as_str);
@@ -50,12 +50,11 @@ pub fn asked<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> 
     Some([schedule, zone])
 }
 
-/// As Go reads it (`strconv.ParseBool`).
+/// Accepts the same words as Go's `strconv.ParseBool`.
 fn is_true(text: &str) -> bool {
     ["1", "t", "T", "TRUE", "true", "True"].contains(&text)
 }
 
-/// The labels of the swarm.
 pub fn swarm_labels(state: &ClusterState) -> Labels {
     let cluster = state.cluster.as_ref();
     cluster
@@ -77,7 +76,7 @@ pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
     };
     let schedule = Schedule::parse(text, zone).map_err(|error| format!("label {name}={text}: {error}"))?;
     if !is_own {
-        // Without skip-running, swarm-cronjob updates the service, which ends what runs.
+        // Without skip-running, swarm-cronjob updates the service, which stops the running tasks.
         let skips = labels.get("swarm.cronjob.skip-running");
         let concurrency = match skips.is_some_and(|text| is_true(text)) {
             true => Concurrency::Forbid,
@@ -144,15 +143,15 @@ pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
         Some(ServiceMode::Replicated(mode)) => mode.replicas,
         None => None,
     };
-    // Such a service is written with no replicas, so that it does not run without a schedule.
+    // Services for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives the real number.
     let labelled = spec.labels.get("swarm.cronjob.replicas");
     let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE));
     let count = labelled.map_or(replicas, |text| text.parse().ok());
     Some(same(count.unwrap_or(1).max(1)))
 }
 
-/// Checks the labels of a service that somebody creates or changes. Those of swarm-cronjob are not refused: without `skep cron on`
-/// they mean nothing, and with it `skep cron ls` shows what is wrong.
+/// Checks the cron labels of a new or changed service. Labels of swarm-cronjob are never refused: they have no effect before
+/// `skep cron on`, and afterwards `skep cron ls` shows their errors.
 pub fn check(spec: &ServiceSpec) -> Result<(), Refused> {
     if !spec.labels.contains_key(SCHEDULE) {
         return Ok(());
@@ -160,7 +159,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), Refused> {
     settings(&Labels::new(), &spec.labels).map(drop).map_err(invalid)
 }
 
-/// Labels that mean nothing by themselves, in words for the user.
+/// Warnings for cron labels that have no effect because the service has no schedule.
 pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     let is_alone = !spec.labels.contains_key(SCHEDULE);
     let labels = spec.labels.keys();
@@ -168,7 +167,8 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     labels.map(|label| format!("label {label} has no effect without {SCHEDULE}"))
 }
 
-/// The level that a change needs: an earlier one would run at once what has a schedule. A label that was there before is left alone.
+/// The level that a change needs. At an earlier level, a service with a schedule would run at once. Keeping an existing label needs no
+/// level.
 pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     let is_new = |new: &Labels, old: Option<&Labels>| {
         let names = [SCHEDULE, ADOPTS, TIMEZONE];

@@ -7,12 +7,12 @@ use super::rollout;
 use crate::model::*;
 
 const SECOND: Nanos = 1_000_000_000;
-/// From the stop signal to the kill.
+/// The time from the stop signal until the container is killed.
 const STOP_GRACE_PERIOD: Nanos = 10 * SECOND;
-/// Between the end of a task and the start of its replacement.
+/// The time from the end of a task until its replacement starts.
 pub const RESTART_DELAY: Nanos = 5 * SECOND;
 
-/// The same spec with its defaults written out, as `inspect?insertDefaults=true` shows it.
+/// Writes the defaults into a spec, as `inspect?insertDefaults=true` shows them.
 pub fn insert(spec: &mut ServiceSpec) {
     insert_into_task(&mut spec.task);
     for config in [&mut spec.update, &mut spec.rollback] {

@@ -1,5 +1,5 @@
-//! Decides which changes of a service replace its tasks. New numbers of replicas and new service labels do not, for
-//! example. How the tasks are replaced: `core/plan/update.rs`.
+//! Decides which changes of a service replace its tasks. For example, a new number of replicas or new service labels do not replace them.
+//! How the tasks are replaced: `core/plan/update.rs`.
 //!
 //! In Swarm: swarmkit manager/orchestrator/task.go `IsTaskDirty`.
 
@@ -8,12 +8,12 @@ use super::state::{is_vip_mode, networks_of, uses_ingress};
 use super::{constraint, defaults};
 use crate::model::*;
 
-/// False if the task must be replaced to follow the service's spec: its template or endpoint differ, except that
-/// - a changed placement whose constraints the task's node still meets,
-/// - changed registry credentials once the image is there, and
-/// - defaults that are written out now, as clients do that read a spec with them and send it back,
+/// False if the task must be replaced because its template or endpoint differs from the service's spec. These changes need no new task:
+/// - a new placement whose constraints the task's node still meets,
+/// - new registry credentials, once the image has been pulled,
+/// - defaults that are now written out, as happens when a client reads a spec with defaults and sends it back.
 ///
-/// need no new task. Replicas, service labels and the like are no part of the comparison.
+/// Replicas, service labels and similar settings are not compared.
 pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> bool {
     if task.spec_version == service.spec_version {
         return true;
@@ -23,14 +23,14 @@ pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> boo
         && same_template(&service.spec.task, task, node)
 }
 
-/// An absent endpoint and one that says nothing are the same.
+/// An absent endpoint equals an empty one.
 fn endpoint_of(endpoint: Option<&EndpointSpec>) -> (bool, &[PortConfig]) {
     let ports = endpoint.map_or(&[][..], |e| &e.ports);
     (is_vip_mode(endpoint), ports)
 }
 
-/// Networks that stand outside the template are compared with those the task was made with. Apply puts the ingress
-/// network first when a port is published through it. The gateway joins networks while it runs.
+/// Compares the networks in the service's spec, outside of the template, with the task's networks. The task's first network is skipped if
+/// it is the ingress network, which `apply` adds for published ports. The gateway is exempt, because it joins networks while it runs.
 fn same_networks(service: &Service, task: &Task) -> bool {
     if !service.spec.task.networks.is_empty() || is_gateway(&service.spec) {
         return true;

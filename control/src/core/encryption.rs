@@ -6,12 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::state::*;
 use crate::model::*;
 
-/// Driver option of an encrypted overlay network. As in Swarm its presence counts, whatever its value
-/// (libnetwork drivers/overlay/ov_network.go).
+/// Driver option of an encrypted overlay network. As in Swarm, any value switches encryption on (libnetwork drivers/overlay/ov_network.go).
 pub const OPTION: &str = "encrypted";
 /// Label of the swarm: every network is encrypted, and so is the routing mesh.
 pub const LABEL: &str = "skep.network.encrypt";
-/// Its only value.
+/// The only valid value of [`LABEL`].
 pub const ALWAYS: &str = "always";
 
 /// Checks the label; the error is for the user.
@@ -27,7 +26,7 @@ pub fn is_always(state: &ClusterState) -> bool {
     cluster.is_some_and(|c| c.spec.labels.contains_key(LABEL))
 }
 
-/// Whether its packets go through the tunnel from node to node; those of the routing mesh follow the ingress network.
+/// Whether the network's packets go through the WireGuard tunnel between nodes. The routing mesh follows the ingress network.
 pub fn is_encrypted(state: &ClusterState, network: &Network) -> bool {
     if network.spec.is_node_local() {
         return false;
@@ -35,7 +34,7 @@ pub fn is_encrypted(state: &ClusterState, network: &Network) -> bool {
     is_always(state) || network.spec.options.contains_key(OPTION)
 }
 
-/// Names of the networks whose packets others on the way can read.
+/// The names of all networks that are not encrypted.
 pub fn plain_networks(state: &ClusterState) -> Vec<&str> {
     let networks = state.networks.values().map(|network| &**network);
     let plain = networks.filter(|network| !is_encrypted(state, network));
@@ -44,7 +43,6 @@ pub fn plain_networks(state: &ClusterState) -> Vec<&str> {
     names
 }
 
-/// Whether the routing mesh is.
 pub fn is_mesh_encrypted(state: &ClusterState) -> bool {
     state
         .ingress()
@@ -59,7 +57,7 @@ pub enum Partners<'a> {
 }
 
 impl<'a> Partners<'a> {
-    /// Of the node that hosts these networks.
+    /// The partners of the node that hosts these networks.
     pub fn of(state: &'a ClusterState, hosted: &BTreeMap<&str, &Network>) -> Self {
         if is_mesh_encrypted(state) {
             return Self::All;

@@ -1,5 +1,5 @@
-//! `skep explain`: why a task waits, failed or was stopped, and what a service lacks, in sentences with what to do. Why a node cannot take
-//! a task: `core/plan/schedule/why.rs`. The short reasons of `docker service ps`: `core/plan/schedule/ask.rs`.
+//! `skep explain`: says why a task waits, failed or was stopped, what a service lacks, and what to do about it. Why a node cannot take a
+//! task: `core/plan/schedule/why.rs`. The short reasons in `docker service ps`: `core/plan/schedule/ask.rs`.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use crate::model::*;
 
 const SECOND: Nanos = 1_000_000_000;
 
-/// One thing that is to be known.
+/// One finding of `skep explain`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explained {
     pub text: String,
     /// A command, or what to do; empty if nothing is wrong.
     pub remedy: String,
-    /// What each node says to a task that waits for one.
+    /// For a task that waits for a node: why each node cannot take it.
     pub nodes: Vec<Answer>,
 }
 
@@ -28,7 +28,7 @@ fn say(text: impl Into<String>, remedy: impl Into<String>) -> Explained {
     }
 }
 
-/// What is wrong with a service, after a sentence on how it is. Tasks with the same reason are told once.
+/// A summary of the service, followed by its problems. Tasks with the same problem are reported once.
 pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explained> {
     let name = &service.spec.name;
     let mut all = vec![how(state, service)];
@@ -62,7 +62,7 @@ pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<E
     all
 }
 
-/// Without the task's name.
+/// The text of a finding without the task's name, which is its first word.
 fn reason_of(told: &Explained) -> &str {
     told.text.split_once(' ').map_or("", |(_, reason)| reason)
 }
@@ -125,7 +125,7 @@ fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &T
     })
 }
 
-/// `web.3`, or `web on n2` where there is no slot.
+/// `web.3`, or `web@n2` for a task without a slot.
 fn title(state: &ClusterState, task: &Task) -> String {
     let name = &task.service.name;
     match place_of(task) {
@@ -192,7 +192,7 @@ fn pending(state: &ClusterState, task: &Task, title: &str, now: Timestamp) -> Ex
     }
 }
 
-/// A task that is ready and may not start yet.
+/// Explains a task that is ready but may not start yet.
 fn waiting(task: &Task, title: &str, now: Timestamp) -> Explained {
     let left = (task.start_not_before - now + SECOND - 1).div_euclid(SECOND);
     match left {
@@ -242,7 +242,7 @@ fn ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> Explaine
     }
 }
 
-/// What usually lies behind an error, and what helps.
+/// The usual cause of an error, and a remedy.
 fn meaning(err: &str, code: Option<i64>, service: &str) -> (&'static str, String) {
     let is = |part: &str| err.to_ascii_lowercase().contains(part);
     let update = |option: &str| format!("docker service update {option} {service}");

@@ -1,7 +1,7 @@
-//! Counts failed tasks, so that a service gets no new tasks on a node where they keep failing, if there is another.
-//! Decides how many failures that takes, and how long they count.
+//! Counts failed tasks, so that the scheduler avoids a node on which a service keeps failing, as long as another node fits. Sets how many
+//! failures that takes, and how long they count.
 //!
-//! This is not in the Raft log, so the next leader begins without it (swarmkit manager/scheduler/nodeinfo.go).
+//! The counts are not in the Raft log, so a new leader starts without them (swarmkit manager/scheduler/nodeinfo.go).
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::model::*;
 
 /// How long a failure counts.
 const WINDOW: Nanos = 5 * 60 * 1_000_000_000;
-/// Fewer failures of a service on a node than this say nothing about the node.
+/// A node is avoided only after this many failures of one service.
 const THRESHOLD: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailureMemory {
-    /// By task: a task fails once.
+    /// By task id, so that each task counts once.
     failures: BTreeMap<String, Failure>,
 }
 
@@ -31,8 +31,8 @@ struct Failure {
 }
 
 impl FailureMemory {
-    /// Takes in the failures that the state shows and forgets old ones. To be called before each [`super::plan::plan`];
-    /// seeing a state twice changes nothing.
+    /// Records the failures in the state, and forgets old ones. Call this before each [`super::plan::plan`]. Observing the same state twice
+    /// changes nothing.
     pub fn observe(&mut self, state: &ClusterState, now: Timestamp) {
         for task in state.tasks.values() {
             let status = task.status.state();

@@ -1,8 +1,8 @@
-//! The gateway as the managers see it: a service with one task on each node, whose image is `skep-own:gateway`. Decides which
-//! services get a route, on which network the gateway reaches them, and so on which networks its tasks are. Host names in labels:
-//! `gateway/hosts.rs`. Services on the network `host`: `gateway/on_host.rs`. What the labels mean beyond that: the crate `ingress/`.
+//! The gateway as the managers see it: a service with the image `skep-own:gateway` and one task on each node. Decides which services get a
+//! route, and which networks the gateway joins to reach them. Host names in labels: `gateway/hosts.rs`. Services on the network `host`:
+//! `gateway/on_host.rs`. All other meanings of labels: the crate `ingress/`.
 //!
-//! Its tasks join networks while they run, so a new route starts none of them anew.
+//! The gateway's tasks join networks while they run, so a new route restarts no task.
 
 mod hosts;
 mod on_host;
@@ -14,32 +14,33 @@ use super::state::*;
 use crate::model::*;
 use hosts::{Directory, stack_of};
 
-/// Makes a service the gateway. Nodes make this image themselves.
+/// The service with this image is the gateway. Nodes build the image themselves.
 pub const IMAGE: &str = "skep-own:gateway";
-/// The level that a swarm needs for it: nodes of earlier versions do not know the image.
+/// The level that the gateway needs: nodes of earlier versions do not know [`IMAGE`].
 pub const LEVEL: u32 = 3;
-/// Label of the gateway. Only if it is false are services served whose labels name a router, but lack `traefik.enable=true`. A gateway
-/// that an earlier version switched on has no such label, so an upgrade opens no service.
+/// Label of the gateway. If it is false, a service whose labels name a router is served even without `traefik.enable=true`. A gateway that
+/// an earlier version switched on lacks this label and stays strict, so an upgrade opens no service.
 pub const STRICT: &str = "skep.gateway.strict";
-/// The level from which [`STRICT`] counts: gateways of earlier versions would answer 404 for those services.
+/// The level from which [`STRICT`] has an effect. Gateways of earlier versions serve no service without `traefik.enable=true`.
 pub const STRICT_LEVEL: u32 = 4;
 /// Label of a secret: a certificate with its key, for the gateway.
 pub const CERTIFICATE: &str = "skep.gateway.certificate";
-/// Label of a config: the domain of a certificate that is being ordered. The config is the answer for the ACME server, its key
-/// authorization (RFC 8555, 8.1).
+/// Label of a config that holds the answer to an ACME challenge, the key authorization (RFC 8555, 8.1). The value is the domain.
 pub const CHALLENGE: &str = "skep.gateway.challenge";
-/// Label of a secret: the swarm's account with an ACME server, by the server's address. Its key stays with the managers.
+/// Label of a secret that holds the swarm's account with an ACME server. The value is the server's address. The secret never leaves the
+/// managers.
 pub const ACCOUNT: &str = "skep.gateway.account";
-/// Label of a secret: the names of a certificate that is being ordered. The secret is the certificate's key.
+/// Label of a secret that holds the key of a certificate being ordered. The value lists the certificate's names.
 pub const ORDER: &str = "skep.gateway.order";
 
-/// Hints of users, the first one that is there counts. Traefik's names: pkg/provider/docker/config.go.
+/// Labels that name the network on which the gateway reaches a service. The first label present counts. Traefik's names:
+/// pkg/provider/docker/config.go.
 const NETWORK_LABELS: [&str; 3] = [
     "skep.http.network",
     "traefik.swarm.network",
     "traefik.docker.network",
 ];
-/// What the gateway reads.
+/// The prefixes of the labels that the gateway reads.
 const READ: [&str; 2] = [OWN, "traefik."];
 const OWN: &str = "skep.http.";
 const SHARED: &str = "skep.http.middlewares.";
@@ -117,8 +118,8 @@ fn label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
     found.map(|(_, value)| value.trim())
 }
 
-/// The network on which the gateway reaches a service: the one that its label names, with or without the name of its stack, else
-/// the first.
+/// The overlay network on which the gateway reaches a service. A label can name the network, with or without the stack's prefix. Otherwise
+/// the service's first overlay network is used.
 pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a Network> {
     let networks = networks_of(spec).iter();
     let networks = networks.filter_map(|asked| state.networks.get(&asked.target));
@@ -135,12 +136,12 @@ pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a
     networks.iter().find(is_meant).or(networks.first()).copied()
 }
 
-/// Why a service with a route cannot be reached.
+/// The error for a service that has a route but no overlay network.
 pub fn no_network(service: &str) -> String {
     format!("service {service} is on no overlay network: add one with 'docker service update --network-add'")
 }
 
-/// Networks that a new task of the gateway joins: those of routes, and those of the authentication services that labels name.
+/// The networks that the gateway's tasks join: those of services with routes, and those of authentication services named in labels.
 pub fn routed(state: &ClusterState) -> BTreeSet<&str> {
     let is_strict = is_strict(state);
     let mut networks = of_routes(state, is_strict);
@@ -167,7 +168,7 @@ fn of_routes(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
         .collect()
 }
 
-/// `networks`: those of routes. The gateway's resolver also sees the networks that its tasks are still on.
+/// `networks` are the networks of routes. Adds those that the gateway's tasks are still on, because the gateway's resolver sees them too.
 fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Directory<'a> {
     let tasks = state
         .tasks
@@ -181,8 +182,8 @@ fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Di
     Directory::new(state, networks)
 }
 
-/// Networks that something beside the gateway is on. It leaves the others: connections through it may outlive a route, but not the
-/// tasks.
+/// The networks that have a service or container other than the gateway. The gateway leaves a network only when nothing else is on it, so
+/// that open connections survive the removal of a route.
 pub fn inhabited(state: &ClusterState) -> BTreeSet<&str> {
     let services = state.services.values().filter(|s| !is_gateway(&s.spec));
     let asked = services.flat_map(|s| networks_of(&s.spec)).map(|n| &n.target);
@@ -236,7 +237,7 @@ pub fn routes(state: &ClusterState) -> Items {
     items
 }
 
-/// What a node with a task of the gateway is told for it.
+/// The items for a node that runs a task of the gateway: routes, certificates, and answers to ACME challenges.
 pub fn items(state: &ClusterState) -> Items {
     let mut items = routes(state);
     for secret in state.secrets.values() {
@@ -260,7 +261,7 @@ pub fn items(state: &ClusterState) -> Items {
     items
 }
 
-/// Name of a secret that the spec asks for although no task may have it.
+/// The name of a secret in the spec that no task may have: the key of an ACME account or order.
 pub fn kept_back<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
     let asked = spec.secrets.iter();
     let mut asked = asked.filter_map(|reference| state.secrets.get(&reference.id));

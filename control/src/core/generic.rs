@@ -1,5 +1,5 @@
-//! Generic resources such as GPUs (`--generic-resource`): what a node has left of them, and which ones a task is given.
-//! Their JSON: `model/spec/resource.rs`.
+//! Generic resources such as GPUs (`--generic-resource`): how many a node has left, and which ones a task gets. Their JSON:
+//! `model/spec/resource.rs`.
 //!
 //! In Swarm: swarmkit api/genericresource.
 
@@ -14,12 +14,12 @@ pub struct Stock(BTreeMap<String, Left>);
 #[derive(Clone, Debug, PartialEq)]
 enum Left {
     Amount(i64),
-    /// In the order in which the Engine names them.
+    /// In the order in which the Engine lists them.
     Names(Vec<String>),
 }
 
 impl Stock {
-    /// Everything that a node has.
+    /// The stock of a node that runs no task.
     pub fn new(resources: &[GenericResource]) -> Stock {
         let mut stock = BTreeMap::new();
         for resource in resources {
@@ -37,7 +37,7 @@ impl Stock {
         Stock(stock)
     }
 
-    /// Whether a task that asks for these can be given them: an amount of a kind, or the one of that name.
+    /// Whether the stock has what a task asks for. Each request is for an amount of one kind, or for a resource by name.
     pub fn has_enough(&self, asked: &[GenericResource]) -> bool {
         asked
             .iter()
@@ -52,7 +52,7 @@ impl Stock {
             })
     }
 
-    /// Whether exactly these are there, the named ones by name.
+    /// Whether the stock still has exactly the resources that a task was given.
     pub fn has(&self, given: &[GenericResource]) -> bool {
         given
             .iter()
@@ -63,7 +63,8 @@ impl Stock {
             })
     }
 
-    /// What a task that asks for these is given: what it names, an amount of what has amounts, else as many names.
+    /// Chooses a task's resources. A request by name gets that resource. A request for an amount gets that amount, or that many named
+    /// resources if the node's resources of this kind have names.
     pub fn choose(&self, asked: &[GenericResource]) -> Vec<GenericResource> {
         let mut given: Vec<GenericResource> = asked.iter().filter(|a| a.name.is_some()).cloned().collect();
         let named = given.clone();
@@ -90,7 +91,7 @@ impl Stock {
         given
     }
 
-    /// Takes what a task was given. What the node no longer has, or has in another form now, is passed over.
+    /// Subtracts the resources that a task was given. Skips those that the node no longer has, or now lists in another form.
     pub fn take(&mut self, given: &[GenericResource]) {
         for resource in given {
             match (self.0.get_mut(&resource.kind), &resource.name) {

@@ -1,6 +1,6 @@
-//! Decides which nodes may hold an ingress address, and says why one may not ("its availability is drain"). Limits how many nodes
-//! there are for each address, and reads the labels `skep.ingress.mode` and `skep.ingress.address`. Which of the nodes comes
-//! first: `core/plan/ingress.rs`.
+//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Limits the number of
+//! owners of an address, and reads the labels `skep.ingress.mode` and `skep.ingress.address`. The order of the owners:
+//! `core/plan/ingress.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,10 +15,10 @@ pub const MODE_LABEL: &str = "skep.ingress.mode";
 /// all ingress addresses that no service asks for.
 pub const ADDRESS_LABEL: &str = "skep.ingress.address";
 
-/// Owners of an address at most: more make a take-over no surer, and every claim goes to all of them.
+/// The most owners of one address. More owners would not make a take-over more reliable, and every claim is sent to all of them.
 pub const MAX_OWNERS: usize = 8;
 
-/// The mode that the labels ask for; the error is the word that is none.
+/// The mode in the service's label. The error is the label's value if that is invalid.
 pub fn mode_of(spec: &ServiceSpec) -> Result<IngressMode, &str> {
     match spec.labels.get(MODE_LABEL) {
         Some(word) => IngressMode::parse(word).ok_or(word),
@@ -26,7 +26,7 @@ pub fn mode_of(spec: &ServiceSpec) -> Result<IngressMode, &str> {
     }
 }
 
-/// The address that the labels ask for, without prefix length; the error is the text that is none.
+/// The address in the service's label, without prefix length. The error is the label's value if that is invalid.
 pub fn address_of(spec: &ServiceSpec) -> Result<Option<IpAddr>, &str> {
     let Some(text) = spec.labels.get(ADDRESS_LABEL) else {
         return Ok(None);
@@ -39,7 +39,7 @@ pub fn bare_text(address: &IngressAddress) -> String {
     ip_of(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
 }
 
-/// Where a service's ports answer: ports of one scope conflict, those of two do not.
+/// The ingress address that a service's ports answer on; `None` for the shared addresses. Ports conflict only within one scope.
 pub fn scope_of(service: &Service) -> Option<IpAddr> {
     address_of(&service.spec).unwrap_or(None)
 }
@@ -53,12 +53,12 @@ impl ClusterState {
     }
 }
 
-/// The services that stand behind ingress addresses, read once.
+/// An index of the services that answer on each ingress address.
 pub struct Behind<'a> {
     by_address: BTreeMap<IpAddr, Vec<&'a Service>>,
-    /// Those that name none and publish through the mesh.
+    /// Services that publish ports through the mesh and name no ingress address.
     shared: Vec<&'a Service>,
-    /// Nodes that run a task of the service which takes new connections, by service.
+    /// By service id: the nodes with a task that takes new connections.
     nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
 }
 
@@ -83,7 +83,7 @@ impl<'a> Behind<'a> {
         behind
     }
 
-    /// Services that ask for the address by name: it is then theirs alone.
+    /// The services that name this address in their label. No other service answers on such an address.
     pub fn named(&self, address: &IngressAddress) -> &[&'a Service] {
         let services = ip_of(&address.spec.address).and_then(|a| self.by_address.get(&a));
         services.map_or(&[], Vec::as_slice)
@@ -100,13 +100,13 @@ impl<'a> Behind<'a> {
         }
     }
 
-    /// Services of the address that are served by the node they come in through only.
+    /// The address's services in mode `local`, which only the entry node's own tasks serve.
     fn local(&self, address: &IngressAddress) -> impl Iterator<Item = &'a Service> {
         let services = self.of(address).iter().copied();
         services.filter(|s| uses_ingress(&s.ports) && mode_of(&s.spec) == Ok(IngressMode::Local))
     }
 
-    /// Whether connections through the address end when it moves, since only its holder serves some of them.
+    /// Whether moving the address ends connections. That happens to services in mode `local`, which only the holder serves.
     pub fn ends_with_a_move(&self, address: &IngressAddress) -> bool {
         self.local(address).next().is_some()
     }
@@ -116,7 +116,7 @@ impl<'a> Behind<'a> {
         nodes.is_some_and(|nodes| nodes.contains(node.id.as_str()))
     }
 
-    /// Whether nothing but services in mode `local` answers on the address.
+    /// Whether only services in mode `local` answer on the address.
     fn is_local_only(&self, address: &IngressAddress) -> bool {
         let answering = self.named(address).iter().filter(|s| uses_ingress(&s.ports));
         self.is_dedicated(address) && answering.count() == self.local(address).count()
@@ -125,18 +125,16 @@ impl<'a> Behind<'a> {
 
 /// The nodes that may hold an address.
 pub struct Candidates<'a> {
-    /// May be its first owner.
+    /// The nodes that may be the first owner.
     pub first: Vec<&'a Node>,
-    /// May be an owner at all: those of `first` and, behind them, others.
+    /// The nodes that may be an owner at any rank, including those of `first`.
     pub all: Vec<&'a Node>,
 }
 
-/// Nodes that are ready, active and meet the constraints. Of these, nodes that run tasks of the services in mode `local` go
-/// first (those that run most of them), and are the only ones where nothing else answers on the address. While no
-/// node runs one, all are equal.
+/// The nodes that are ready, active and meet the address's constraints. Those that run the most of the address's services in mode `local`
+/// come first. If the address has only such services, no other node is a candidate. While no node runs such a service, all nodes are equal.
 ///
-/// While no node at all may hold the address because the managers do not hear of any, those that they knew to be good stay:
-/// they may well go on.
+/// If no node qualifies because the managers hear from none, the current owners stay: they may still be working.
 pub fn candidates<'a>(state: &'a ClusterState, behind: &Behind, address: &IngressAddress) -> Candidates<'a> {
     let known = |n: &&Node| address.owners.contains(&n.index);
     let nodes = || state.nodes.values().map(|n| &**n);
@@ -188,7 +186,7 @@ fn unfit(address: &IngressAddress, node: &Node) -> Option<String> {
     unwilling(address, node)
 }
 
-/// Why the node may not hold the address even if it is well.
+/// Why the node may not hold the address even when it is ready.
 fn unwilling(address: &IngressAddress, node: &Node) -> Option<String> {
     match node.spec.availability() {
         Availability::Active => {}

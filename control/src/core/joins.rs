@@ -1,14 +1,15 @@
 //! Limits how fast nodes can join: from one address, and with one join token. Limits for open connections without a
 //! certificate: `core/strangers.rs`.
 //!
-//! Many can join at once, then a few at a time. Whoever has a token could otherwise fill the swarm with nodes that do not exist.
+//! Many nodes can join at once, and further ones only at a steady rate. Otherwise anybody with a token could fill the swarm with nodes that
+//! do not exist.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::strangers::Source;
 
-/// So many at once, and another one whenever `each` has passed.
+/// A rate limit: `burst` joins at once, then one more per `each`.
 struct Pace {
     burst: u32,
     each: Duration,
@@ -26,17 +27,17 @@ const PER_TOKEN: Pace = Pace {
 /// The latest joins, as one manager saw them.
 #[derive(Debug, Default)]
 pub struct Joins {
-    /// When all joins so far would have been made at an even pace. Callers that have a certificate count as one source.
+    /// By source: the time at which its joins so far are paid off at the steady rate. All callers with a certificate share the source
+    /// `None`.
     sources: BTreeMap<Option<Source>, Duration>,
     tokens: BTreeMap<String, Duration>,
 }
 
 impl Joins {
-    /// Counts a join with a valid token, unless there were too many: then after what time to try again. `now` is the time since
-    /// some moment before the first call.
+    /// Counts a join with a valid token, unless there were too many. `now` is the time since any fixed moment before the first call.
     ///
     /// # Errors
-    /// The time to wait.
+    /// There were too many joins. The error is the time to wait.
     pub fn count(&mut self, source: Option<Source>, token: &str, now: Duration) -> Result<(), Duration> {
         self.sources.retain(|_, until| *until > now);
         self.tokens.retain(|_, until| *until > now);

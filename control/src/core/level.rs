@@ -4,8 +4,8 @@
 //! All managers apply the log by the same rules, whatever version each of them runs. A version that changes what `apply`
 //! refuses, allocates or stores has a new level, and keeps the old rules for as long as the swarm is at an earlier one.
 //!
-//! The level rises by [`RaiseLevel`], once every node knows the next one and the operator has said so, or after a week.
-//! Until then every node can go back to the version before.
+//! [`RaiseLevel`] raises the level once every node knows the next level, either at the operator's command or after a week. Until then,
+//! every node can go back to the previous version.
 
 use super::state::{ClusterState, node_name};
 use super::validate::refuse;
@@ -14,11 +14,11 @@ use crate::model::*;
 
 /// The newest level that this version knows. A new swarm starts at it.
 pub const NEWEST: u32 = 4;
-/// How long all nodes know the next level before it is taken without the operator.
+/// The level rises by itself once all nodes have known the next level for this long.
 pub const PATIENCE: Nanos = 7 * 24 * 3600 * 1_000_000_000;
 
-/// The level that a command needs: that of the version which brought the command, or a field that it sets. Whoever adds
-/// one names its level here.
+/// The level that a command needs: the level that introduced the command, or a field that the command sets. List each new command or field
+/// here.
 pub fn needed(change: &Change) -> u32 {
     #[cfg(test)]
     if let Change::CreatePayload(c) = change
@@ -76,7 +76,7 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
         .max(gateway::needed(change))
         .max(cron::needed(state, change));
     let level = state.level();
-    // The first command of a swarm brings its level.
+    // The first command of a swarm sets the level, so no level can be required yet.
     if needed <= level || state.cluster.is_none() {
         return Ok(());
     }
@@ -88,10 +88,10 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
     ))
 }
 
-/// Whether a node of a version that knows `newest` at most can be in the swarm.
+/// Whether a node can be in the swarm if `newest` is the newest level that its version knows.
 ///
 /// # Errors
-/// It cannot: what to do.
+/// The node's version is too old. The error says what to do.
 pub fn admits(state: &ClusterState, newest: u32) -> Result<(), Refused> {
     let level = state.level();
     if newest >= level {
@@ -117,13 +117,13 @@ pub fn common(state: &ClusterState) -> u32 {
     known.min().unwrap_or(0)
 }
 
-/// When the next level is taken without the operator; `None` while a node does not know it.
+/// When the level will rise by itself; `None` while some node does not know the next level.
 pub fn due(state: &ClusterState) -> Option<Timestamp> {
     let since = state.cluster.as_ref()?.next_level_since;
     (since != 0).then(|| since + PATIENCE)
 }
 
-/// In tests, a later version: it stores configs in another way, and has a label that needs its level.
+/// Simulates a later version in tests. That version stores configs differently, and has a label that needs its level.
 #[cfg(test)]
 pub mod next {
     use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Whether nodes serve metrics for Prometheus, on which port, and who may read them: the labels of the swarm that `skep metrics on`
-//! sets, and the default port. What is served: `agent/src/metrics/`.
+//! Reads the swarm's labels that `skep metrics on` sets: whether nodes serve metrics for Prometheus, on which port, and who may read them.
+//! The metrics themselves: `agent/src/metrics/`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -11,13 +11,13 @@ use crate::model::*;
 pub const LISTEN: &str = "skep.metrics.listen";
 pub const ALLOW: &str = "skep.metrics.allow";
 
-/// Docker's Swarm uses TCP 7946 between its nodes, and Skep only UDP 7946. So the port is free, and firewalls of hosts that were in a
-/// Swarm let the other hosts in.
+/// Docker's Swarm uses TCP 7946 between its nodes, while Skep uses only UDP 7946. The TCP port is therefore free, and the firewalls of
+/// former Swarm hosts already open it to the other hosts.
 pub const DEFAULT_PORT: u16 = 7946;
-/// Who may read them if nothing is said: addresses that the internet does not route (RFC 1918, 6598, 4193).
+/// The networks that may read the metrics by default: those that the internet does not route (RFC 1918, 6598, 4193).
 pub const PRIVATE: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
 
-/// `None`: no node serves metrics. So it is, too, if the labels make no sense: then nobody is let in by mistake.
+/// `None`: no node serves metrics. Invalid labels also give `None`, so that nobody is let in by mistake.
 pub fn settings(swarm: &Labels) -> Option<MetricsItem> {
     let listen = listen(swarm.get(LISTEN)?).ok()?;
     let allow = swarm.get(ALLOW).map_or(PRIVATE, String::as_str);
@@ -69,7 +69,7 @@ pub fn allowed(text: &str) -> Result<Vec<Address>, String> {
     Ok(networks.into_iter().map(Address::from).collect())
 }
 
-/// The service that publishes this TCP port, if one does: clients would reach it, not the metrics.
+/// The service that publishes this TCP port, if any. Clients would reach that service instead of the metrics.
 pub fn publisher(state: &ClusterState, port: u16) -> Option<&str> {
     let mut services = state.services.values();
     let publishes = |service: &&std::sync::Arc<Service>| {

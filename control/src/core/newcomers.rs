@@ -1,20 +1,17 @@
-//! Decides how long a node stays in the swarm if it joined but never opened a session with a manager. Then it is removed from
-//! `docker node ls`.
+//! Decides when to remove a node that joined the swarm but never opened a session with a manager.
 
 use std::collections::BTreeSet;
 
 use super::state::ClusterState;
 use crate::model::*;
 
-/// How long such a node stays after it was found to be down.
+/// How long a node that never opened a session stays after it was marked down.
 pub const PATIENCE: Nanos = 3600 * 1_000_000_000;
 
-/// Those that are to be removed. `members`: Raft ids of the managers that take part in Raft; they stay, whatever their agents
-/// do.
+/// The ids of the nodes to remove. `members` are the Raft ids of the managers in Raft, which are never removed here.
 ///
-/// What counts stands in the state, so a change of leader begins no new hour. It is the time when a leader missed the node,
-/// by that leader's clock, and not the time of the join, by the clock of any manager: one clock that is hours ahead must
-/// not remove a node that is on its way.
+/// The wait starts when a leader marks the node down. That time is in the state, so a new leader does not start the wait again. The time of
+/// the join is not used: it comes from any manager's clock, and a wrong clock could remove a node that is still joining.
 pub fn overdue<'a>(
     state: &'a ClusterState,
     members: &'a BTreeSet<u64>,

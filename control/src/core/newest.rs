@@ -20,7 +20,7 @@ pub fn newest(state: &ClusterState) -> Timestamp {
     all.into_iter().max().unwrap_or_default()
 }
 
-/// For users: what the swarm goes on from, and how old that was.
+/// The warning for users: the swarm was restored from one manager's data, and how old that data was.
 pub fn restored_text(restored: &Restored) -> String {
     let minutes = restored.at.saturating_sub(restored.newest).max(0) / MINUTE;
     let age = match (minutes / 60 / 24, minutes / 60 % 24, minutes % 60) {

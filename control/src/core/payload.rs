@@ -1,5 +1,5 @@
-//! Limits for secrets and configs: their names and their size. Also checks that a service names existing ones with
-//! different targets, and selects those that a node needs. What is stored about them: `model/payload.rs`.
+//! Limits the names and sizes of secrets and configs. Checks that those which a service names exist and have different targets, and selects
+//! those that a node needs. What is stored about them: `model/payload.rs`.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::model::*;
 
 const MAX_NAME: usize = 64;
 
-/// Data has fewer bytes than this (swarmkit api/validation/secrets.go, manager/controlapi/config.go).
+/// The data must be smaller than this many bytes (swarmkit api/validation/secrets.go, manager/controlapi/config.go).
 fn size_limit(kind: PayloadKind) -> usize {
     match kind {
         PayloadKind::Secret => 500 * 1024,
@@ -21,7 +21,7 @@ fn invalid(message: impl Into<String>) -> Refused {
     refuse(Code::InvalidArgument, message)
 }
 
-/// What can be stored. Of a template its tasks say what is wrong with it.
+/// Checks the name and size of a secret or config. Errors in a template are reported later, by the tasks that use it.
 pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Refused> {
     let name = spec.name.as_bytes();
     let (Some(first), Some(last)) = (name.first(), name.last()) else {
@@ -44,7 +44,7 @@ pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Refused> 
     Ok(())
 }
 
-/// Every reference says what it means, and no two files are one (swarmkit manager/controlapi/service.go
+/// Checks that each reference is complete, and that no two references have the same target file (swarmkit manager/controlapi/service.go
 /// `validateSecretRefsSpec`).
 pub fn check_targets(spec: &ContainerSpec) -> Result<(), Refused> {
     let mut targets: BTreeMap<(PayloadKind, &str), &str> = BTreeMap::new();
@@ -72,13 +72,13 @@ pub fn check_targets(spec: &ContainerSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Everything that containers of this spec read from files.
+/// All secrets and configs that the spec refers to.
 pub fn references(spec: &ContainerSpec) -> impl Iterator<Item = (PayloadKind, &PayloadReference)> {
     let secrets = spec.secrets.iter().map(|r| (PayloadKind::Secret, r));
     secrets.chain(spec.configs.iter().map(|r| (PayloadKind::Config, r)))
 }
 
-/// All that is named has to be there, under the name it is named by (swarmkit manager/controlapi/service.go
+/// Checks that each referenced secret and config exists under the name in its reference (swarmkit manager/controlapi/service.go
 /// `checkSecretExistence`).
 pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Refused> {
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
@@ -99,7 +99,7 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
     Ok(())
 }
 
-/// What a node is told for the sake of one of its tasks. What was removed since the task was made is not among it.
+/// The secrets and configs that a node needs for a task. Those removed since the task was created are left out.
 pub fn items(state: &ClusterState, task: &Task) -> impl Iterator<Item = PayloadItem> {
     references(&task.spec.container).filter_map(|(kind, reference)| {
         let payload = state.payloads(kind).get(&reference.id)?;

@@ -3,9 +3,9 @@
 
 use crate::model::*;
 
-/// `binpack`: fill nodes up by reservations. `spread`, which is Swarm's way, without it.
+/// `binpack` fills one node after the other, by reservations. `spread` is the default, as in Swarm.
 pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
-/// `true`: spread the tasks anew when a node has room for more of them than another.
+/// `true`: move running tasks when they are spread unevenly and another node has room.
 pub const REBALANCE_LABEL: &str = "skep.rebalance";
 /// `true`: a task stays on the node that has the data of its local volumes.
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
@@ -15,8 +15,8 @@ pub fn is_packed(spec: &ServiceSpec) -> bool {
     label(spec, STRATEGY_LABEL) == "binpack"
 }
 
-/// Whether running tasks may be moved for the sake of the spread. Nodes that are filled up are uneven on purpose, and a task
-/// that stays with its data does not move.
+/// Whether running tasks may be moved to even out the spread. Packed services are uneven on purpose, and a task that stays with its data
+/// cannot move.
 pub fn is_rebalanced(spec: &ServiceSpec) -> bool {
     label(spec, REBALANCE_LABEL) == "true" && !is_packed(spec) && !stays_with_data(spec)
 }
@@ -49,8 +49,8 @@ fn label<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
     spec.labels.get(name).map_or("", String::as_str)
 }
 
-/// Whether the task has data that lies on its node alone: a named volume of the local driver. What the driver's options name (an
-/// NFS export, a device) lies elsewhere, and a volume without a name is new with every task.
+/// Whether the task has data that exists only on its node: a named volume of the local driver. A volume with driver options (an NFS export,
+/// a device) keeps its data elsewhere, and an anonymous volume is new for each task.
 pub fn has_local_data(task: &TaskSpec) -> bool {
     task.container.mounts.iter().any(|mount| {
         let driver = &mount.volume.driver;

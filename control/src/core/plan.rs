@@ -1,8 +1,7 @@
-//! One round of planning by the leader. In `plan/`, `orchestrate.rs` decides how many tasks a service has, `schedule.rs`
-//! which node gets one, `restart.rs` and `update.rs` when one is replaced, and `reap.rs` when one is deleted. Here are limits
-//! for the steps of a round.
+//! One round of planning by the leader, and the limits on a round's steps. In `plan/`, `orchestrate.rs` decides how many tasks a service
+//! has, `schedule.rs` which node gets a task, `restart.rs` and `update.rs` when a task is replaced, and `reap.rs` when a task is deleted.
 //!
-//! The answer is data; whoever leads proposes the steps as one command and asks again until none is left.
+//! A plan is only data. The leader proposes its steps, and plans again until no step is left.
 //!
 //! A round is level-triggered: it looks at the state, not at what has changed. [`Rest`] only lets it skip services that have
 //! nothing to do.
@@ -27,9 +26,9 @@ use crate::model::*;
 use rest::News;
 pub use rest::Rest;
 
-/// Steps in one log entry at most.
+/// The most steps in one log entry.
 const MAX_STEPS: usize = 2048;
-/// Steps in one round at most: what happens while they are committed is not in the plan. The next round goes on.
+/// The most steps in one round. A long plan goes stale while its steps are committed, so the rest is left to the next round.
 const MAX_ROUND: usize = 8 * MAX_STEPS;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -37,16 +36,16 @@ pub struct Plan {
     pub steps: Vec<TaskStep>,
     /// Owners and observers of ingress addresses that changed.
     pub ranks: Vec<IngressRank>,
-    /// When time alone will make more to do (the end of a restart delay, an address that a lost task had), if nothing else
-    /// happens before.
+    /// The earliest time at which there is new work without any change of the state, such as the end of a restart delay or the release of a
+    /// lost task's address.
     pub wake_at: Option<Timestamp>,
-    /// The same by service, for those whose tasks wait for it.
+    /// The time to wake for each service whose tasks wait for a time.
     wakes: BTreeMap<String, Timestamp>,
 }
 
 impl Plan {
-    /// What is to be proposed; nothing once all is done. Ranks come first: where a node is drained, its addresses leave it
-    /// before its tasks do.
+    /// The changes to propose; empty if nothing is left to do. Ranks come first, so that ingress addresses leave a drained node before its
+    /// tasks do.
     pub fn changes(&self) -> Vec<Change> {
         let ranks = (!self.ranks.is_empty()).then(|| {
             Change::RankIngressAddresses(RankIngressAddresses {
@@ -62,11 +61,11 @@ impl Plan {
     }
 }
 
-/// Orchestrates, updates, schedules, reaps, and ranks the owners of ingress addresses. `new_id` makes object ids. `rest` says
-/// what need not be looked at; the default is to look at everything.
+/// Orchestrates, updates, schedules, reaps, and ranks the owners of ingress addresses. `new_id` makes object ids. `rest` says which
+/// services can be skipped; its default value skips none.
 ///
-/// Must be given a state that holds everything committed before this leader's term: a plan made from less could repeat
-/// what an earlier leader decided. (A slot never gets two wanted tasks all the same: apply sees to that.)
+/// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat an earlier leader's
+/// decisions. (Even then, `apply` never lets a slot have two wanted tasks.)
 pub fn plan(
     state: &ClusterState,
     now: Timestamp,
@@ -119,13 +118,13 @@ pub fn plan(
     round.plan
 }
 
-/// Tasks of a place, oldest first.
+/// The tasks of each place, oldest first.
 type Slots<'a> = BTreeMap<Place<'a>, Vec<&'a Task>>;
 
 /// Tasks by service and place.
 struct Services<'a>(BTreeMap<&'a str, Slots<'a>>);
 
-/// The tasks of the services that there is news of, and those of all services that wait for an address or a node.
+/// Returns the tasks of the services in `news`, and the tasks of all services that wait for an address or a node.
 fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a Task>) {
     let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
     let mut waiting = Vec::new();
@@ -152,17 +151,17 @@ impl<'a> Services<'a> {
     }
 }
 
-/// One round under way.
+/// The working state of one round.
 struct Round<'a, 'n> {
     state: &'a ClusterState,
     now: Timestamp,
     new_id: &'n mut dyn FnMut() -> String,
     plan: Plan,
-    /// Tasks that have a step already: what the state says of them is out of date.
+    /// Tasks that already have a step in this round, so their records in `state` are out of date.
     touched: BTreeSet<&'a str>,
-    /// The one that is looked at; none where all are.
+    /// The service that is being planned; empty during steps that cover all services.
     service_id: &'a str,
-    /// Of the run that is looked at, where a service has several at a time.
+    /// The run that is being planned, for a service that has several runs at a time.
     job_iteration: Option<u64>,
 }
 
@@ -181,7 +180,7 @@ impl<'a> Round<'a, '_> {
         }
     }
 
-    /// A task as described, but for its id.
+    /// Adds a step that creates the task, with a new id and the current run.
     fn create(&mut self, task: CreateTask) {
         let id = (self.new_id)();
         let job_iteration = self.job_iteration;
@@ -206,7 +205,7 @@ impl<'a> Round<'a, '_> {
     }
 }
 
-/// Tasks that got no address try again when there is one.
+/// Allocates addresses for tasks that had to wait, as soon as their networks have room.
 fn allocate(round: &mut Round, waiting: &[&Task]) {
     let is_new = |task: &&Task| task.status.state == TaskState::New as i32;
     let waiting = waiting.iter().copied().filter(is_new);

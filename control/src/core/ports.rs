@@ -1,14 +1,14 @@
-//! How many ports the swarm can publish through the routing mesh. Refuses a service that asks for more than is left. A service always
-//! keeps as many ports as it has. Conflicts between ports: `core/apply/service.rs`.
+//! Limits how many ports the swarm can publish through the routing mesh, and refuses a service that asks for more than are left. A service
+//! may always keep the number of ports that it has. Conflicts between ports: `core/apply/service.rs`.
 
 use super::state::ClusterState;
 use super::validate::refuse;
 use crate::model::*;
 
-/// The level that brought the limit.
+/// The level that introduced the limit.
 pub const LEVEL: u32 = 4;
-/// Ports of each protocol. Every node has room for them (`MAX_PUBLISHED` in `ebpf/common/src/tables.rs`). A node also reserves each of
-/// them, and must keep some of its 28,232 source ports (`net.ipv4.ip_local_port_range`) for its own connections.
+/// The most published ports of each protocol. Every node has room for this many (`MAX_PUBLISHED` in `ebpf/common/src/tables.rs`). A node
+/// also reserves each port, and must keep some of its 28,232 source ports (`net.ipv4.ip_local_port_range`) for its own connections.
 const MAX: usize = 20_000;
 
 fn count(ports: &[PortConfig], protocol: Protocol) -> usize {

@@ -1,25 +1,25 @@
-//! The key that nodes sign their probes with is replaced in steps. Decides when the next step may be taken, and which
-//! nodes it waits for. The steps themselves: `core/apply/probe_key.rs`.
+//! Decides when the next step in replacing the probe key may be taken, and which nodes the step waits for. The steps themselves:
+//! `core/apply/probe_key.rs`.
 //!
-//! A node that is removed, or leaves, knows the key that nodes sign their probes with. So the key is replaced, in three
-//! steps: every node learns the new key and accepts it; all sign with the new one and still accept the old one; the old
-//! one is dropped. A step begins only when every node has done the one before. So no receiver ever refuses the key of a
-//! probe, and no living node is taken for a dead one.
+//! Nodes sign their probes with a shared key. A node that leaves or is removed still knows that key, so the key is replaced in three steps.
+//! First, every node learns and accepts the new key. Then all nodes sign with the new key, and still accept the old one. Last, the old key
+//! is dropped. A step begins only when every node has finished the previous step. No receiver ever refuses a probe's key, and no living
+//! node is taken for dead.
 //!
-//! Nobody waits for a node that is down. It learns the current key when it opens its next session.
+//! No step waits for a node that is down. Such a node learns the current key in its next session.
 
 use std::collections::BTreeMap;
 
 use super::state::ClusterState;
 use crate::model::*;
 
-/// What [`TurnProbeKey::done`] has to say now; `None` while there is nothing to do, or nodes do not follow yet.
-/// `tables`: by id of each node in session, the Raft index up to which it follows the state.
+/// The value of [`TurnProbeKey::done`] for the next step; `None` if there is nothing to do, or if nodes have not caught up yet. `tables`
+/// has the Raft index that each node with a session has applied, by node id.
 pub fn next(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let cluster = state.cluster.as_ref()?;
     match &cluster.probe_key_change {
         None => cluster.is_probe_key_exposed.then_some(0),
-        // Another node left before the new key was in use.
+        // Another node left before the new key was in use, so that key must be replaced too.
         Some(change) if cluster.is_probe_key_exposed && !change.is_taken_over => Some(change.since),
         Some(change) => late(state, tables, change.since)
             .next()
@@ -28,7 +28,7 @@ pub fn next(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64>
     }
 }
 
-/// Nodes that do not follow a step yet.
+/// The nodes that have not yet applied the step at Raft index `since`.
 pub fn late<'a>(
     state: &'a ClusterState,
     tables: &'a BTreeMap<String, u64>,
@@ -39,7 +39,7 @@ pub fn late<'a>(
         .values()
         .filter(move |node| match tables.get(&node.id) {
             Some(at) => *at < since,
-            // One that was never in session knows no key.
+            // A node that never had a session knows no key.
             None => node.had_session && node.state() != NodeState::Down,
         });
     nodes.map(|node| node.id.as_str())

@@ -1,21 +1,22 @@
-//! Decides which nodes test the network to each other, which node counts as cut off, and whether new tasks avoid such nodes. Here
-//! are the texts about it in `docker node inspect` and `docker info`. What is tested, and how: `agent/src/network/reach.rs`.
+//! Decides which nodes test the network between each other, which node counts as cut off, and whether new tasks avoid such nodes. Also has
+//! the texts for `docker node inspect` and `docker info`. The tests themselves: `agent/src/network/reach.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::state::ClusterState;
 use crate::model::{Node, NodeState, Task};
 
-/// Each node tests so many nodes before and after it, in the order of their indexes, besides the managers.
+/// Besides the managers, each node tests this many nodes on either side of itself, in the order of their indexes.
 const NEIGHBOURS: usize = 10;
 
-/// Of a node that is cut off.
+/// The message for a node that is cut off.
 pub const CUT_OFF: &str =
     "overlay networks do not work between it and most other nodes: it gets no new tasks that need one";
-/// Of a swarm in which too many are.
+/// The warning for a swarm in which most nodes are cut off.
 pub const SPLIT: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect says why)";
 
-/// With whom a node tests the network: all managers and some more; a manager, with all. Each is a partner of its partners.
+/// The nodes with which a node tests the network. A worker tests all managers and its neighbours, and a manager tests all nodes. The
+/// relation is symmetric.
 pub fn partners(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut partners: BTreeSet<u32> = if managers.contains(&own) {
         nodes.clone()
@@ -35,7 +36,7 @@ pub fn partners(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BT
     partners
 }
 
-/// The node before this one and the one after it, in a circle: they are its partners, and it is theirs.
+/// The nodes directly before and after `own`, with the indexes arranged in a circle. Both are always among its [`partners`].
 pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     let after = nodes.range(own + 1..).next().or(nodes.first());
     let before = nodes.range(..own).next_back().or(nodes.last());
@@ -43,10 +44,10 @@ pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     near.filter(|node| *node != own).collect()
 }
 
-/// What has to be recorded anew of nodes that are ready: whether each is cut off. `told`: by index of each node that has tested
-/// its partners, those with whom it did not work. A node of whose partners fewer than half have told anything stays as it is.
+/// The ready nodes whose cut-off state has changed, with the new state. `told` has, by node id, the indexes of the partners that failed
+/// this node's tests. A node keeps its state while results are known for fewer than half of its partners.
 pub fn news(state: &ClusterState, told: &BTreeMap<String, BTreeSet<u32>>) -> Vec<(String, bool)> {
-    // The usual case, in a swarm of any size.
+    // The usual case needs no further work, however large the swarm is.
     if told.values().all(BTreeSet::is_empty) && !state.nodes.values().any(|node| node.is_cut_off) {
         return Vec::new();
     }
@@ -71,7 +72,7 @@ pub fn news(state: &ClusterState, told: &BTreeMap<String, BTreeSet<u32>>) -> Vec
     news.collect()
 }
 
-/// `None`: too little is known.
+/// Whether the network fails between the node and most of its partners. `None`: too few results are known.
 fn is_cut_off(node: u32, partners: &BTreeSet<u32>, told: &BTreeMap<u32, &BTreeSet<u32>>) -> Option<bool> {
     let says = |one: u32, other: u32| told.get(&one).map(|cut| cut.contains(&other));
     let (mut known, mut broken) = (0, 0);
@@ -83,7 +84,7 @@ fn is_cut_off(node: u32, partners: &BTreeSet<u32>, told: &BTreeMap<u32, &BTreeSe
     (2 * known >= partners.len()).then_some(2 * broken > partners.len())
 }
 
-/// Whether most nodes seem cut off: then it says nothing about any of them, and tasks have to run somewhere.
+/// Whether most nodes seem cut off. The scheduler then ignores the marks, because they single out no node and tasks must run somewhere.
 pub fn is_split(state: &ClusterState) -> bool {
     let ready = || {
         state
@@ -97,7 +98,7 @@ pub fn is_split(state: &ClusterState) -> bool {
     cut_off > 0 && 2 * cut_off > ready().count()
 }
 
-/// Whether a task talks to other nodes by an overlay network; published ports do so, too.
+/// Whether a task is on an overlay network. That includes the ingress network of published ports.
 pub fn needs_others(state: &ClusterState, task: &Task) -> bool {
     task.networks
         .iter()
@@ -161,7 +162,7 @@ mod tests {
     fn one_that_most_do_not_reach_is_cut_off_and_the_others_are_not() {
         let (yes, no) = (Some(true), Some(false));
         assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[])]), [no, no, no]);
-        // Whoever says it: the node itself, or the others.
+        // It does not matter whether the node itself or the others report the fault.
         assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[1, 2])]), [no, no, yes]);
         assert_eq!(judged(3, &[(1, &[3]), (2, &[3]), (3, &[])]), [no, no, yes]);
         // One broken link says nothing about either end.
@@ -170,7 +171,7 @@ mod tests {
             judged(5, &[(1, &[4, 5]), (2, &[4, 5]), (3, &[4, 5]), (4, &[]), (5, &[])]),
             [no, no, no, yes, yes]
         );
-        // Of two, nobody knows which it is.
+        // With two nodes, nobody can tell which one is at fault.
         assert_eq!(judged(2, &[(1, &[2]), (2, &[1])]), [yes, yes]);
         // A new leader has not heard enough yet.
         assert_eq!(judged(4, &[(2, &[])]), [None, no, None, None]);

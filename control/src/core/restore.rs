@@ -1,5 +1,5 @@
-//! The state that a swarm goes on with after `skep restore`: the new host takes the place of the manager that made the backup,
-//! and is the only manager. The file: `backup.rs`; writing the state to disk: `run/restore.rs`.
+//! Builds the swarm's state after `skep restore`. The new host takes the place of the manager that made the backup, and is the only
+//! manager. The file: `backup.rs`; writing the state to disk: `run/restore.rs`.
 //!
 //! No other manager ever applies these changes, so they need no level.
 
@@ -10,8 +10,8 @@ use super::root;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// Nodes and clients have seen later indexes than the backup has. The log goes on far behind them, so that no index and no
-/// version of an object gets a second meaning.
+/// Nodes and clients have seen Raft indexes beyond the backup's. The log continues this far ahead, so that no index and no object version
+/// is used twice.
 const INDEX_GAP: u64 = 1_000_000_000;
 
 /// The host that a backup is restored on.
@@ -23,7 +23,7 @@ pub struct Host {
     /// `host:port`.
     pub manager_address: String,
     pub description: NodeDescription,
-    /// The newest level that its version knows.
+    /// The newest level that the host's version of Skep knows.
     pub newest_level: u32,
 }
 
@@ -47,17 +47,17 @@ pub fn take_over(
         change: Some(change),
         ticket: None,
     };
-    // The command is refused only without the swarm or the node.
+    // The command is refused only if the swarm or the node is missing, which the next statement checks.
     state.apply(state.index + INDEX_GAP, &command);
     let (Some(cluster), Some(node)) = (&mut state.cluster, state.nodes.get_mut(&backup.node_id)) else {
         return Err(BackupError::NoManager);
     };
     let (cluster, node) = (Arc::make_mut(cluster), Arc::make_mut(node));
-    // The age of the backup must not use up the time in which nodes can go back to their old version.
+    // Restart the wait for the next level, so that an old backup does not use up the time in which nodes can be downgraded.
     if cluster.next_level_since != 0 {
         cluster.next_level_since = now;
     }
-    // With a new Raft id, the certificate of the lost host is no manager's certificate any more.
+    // The new Raft id stops the lost host's certificate from counting as a manager's.
     state.last_raft_id += 1;
     node.raft_id = state.last_raft_id;
     node.spec.role = Role::Manager as i32;

@@ -5,21 +5,21 @@
 use super::duration;
 use crate::model::*;
 
-/// How long a task may take to run before the update that made it is stopped; `0` = for ever.
+/// Label: how long a new task may take to start running before its update is stopped. `0` means no limit.
 pub const DEADLINE_LABEL: &str = "skep.update.deadline";
 const DEFAULT_DEADLINE: Nanos = 600 * SECOND;
 
-/// How long a task that left all tables may keep its stop signal waiting for the connections it has.
+/// Label: how long the stop signal waits for a task's open connections, after the task has left all tables.
 pub const DRAIN_LABEL: &str = "skep.drain";
 const DEFAULT_DRAIN: Nanos = 5 * SECOND;
-/// A node that is drained, or a slot under replacement, waits no longer.
+/// The longest drain time. It also bounds how long draining a node or replacing a task can be delayed.
 const MAX_DRAIN: Nanos = 3600 * SECOND;
 
-/// swarmkit api/defaults/service.go.
+/// The default of `--update-monitor` (swarmkit api/defaults/service.go).
 const DEFAULT_MONITOR: Nanos = 5 * SECOND;
 const SECOND: Nanos = 1_000_000_000;
 
-/// How the update or rollback under way is to be done.
+/// The settings of the current update or rollback.
 pub fn config(service: &Service) -> UpdateConfig {
     let rollback = service
         .update_status
@@ -33,7 +33,7 @@ pub fn config(service: &Service) -> UpdateConfig {
     config.unwrap_or_else(UpdateConfig::standard)
 }
 
-/// How long a task that ran counts as failed if it ends.
+/// How long a new task is monitored. If it ends within this time, its update counts it as failed.
 pub fn monitor(config: &UpdateConfig) -> Nanos {
     match config.monitor {
         0 => DEFAULT_MONITOR,
@@ -41,7 +41,7 @@ pub fn monitor(config: &UpdateConfig) -> Nanos {
     }
 }
 
-/// How long a task may take to run. The start period of its health check comes on top.
+/// How long a new task may take to start running. The default is extended by the start period of the health check.
 pub fn deadline(service: &Service) -> Nanos {
     let health = service.spec.task.container.healthcheck.as_ref();
     match label(&service.spec, DEADLINE_LABEL).ok().flatten() {
@@ -51,13 +51,13 @@ pub fn deadline(service: &Service) -> Nanos {
     }
 }
 
-/// How long the stop signal waits at most for the connections that a task has.
+/// The longest time that the stop signal waits for a task's open connections.
 pub fn drain(spec: &ServiceSpec) -> Nanos {
     label(spec, DRAIN_LABEL).ok().flatten().unwrap_or(DEFAULT_DRAIN)
 }
 
-/// Whether a task counts as running once it listens, because no health check says when it can answer: where clients connect from
-/// outside, and where the old task serves until the new one runs. Other services may listen nowhere.
+/// Whether a task counts as running only once it listens on a port. This applies to services without a health check that publish a TCP port
+/// or update with start-first. Other services may never listen at all.
 pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let start_first = spec.update.is_some_and(|u| u.order() == UpdateOrder::StartFirst);
     let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);

@@ -12,7 +12,7 @@ use super::answers::ProposerRecord;
 use super::state::{ClusterState, Rested};
 use crate::model::*;
 
-/// Raised when an older reader could not make sense of what a newer writer left out or changed.
+/// The version of the format. Raise it when older versions could not read a new snapshot correctly.
 const FORMAT: u32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
@@ -66,7 +66,7 @@ struct Resting {
     held_on: String,
 }
 
-/// Why bytes are not a snapshot.
+/// Why a snapshot cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("snapshot does not decode")]

@@ -1,5 +1,5 @@
-//! Which socket a container gets that mounts Docker's (`/var/run/docker.sock`): Skep's, so that a tool in it sees the swarm, or
-//! the Docker Engine's (container label `skep.docker-socket=engine`).
+//! Decides which socket a container gets when it mounts Docker's (`/var/run/docker.sock`). By default it gets Skep's socket, so that tools
+//! in the container see the swarm. With the label `skep.docker-socket=engine`, it gets the Docker Engine's.
 
 /// Where clients expect Docker's socket.
 const PLAIN: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
@@ -14,7 +14,7 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// What to mount in place of `source`. `None`: it is not Docker's socket, or the right one already.
+    /// The socket to mount in place of `source`. `None`: `source` is not Docker's socket, or already leads to the wanted socket.
     pub fn in_place_of(&self, source: &str, label: Option<&str>) -> Option<&str> {
         let wanted = if label == Some("engine") {
             &self.engine

@@ -1,7 +1,7 @@
-//! The swarm's state in memory, which all managers share. Decides how long an address is held back after its task ended or
-//! its node went down, when tasks of a node that is down are given up, and the names of tasks.
+//! The swarm's state in memory, which is the same on all managers. Also decides how long a freed address is held back, when the tasks of a
+//! node that is down are given up, when a task gets connections, and what tasks are called.
 //!
-//! It is the result of all commands in the Raft log.
+//! The state is the result of applying all commands in the Raft log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,24 +11,24 @@ use ipnet::IpNet;
 use super::answers::Answers;
 use crate::model::*;
 
-/// How long a freed address comes after all others: old flows, caches of names and tables of nodes that lag behind may still
-/// name it.
+/// How long a freed address is reused only as a last resort. Old flows, DNS caches and lagging nodes may still refer to it.
 pub const REST: Nanos = 120_000_000_000;
-/// How long an address rests whose task may still run unseen, on a node that is down. As long as Swarm waits before it
-/// gives a lost task up (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
+/// How long an address is held back if its task may still run on a node that is down. Swarm waits equally long before it gives up a lost
+/// task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
 pub const LOST_REST: Nanos = 24 * 3600 * 1_000_000_000;
 
-/// What becomes of an address that was freed.
+/// The restrictions on reusing a freed address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rested {
-    /// Until then it comes last.
+    /// Until this time, the address is reused only as a last resort.
     pub until: Timestamp,
-    /// Id of the node where a container may still have it, unseen: until then nobody else is given it. Empty: there is none.
+    /// The id of a node on which a container may still use the address; empty if there is none. If set, the address is not reused at all
+    /// before `until`.
     pub held_on: String,
 }
 
 impl Rested {
-    /// Nobody has it any more.
+    /// For an address that no container uses any more.
     pub fn free(now: Timestamp) -> Rested {
         Rested {
             until: now + REST,
@@ -36,7 +36,7 @@ impl Rested {
         }
     }
 
-    /// Nobody knows whether its last holder still runs on that node.
+    /// For an address whose last container may still run on the given node.
     pub fn held(node_id: &str, until: Timestamp) -> Rested {
         Rested {
             until,
@@ -65,34 +65,35 @@ pub struct ClusterState {
     pub ingress_addresses: BTreeMap<String, Arc<IngressAddress>>,
     pub secrets: BTreeMap<String, Arc<Payload>>,
     pub configs: BTreeMap<String, Arc<Payload>>,
-    /// Last numbers handed out; they only rise.
+    /// The last node index that was assigned. It only rises.
     pub last_node_index: u32,
+    /// The last Raft id that was assigned. It only rises.
     pub last_raft_id: u64,
-    /// Last VNI handed out: a removed network's is not used again until the numbers wrap round, since its tasks may
-    /// still be stopping.
+    /// The last VNI that was assigned. The VNI of a removed network is not reused until the numbers wrap around, because the network's
+    /// tasks may still be stopping.
     pub last_vni: u32,
     /// Last number of an ingress address; it only rises.
     pub last_ingress_index: u32,
-    /// Addresses that were freed lately, by network: they are given out again last, or not yet. Subnets of removed networks
-    /// have an empty network id.
+    /// Recently freed addresses, by network id. They are reused last, or not yet at all. Subnets of removed networks have an empty network
+    /// id.
     pub resting: BTreeMap<(String, IpNet), Rested>,
     pub answers: Answers,
 }
 
 impl ClusterState {
-    /// By which rules commands are applied ([`crate::core::level`]); 0 before the first command.
+    /// The level whose rules apply to commands ([`crate::core::level`]); 0 before the first command.
     pub fn level(&self) -> u32 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.level)
     }
 
-    /// The service of that name. Names are one whatever their case, as DNS has it.
+    /// The service with this name. Case is ignored, as in DNS.
     pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
         self.services
             .values()
             .find(|s| s.spec.name.eq_ignore_ascii_case(name))
     }
 
-    /// The network of that name.
+    /// The network with this name. Case is ignored.
     pub fn network_named(&self, name: &str) -> Option<&Arc<Network>> {
         self.networks
             .values()
@@ -118,14 +119,14 @@ impl ClusterState {
         self.networks.values().find(|n| n.spec.ingress)
     }
 
-    /// Whether the node is there and not known to be down.
+    /// Whether the node exists and is not known to be down.
     pub fn may_run(&self, node_id: &str) -> bool {
         self.nodes
             .get(node_id)
             .is_some_and(|n| n.state() != NodeState::Down)
     }
 
-    /// Whether each node has the network for itself, so that nothing of it is allocated.
+    /// Whether the network is local to each node, so that the managers allocate no addresses in it.
     pub fn is_node_local(&self, network_id: &str) -> bool {
         let network = self.networks.get(network_id);
         predefined_name(network_id).is_some() || network.is_some_and(|network| network.spec.is_node_local())
@@ -137,7 +138,7 @@ impl ClusterState {
     }
 }
 
-/// The networks a service asks for: the template's, else those of the old place in the service's spec.
+/// The networks of a service: those in its task template, or else those in the older field of the service's spec.
 pub fn networks_of(spec: &ServiceSpec) -> &[NetworkAttachmentConfig] {
     if spec.task.networks.is_empty() {
         &spec.networks
@@ -146,7 +147,7 @@ pub fn networks_of(spec: &ServiceSpec) -> &[NetworkAttachmentConfig] {
     }
 }
 
-/// Replicas asked for; 1 where the spec says nothing.
+/// The number of replicas: 1 if the spec gives none, and 0 for global services and jobs.
 pub fn replicas_of(spec: &ServiceSpec) -> u64 {
     match &spec.mode {
         Some(ServiceMode::Replicated(mode)) => mode.replicas.unwrap_or(1),
@@ -155,7 +156,7 @@ pub fn replicas_of(spec: &ServiceSpec) -> u64 {
     }
 }
 
-/// The mode's name, as filters have it.
+/// The name of the service's mode, as filters spell it.
 pub fn mode_of(spec: &ServiceSpec) -> &'static str {
     match &spec.mode {
         Some(ServiceMode::Replicated(_)) | None => "replicated",
@@ -165,7 +166,7 @@ pub fn mode_of(spec: &ServiceSpec) -> &'static str {
     }
 }
 
-/// Whether the service's tasks run to their end.
+/// Whether the service's tasks run to completion.
 pub fn is_job(spec: &ServiceSpec) -> bool {
     matches!(
         spec.mode,
@@ -173,7 +174,7 @@ pub fn is_job(spec: &ServiceSpec) -> bool {
     )
 }
 
-/// Whether the service's virtual addresses are wanted (the default) rather than its tasks' own (`dnsrr`).
+/// Whether the service's name leads to a virtual IP (the default) rather than to its tasks (`dnsrr`).
 pub fn is_vip_mode(endpoint: Option<&EndpointSpec>) -> bool {
     endpoint.is_none_or(|e| e.mode() == EndpointMode::Vip)
 }
@@ -183,21 +184,21 @@ pub fn uses_ingress(ports: &[PortConfig]) -> bool {
     ports.iter().any(|p| p.publish_mode() == PublishMode::Ingress)
 }
 
-/// What users call the node: its host's name, or its id before it told one.
+/// The node's name for users: its host name, or its id until the node has reported a host name.
 pub fn node_name(node: &Node) -> &str {
     let name = node.description.as_ref().map_or("", |d| d.hostname.as_str());
     if name.is_empty() { &node.id } else { name }
 }
 
-/// The container's name, as Swarm makes it: with the node's id where there is no slot (swarmkit api/naming/naming.go).
-/// The first task of a replicated job has slot 0 and reads so, too.
+/// The container's name, as Swarm makes it (swarmkit api/naming/naming.go). The node's id stands in for slot 0, which tasks of global
+/// services and the first task of a replicated job have.
 pub fn task_name(task: &Task) -> String {
     let slot = task.slot.to_string();
     let place = if task.slot == 0 { &task.node_id } else { &slot };
     format!("{}.{place}.{}", task.service.name, task.id)
 }
 
-/// Where a task of its service stands: successors take the same place.
+/// The position of a task within its service. A task's replacement takes the same place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place<'a> {
     Slot(u64),
@@ -213,23 +214,22 @@ pub fn place_of(task: &Task) -> Place<'_> {
     }
 }
 
-/// Whether the managers still want the task: desired state up to RUNNING, or COMPLETE, which is what tasks of jobs are
-/// wanted to reach.
+/// Whether the managers still want the task: its desired state is at most RUNNING, or COMPLETE for the task of a job.
 pub fn is_wanted(task: &Task) -> bool {
     task.desired_state <= TaskState::Complete as i32
 }
 
-/// Whether a node was told of the task. One that is made for a node names it before.
+/// Whether the task was assigned to its node. A node id alone does not show this: tasks of global services have one from the start.
 pub fn is_assigned(task: &Task) -> bool {
     !task.node_id.is_empty() && task.status.state >= TaskState::Assigned as i32
 }
 
-/// Whether the task is one of a job and did what it was made for.
+/// Whether the task belongs to a job and has completed successfully.
 pub fn is_completed(task: &Task) -> bool {
     task.job_iteration.is_some() && task.status.state == TaskState::Complete as i32
 }
 
-/// Whether another task in its place would be one too many.
+/// Whether the task occupies its place, so that no other task may be created there.
 pub fn takes_place(task: &Task) -> bool {
     is_wanted(task) && !is_completed(task)
 }
@@ -244,7 +244,8 @@ pub fn is_evicted(task: &Task) -> bool {
     task.evicted_from != 0
 }
 
-/// What the task's node made of it. The status of a task that was rejected by the constraint enforcer says REJECTED at once.
+/// The task's state on its node. This differs from its status after an eviction: the status says REJECTED at once, while the task may still
+/// run.
 pub fn observed(task: &Task) -> i32 {
     if is_evicted(task) {
         task.evicted_from
@@ -253,18 +254,18 @@ pub fn observed(task: &Task) -> i32 {
     }
 }
 
-/// Whether the task keeps its addresses: until it has ended, or is given up before it was assigned, or is deleted.
+/// Whether the task still holds its addresses. It loses them when it ends, or when it becomes unwanted before being assigned.
 pub fn holds_addresses(task: &Task) -> bool {
     !has_ended(task) && (is_wanted(task) || is_assigned(task))
 }
 
-/// Whether the task is in the tables, and if so whether it drains. Only tasks that run are, on nodes that are not down.
-/// One that was no longer wanted before it ran never enters them.
+/// Whether the task is in the tables of DNS, virtual IPs and published ports. `None`: it is not; `Some(true)`: it is there but drains. The
+/// tables hold only running tasks on nodes that are not down. A task that became unwanted before it ran never enters them.
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
     let runs = observed(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
     let draining = !is_wanted(task) || is_evicted(task);
     let shown = runs && (!draining || task.withdrawn_at != 0);
-    // An unhealthy task is on its way to its end, too.
+    // An unhealthy task drains too, because it is about to be stopped.
     shown.then_some(draining || task.status.unhealthy)
 }
 

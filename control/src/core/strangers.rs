@@ -1,9 +1,8 @@
 //! Limits connections to the managers' port that have shown no node certificate yet: from one address, and in total. Which
 //! connection is closed to make room: `share/src/core/table.rs`. How fast nodes can join: `core/joins.rs`.
 //!
-//! A new connection is always let in, and an old one gives way. So idle connections keep nobody out: a node needs its
-//! place only for the moment that its handshake takes. Addresses of the swarm's own nodes have places of their own, which
-//! no other address can take.
+//! A new connection is always let in, and an old one is closed if necessary. Idle connections therefore keep nobody out, because a node
+//! needs its place only during the handshake. Addresses of the swarm's nodes have separate places, which no other address can take.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,14 +13,14 @@ use skep_share::{Limits, Table};
 
 use super::state::ClusterState;
 
-/// For the addresses of nodes, and once more for all other addresses.
+/// These limits apply twice: once to the addresses of nodes, and once to all other addresses.
 const LIMITS: Limits = Limits {
     in_all: 256,
     of_one: 64,
     grace: Duration::ZERO,
 };
 
-/// Where the nodes of the swarm may call from, as far as the state tells.
+/// The addresses that the swarm's nodes may connect from, according to the state.
 pub fn node_sources(state: &ClusterState) -> BTreeSet<Source> {
     let addresses = state.nodes.values().flat_map(|node| {
         let manager = node.manager_address.parse::<SocketAddr>().ok();
@@ -31,14 +30,14 @@ pub fn node_sources(state: &ClusterState) -> BTreeSet<Source> {
     addresses.flatten().map(Source::from).collect()
 }
 
-/// The connections. `T` is what their owner closes one by.
+/// The connections without a certificate. `T` is the handle with which the caller closes a connection.
 #[derive(Debug)]
 pub struct Strangers<T> {
     of_nodes: Table<T>,
     of_others: Table<T>,
 }
 
-/// Names one connection.
+/// Identifies one connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Number {
     is_node: bool,
@@ -55,20 +54,20 @@ impl<T> Default for Strangers<T> {
 }
 
 impl<T> Strangers<T> {
-    /// Takes in a new connection: its number, and the connection that must be closed for it. That is the new one itself if
-    /// all the others are about to join. `is_node`: a node of the swarm has this address.
+    /// Adds a new connection. Returns its number, and the connection that must be closed to make room, if any. If all others are joining,
+    /// the new connection itself is closed. `is_node`: a node of the swarm has this address.
     pub fn enter(&mut self, source: Source, is_node: bool, connection: T) -> (Number, Option<T>) {
-        // Without a grace, only the order of the connections counts.
+        // With no grace period, the time does not matter: only the order of the connections counts.
         let (place, closed) = self.table(is_node).enter(source, Duration::ZERO, connection);
         (Number { is_node, place }, closed)
     }
 
-    /// The connection showed a valid join token, so it does not have to make room.
+    /// Marks a connection that showed a valid join token. It is no longer closed to make room.
     pub fn joins(&mut self, number: Number) {
         self.table(number.is_node).pin(number.place);
     }
 
-    /// The connection has ended, or has shown a node certificate.
+    /// Removes a connection that has ended or has shown a node certificate.
     pub fn leave(&mut self, number: Number) {
         self.table(number.is_node).leave(number.place);
     }

@@ -1,11 +1,11 @@
 //! Templates in services, secrets and configs, and which values they can use, such as `{{.Node.Hostname}}`. Where a service
 //! may have them: `template/spec.rs`. Functions are in `template/functions.rs`, limits in `template/run.rs`.
 //!
-//! They are Go's (text/template), as far as Swarm's users need them: fields, variables, pipelines, `if`, `with`, `range`
-//! and the functions that Swarm has. `define`, `template` and `block` are refused.
+//! The syntax is the part of Go's text/template that Swarm's users need: fields, variables, pipelines, `if`, `with`, `range` and Swarm's
+//! functions. `define`, `template` and `block` are refused.
 //!
-//! In reading order: [`lex`] cuts a text into pieces, [`parse`] makes a tree of them, [`run`] walks it. Texts of errors are
-//! Go's, since users look them up.
+//! In reading order: [`lex`] splits a text into tokens, [`parse`] builds a tree, and [`run`] evaluates the tree. Error texts are the same
+//! as Go's, because users search for them.
 
 mod functions;
 mod lex;
@@ -17,7 +17,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-/// What a template can be asked for (swarmkit template/context.go `Context`).
+/// The values that a template can use (swarmkit template/context.go `Context`).
 #[derive(Clone, Debug, Default)]
 pub struct TemplateValues<'a> {
     pub service_id: &'a str,
@@ -32,7 +32,7 @@ pub struct TemplateValues<'a> {
     pub task_slot: String,
 }
 
-/// What secrets and configs can call besides (swarmkit template/context.go `PayloadContext`).
+/// The extra functions for templates in secrets and configs (swarmkit template/context.go `PayloadContext`).
 pub trait PayloadFunctions {
     /// Data of the task's secret with that target.
     fn secret(&self, target: &str) -> Result<String, String>;
@@ -42,7 +42,7 @@ pub trait PayloadFunctions {
     fn env(&self, name: &str) -> String;
 }
 
-/// Why a template has no value.
+/// Why a template cannot be expanded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("template: expansion:{place}{reason}")]
 pub struct TemplateError {
@@ -62,10 +62,10 @@ enum Value {
     Struct(&'static str, Vec<(&'static str, Value)>),
 }
 
-/// `text` as a template, expanded. Only secrets and configs have `functions`.
+/// Expands `text` as a template. Only secrets and configs have `functions`.
 ///
 /// # Errors
-/// [`TemplateError`] for what is no template, and for what it asks for and does not get.
+/// [`TemplateError`] if the syntax is invalid, or if the template uses a value that is not available.
 pub fn expand(
     text: &str,
     values: &TemplateValues,
@@ -131,7 +131,7 @@ fn root(values: &TemplateValues, is_payload: bool) -> Value {
 }
 
 impl Value {
-    /// Go's name of its type.
+    /// Go's name for the value's type.
     fn type_name(&self) -> &'static str {
         match self {
             Value::Text(_) => "string",
@@ -142,7 +142,7 @@ impl Value {
         }
     }
 
-    /// Bytes of text in it.
+    /// The number of bytes of text in the value.
     fn size(&self) -> usize {
         match self {
             Value::Text(text) => text.len(),
@@ -151,7 +151,7 @@ impl Value {
         }
     }
 
-    /// What is not Go's zero value, nor empty.
+    /// Whether the value counts as true: it is neither empty nor Go's zero value.
     fn is_true(&self) -> bool {
         match self {
             Value::Text(text) => !text.is_empty(),
@@ -162,7 +162,7 @@ impl Value {
         }
     }
 
-    /// As Go's `fmt` prints it by `%v`.
+    /// Formats the value as Go's `%v` does.
     fn print(&self) -> String {
         match self {
             Value::Text(text) => text.clone(),

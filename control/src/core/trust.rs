@@ -1,35 +1,35 @@
 //! Decides which nodes may call the managers, and for what, and whom nodes accept as a manager. Returns the errors "the node
 //! was removed from the swarm" and "the node's certificate ended on ...". The list of methods: `control/build.rs`.
 //!
-//! The replicated state decides, not the certificate. A certificate only proves which node calls, and still exists after
-//! the node was demoted or removed. But a manager that is new or was away has an old state, which may not know the leader
-//! yet, and it needs the leader to get a newer one. So every certificate names the state that it was made from
-//! ([`Subject::since`]). A manager believes a manager that it does not know only if its own state is older than that.
+//! The replicated state decides, not the certificate. A certificate only proves which node is calling, and it still exists after the node
+//! was demoted or removed. There is one exception. A manager that is new or was offline has an old state, which may not contain the leader,
+//! and only the leader can bring it up to date. Every certificate therefore names the state in which it was issued ([`Subject::since`]). A
+//! manager trusts an unknown manager only if that certificate is newer than its own state.
 //!
-//! The expiry of a certificate matters only in two cases, so that a single wrong clock cannot cut nodes off. It counts where
-//! the state cannot decide, and for certificates that the node has replaced since: a stolen copy of an old disk is useless
-//! once its certificate has expired. The last certificate of a node is valid for as long as the node is in the state. Whoever
-//! has its key could renew it anyway, and a swarm that was off for a year comes back by itself. The price: whoever finds a
-//! disk that was thrown away can use the swarm until somebody runs `docker node rm` for that node.
+//! Expiry matters in only two cases, so that one wrong clock cannot cut nodes off. It matters when the state is too old to decide, and for
+//! certificates that the node has since replaced: a stolen copy of an old disk is useless once its certificate has expired. A node's latest
+//! certificate stays valid while the node is in the state. Whoever has its key could renew it anyway, and a swarm that was off for a year
+//! comes back by itself. The price is that anybody who finds a discarded disk can use the swarm until somebody runs `docker node rm` for
+//! that node.
 
 use super::state::ClusterState;
 use crate::ca::names::{CertNames, Subject};
 use crate::model::*;
 
-/// Whom a method serves.
+/// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
     /// Everybody, also without a certificate.
     Anyone,
-    /// Nodes, also such as said that they leave.
+    /// All nodes, including those that have announced that they are leaving.
     Leaver,
     Node,
     Manager,
-    /// Managers, also such as the one asked is too far behind to know.
+    /// Managers, including those that the called manager's state is too old to know.
     Member,
 }
 
-/// Why a caller is not served, or an answer not believed.
+/// Why a caller is refused, or an answer is not trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error("the node was removed from the swarm: `docker swarm leave --force` there, then join again")]
@@ -50,23 +50,23 @@ pub enum Denied {
     Replaced(i64),
 }
 
-/// Unix seconds for people.
+/// Formats Unix seconds for users.
 fn date(unix_s: i64) -> String {
     jiff::Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
 }
 
-/// What a manager judges a caller by.
+/// What a manager knows when it judges a caller.
 pub struct View<'a> {
     pub state: &'a ClusterState,
-    /// What this node was told when it became a manager: counts until its own state is newer.
+    /// The managers that this node was told about when it became a manager. This list counts until the node's own state is newer.
     pub told: &'a Roster,
-    /// Whether the caller is in the Raft membership, as far as it is known here.
+    /// Whether the caller is a Raft member, as far as this manager knows.
     pub is_member: bool,
     /// Unix seconds.
     pub now: i64,
 }
 
-/// The moment that a state belongs to.
+/// The generation and Raft index of a state.
 pub fn moment(state: &ClusterState) -> Moment {
     Moment {
         generation: state.cluster.as_ref().map_or(0, |cluster| cluster.generation),
@@ -74,7 +74,7 @@ pub fn moment(state: &ClusterState) -> Moment {
     }
 }
 
-/// The managers by the state. One that is being demoted is among them until it is out of Raft: it may lead.
+/// The managers according to the state. A manager that is being demoted stays listed until it has left Raft, because it may still lead.
 pub fn manager_ids(state: &ClusterState) -> Vec<ManagerId> {
     let managers = state.nodes.values().filter(|n| n.raft_id != 0 && !n.has_left);
     managers
@@ -93,8 +93,8 @@ pub fn roster(state: &ClusterState) -> Roster {
 }
 
 impl Roster {
-    /// Whether to take the holder of a certificate for a manager. One that became a manager after this roster is believed
-    /// while its certificate lasts. `now` in Unix seconds.
+    /// Whether the holder of a certificate counts as a manager. A node that became a manager after this roster was made is trusted until
+    /// its certificate expires. `now` is in Unix seconds.
     pub fn takes(&self, names: &CertNames, now: i64) -> Result<(), Denied> {
         let subject = &names.subject;
         let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
@@ -117,7 +117,7 @@ fn lasts(names: &CertNames, now: i64) -> Result<(), Denied> {
 }
 
 impl View<'_> {
-    /// Whether a method serves the holder of a certificate of this swarm.
+    /// Whether the holder of a certificate of this swarm may call a method with this `access`.
     pub fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
         let is_news = names.subject.since > moment(self.state);
         let node = self.state.nodes.get(&names.subject.node_id);
@@ -137,7 +137,7 @@ impl View<'_> {
         }
     }
 
-    /// The most that the holder of a certificate is served; `None` if nothing, since it is out of the swarm.
+    /// The highest access that the holder of a certificate has; `None` if the holder is no longer in the swarm.
     pub fn level(&self, names: &CertNames) -> Option<Access> {
         let levels = [Access::Member, Access::Node, Access::Leaver];
         let served = levels.into_iter().find(|level| self.admit(names, *level).is_ok());
@@ -145,7 +145,7 @@ impl View<'_> {
         served.or_else(|| is_early().then_some(Access::Anyone))
     }
 
-    /// One that is to be a worker, or that leaves, is a manager for as long as it is in Raft.
+    /// A manager that is being demoted or is leaving still counts as a manager while it is in Raft.
     fn is_manager(&self, node: &Node, subject: &Subject) -> bool {
         let stays = node.spec.role() == Role::Manager && !node.has_left;
         subject.raft_id != 0 && node.raft_id == subject.raft_id && (stays || self.is_member)
@@ -158,7 +158,7 @@ impl View<'_> {
         is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
     }
 
-    /// Whether a certificate is the last one that its node was given, as far as it is known here, or has not ended.
+    /// Accepts the node's latest known certificate, a certificate newer than this state, and any other that has not expired.
     fn counts(&self, node: &Node, names: &CertNames) -> Result<(), Denied> {
         let is_last = names.key == node.key || names.key == node.former_key;
         if !is_last && self.is_of_lost_host(node, &names.subject) {

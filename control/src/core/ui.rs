@@ -1,24 +1,24 @@
-//! The settings of the live page (`skep ui on`): labels of the swarm, and a secret with the page's certificate and key. Where it listens
-//! unless it is told otherwise.
+//! The settings of the live page (`skep ui on`): labels of the swarm, a secret with the page's certificate and key, and the default address
+//! to listen on.
 //!
-//! All managers have the same key. It also signs the links that `skep ui` prints, so none is valid any more once it is removed.
+//! All managers share the key. The key also signs the links that `skep ui` prints, so removing it invalidates all links.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::state::ClusterState;
 use crate::model::Payload;
 
-/// Label of the swarm: the address and port that each manager serves the page on. Without it, none does.
+/// Label of the swarm: the address and port on which each manager serves the page. Without this label, the page is off.
 pub const LISTEN: &str = "skep.ui.listen";
-/// Label of the swarm: links may be made that allow changes.
+/// Label of the swarm: `skep ui` may create links that allow changes.
 pub const CHANGES: &str = "skep.ui.changes";
-/// Label of the secret.
+/// Label of the secret with the page's certificate and key.
 pub const CERTIFICATE: &str = "skep.ui.certificate";
-/// Name of the secret.
+/// The name of the secret with the page's certificate and key.
 pub const SECRET: &str = "skep-ui";
 const PORT: u16 = 2378;
 
-/// Of a page that is on.
+/// The settings of the live page while it is on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub listen: SocketAddr,
@@ -27,10 +27,10 @@ pub struct Settings {
     pub pem: String,
 }
 
-/// `None`: it is off.
+/// `None`: the page is off.
 ///
 /// # Errors
-/// What keeps it from working.
+/// The page is on but cannot work. The error says why.
 pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
     let Some(cluster) = &state.cluster else {
         return Ok(None);
@@ -48,7 +48,7 @@ pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
     }))
 }
 
-/// The secret, if it is there.
+/// The secret with the page's certificate and key, if it exists.
 pub fn certificate(state: &ClusterState) -> Option<&Payload> {
     let mut secrets = state.secrets.values();
     let found = secrets.find(|secret| secret.spec.labels.contains_key(CERTIFICATE));
@@ -58,7 +58,7 @@ pub fn certificate(state: &ClusterState) -> Option<&Payload> {
 /// Reads `ADDRESS` or `ADDRESS:PORT`; empty: the loopback address.
 ///
 /// # Errors
-/// If it is neither.
+/// The text has neither form, or its port is 0.
 pub fn listen(text: &str) -> Result<SocketAddr, String> {
     if text.is_empty() {
         return Ok((Ipv4Addr::LOCALHOST, PORT).into());

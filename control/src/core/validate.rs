@@ -1,8 +1,7 @@
-//! Checks the options of a service: its name (also that of a network), the smallest CPU and memory, ports, restart,
-//! update and mode ("invalid memory value ..."). Also writes warnings for options without effect. Image, mounts and
-//! health check: `core/validate/container.rs`.
+//! Checks the options of a service: name, minimum CPU and memory, ports, restart, update and mode ("invalid memory value ..."). Also checks
+//! names of networks, and warns of options that have no effect. Image, mounts and health check: `core/validate/container.rs`.
 //!
-//! These checks need no state. The texts of errors are swarmkit's (manager/controlapi) where it has one.
+//! These checks need no state. Error texts are the same as swarmkit's (manager/controlapi), where swarmkit has the same check.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,9 +11,9 @@ use crate::model::*;
 
 mod container;
 
-/// Smallest share of a CPU that can be asked for, in nanoseconds of a second.
+/// The smallest CPU limit or reservation, in billionths of a CPU.
 const MIN_NANO_CPUS: i64 = 1_000_000;
-/// Smallest memory that can be asked for, in bytes.
+/// The smallest memory limit or reservation, in bytes.
 const MIN_MEMORY: i64 = 4 * 1024 * 1024;
 const MAX_NAME: usize = 63;
 
@@ -158,7 +157,7 @@ fn placement(placement: &Placement) -> Result<(), Refused> {
     Ok(())
 }
 
-/// What is taken as Swarm takes it and has no effect, in words for the user.
+/// Warnings for options that are accepted, as in Swarm, but have no effect.
 pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     let placement = spec.task.placement.as_ref();
     let spread = placement
@@ -178,7 +177,7 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     preferences.chain(servers).chain(cron::warnings(spec)).collect()
 }
 
-/// swarmkit manager/controlapi/service.go `validateUpdate`; its texts name the update of a rollback, too.
+/// Follows swarmkit manager/controlapi/service.go `validateUpdate`, whose errors say "update" for rollback settings too.
 fn update(config: &UpdateConfig) -> Result<(), Refused> {
     if config.delay < 0 {
         return Err(invalid("TaskSpec: update-delay cannot be negative"));

@@ -1,7 +1,7 @@
-//! The DNS zones that all nodes answer for clients outside of the swarm (`skep dns zone`): checks their names, and selects what nodes are
-//! told of the services. The addresses of a name: `agent/src/core/zones.rs`; the answers: `dns/src/core/authority.rs`.
+//! The DNS zones that all nodes answer for clients outside of the swarm (`skep dns zone`). Checks the zones' names, and selects what nodes
+//! are told about services. The addresses of a name: `agent/src/core/zones.rs`; the answers: `dns/src/core/authority.rs`.
 //!
-//! The zones are a label of the swarm. Without one, no node is told anything.
+//! A label of the swarm lists the zones. While there is no zone, nodes get none of these items.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,26 +16,26 @@ use crate::model::*;
 
 /// Label of the swarm: the names of its zones, with commas between them.
 pub const LABEL: &str = "skep.dns.zones";
-/// Label of a node: the addresses by which clients reach it, where these are not those of the data path.
+/// Label of a node: the addresses at which clients reach the node, if they differ from its data path address.
 pub const ADDRESS_LABEL: &str = "skep.dns.address";
 /// Ports of DNS, and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
 const MOST: usize = 8;
 const STACK: &str = "com.docker.stack.namespace";
 
-/// What a node says of its ports of DNS.
+/// A node's report on its DNS ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answering {
-    /// Where it answers for the zones now.
+    /// The addresses on which the node now answers for the zones.
     pub addresses: Vec<IpAddr>,
-    /// Why it cannot answer somewhere, such as "port 53/udp of 192.0.2.1 is taken by dnsmasq (pid 812)".
+    /// Why the node cannot answer on other addresses, such as "port 53/udp of 192.0.2.1 is taken by dnsmasq (pid 812)".
     pub obstacles: Vec<String>,
 }
 
-/// The name of a zone: in lower case, without a dot at its end.
+/// Parses the name of a zone. The result is in lower case and has no trailing dot.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The name is invalid.
 pub fn parse(text: &str) -> Result<String, String> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     let is_label = |label: &str| {
@@ -54,24 +54,24 @@ pub fn parse(text: &str) -> Result<String, String> {
             "'{text}' has one word only, and so would take a whole top-level domain: use swarm.{name}"
         ));
     }
-    // Names of services have to fit in front of it.
+    // Leave room for the names of services in front of the zone's name.
     if name.len() > 180 {
         return Err(format!("'{text}' is longer than 180 characters"));
     }
     Ok(name)
 }
 
-/// The swarm's zones. What is no name of a zone is left out: somebody else wrote the label.
+/// The swarm's zones. Invalid names are skipped: they can occur if somebody edited the label by hand.
 pub fn zones(state: &ClusterState) -> BTreeSet<String> {
     let labels = swarm_labels(state);
     let text = labels.get(LABEL).map_or("", String::as_str);
     text.split(',').filter_map(|name| parse(name).ok()).collect()
 }
 
-/// The label with one more zone.
+/// The value of [`LABEL`] with one more zone.
 ///
 /// # Errors
-/// The name is wrong, it is there already, or there are too many.
+/// The name is invalid, the zone already exists, or there are too many zones.
 pub fn with(zones: &BTreeSet<String>, text: &str) -> Result<String, String> {
     let name = parse(text)?;
     if zones.contains(&name) {
@@ -84,7 +84,7 @@ pub fn with(zones: &BTreeSet<String>, text: &str) -> Result<String, String> {
     Ok(names.collect::<Vec<_>>().join(","))
 }
 
-/// The label without one of its zones; `None`: it was the last one.
+/// The value of [`LABEL`] without this zone; `None` if no zone is left.
 ///
 /// # Errors
 /// There is no such zone.
@@ -98,7 +98,7 @@ pub fn without(zones: &BTreeSet<String>, text: &str) -> Result<Option<String>, S
     Ok(Some(left).filter(|left| !left.is_empty()))
 }
 
-/// Why there can be no zone beside the swarm's services.
+/// Why no zone can be added: a service already publishes a DNS port.
 pub fn rival(state: &ClusterState) -> Option<String> {
     let mut services = state.services.values();
     services.find_map(|service| {
@@ -109,7 +109,7 @@ pub fn rival(state: &ClusterState) -> Option<String> {
     })
 }
 
-/// Why there can be no such service beside the swarm's zones.
+/// Why this service is refused: it would publish a DNS port that the swarm's zones use.
 pub fn refusal(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
     let port = taken(spec)?;
     let zones = zones(state).into_iter().collect::<Vec<_>>();
@@ -121,7 +121,7 @@ pub fn refusal(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
 
 const APART: &str = "Give the service an ingress address of its own (label skep.ingress.address)";
 
-/// The port of DNS that a service wants where nodes answer for zones, if it does.
+/// The DNS port that a service would publish on the addresses where nodes answer for zones, if any.
 fn taken(spec: &ServiceSpec) -> Option<u32> {
     let is_apart = address_of(spec).is_ok_and(|address| address.is_some());
     let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
@@ -132,7 +132,7 @@ fn taken(spec: &ServiceSpec) -> Option<u32> {
         .find(|port| PORTS.contains(port))
 }
 
-/// What a node's label says; what is no address is left out.
+/// The addresses in a node's [`ADDRESS_LABEL`]. Invalid addresses are skipped.
 pub fn client_addresses(labels: &Labels) -> Vec<Address> {
     let text = labels.get(ADDRESS_LABEL).map_or("", String::as_str);
     let addresses = text
@@ -186,7 +186,7 @@ fn nodes(state: &ClusterState) -> BTreeMap<&str, Vec<u32>> {
         .collect()
 }
 
-/// The service's own name; for one of a stack also `SERVICE.STACK`, because many programs take no name with an underscore.
+/// The service's DNS names: its own name, and in a stack also `SERVICE.STACK`, because many programs refuse names with an underscore.
 fn names(spec: &ServiceSpec) -> Vec<String> {
     let stack = spec.labels.get(STACK);
     let short = stack.and_then(|stack| {
@@ -196,8 +196,8 @@ fn names(spec: &ServiceSpec) -> Vec<String> {
     std::iter::once(spec.name.clone()).chain(short).collect()
 }
 
-/// Labels that say which hosts the gateway answers for, and on the gateway its settings. Middlewares are left out: they may hold
-/// passwords, and change no name.
+/// The labels that decide which hosts the gateway answers for: a service's routes, or the gateway's settings. Middlewares are left out,
+/// because they may hold passwords and affect no name.
 fn routes(state: &ClusterState, spec: &ServiceSpec, is_strict: bool) -> Labels {
     let is_read = |key: &str| {
         let key = key.to_ascii_lowercase();
