@@ -1,7 +1,7 @@
 //! What the Docker API asks its node to do: init, join, leave and unlock a swarm, and get addresses for plain containers. This is
 //! only the interface, with the fields of each request. `agent/src/daemon.rs` implements it.
 //!
-//! So the API itself touches no network driver, kernel or file.
+//! With this interface, the API itself needs no access to the network driver, the kernel or files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //! its address from the swarm ("Could not attach to network ..."). `docker restart` only stops a task's container, because the
 //! swarm starts another.
 //!
-//! The Engine answers these requests, or another node's if the container is a task's there (`visits.rs`). Answers name the swarm's
-//! networks in place of their twins.
+//! The Engine answers these requests. If the container belongs to a task on another node, that node's Engine answers (`visits.rs`).
+//! Answers name the swarm's networks in place of their twins.
 
 mod is_task;
 

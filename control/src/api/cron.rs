@@ -1,5 +1,5 @@
-//! `/skep/cron`: lists services with a schedule and what became of their runs, starts a run by hand, and has the swarm read the labels of
-//! swarm-cronjob, for `skep cron`. What labels mean: `core/cron.rs`. What is refused: `core/apply/cron.rs`.
+//! `/skep/cron`, for `skep cron`: lists services with a schedule and the results of their runs, starts a run by hand, and switches
+//! the labels of swarm-cronjob on or off. What labels mean: `core/cron.rs`. What is refused: `core/apply/cron.rs`.
 
 use hyper::body::Incoming;
 use serde::Deserialize;

@@ -1,5 +1,6 @@
-//! `/skep/dns/zones`: lists, adds and removes the DNS zones that all nodes answer for, for `skep dns zone`. Before the first one is added,
-//! each node is asked whether its port 53 is free, and nothing changes if one is not. What a zone may be called: `core/zones.rs`.
+//! `/skep/dns/zones`, for `skep dns zone`: lists, adds and removes the DNS zones that all nodes answer for. Before the first zone
+//! is added, each node is asked whether its port 53 is free. If the port is taken on any node, nothing changes. Valid names of
+//! zones: `core/zones.rs`.
 
 use std::time::Duration;
 

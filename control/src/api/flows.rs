@@ -1,5 +1,5 @@
-//! `GET /skep/flow`: who talks to whom on this node, one [`Flow`] as JSON on each line. `GET /skep/flows`: the same of all nodes. Decides
-//! when a node that does not answer is asked again, and how a reader is noticed that has gone without a word.
+//! `GET /skep/flow`: who talks to whom on this node, one [`Flow`] as JSON on each line. `GET /skep/flows`: the flows of all nodes.
+//! Decides when a node that does not answer is asked again, and how a reader that has silently gone away is noticed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

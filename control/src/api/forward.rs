@@ -1,5 +1,5 @@
-//! `GET /skep/forward/REFERENCE?port=80`: joins the client's connection with a port of a task, on whatever node that runs, for `skep
-//! forward`. Which task is meant: `api/core/visit.rs`. How the port is reached: `NodeDaemon::dial`.
+//! `GET /skep/forward/REFERENCE?port=80`, for `skep forward`: connects the client to a port of a task on any node. Which task is
+//! meant: `api/core/visit.rs`. How the port is reached: `NodeDaemon::dial`.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! `/skep/gateway`: what `skep gateway ls` and `skep gateway test` read, whether the gateway is on or not: services with labels
-//! for it, and their tasks. What the labels mean, the command finds out by itself.
+//! `/skep/gateway`, for `skep gateway ls` and `skep gateway test`: the services with labels for the gateway, and their tasks. It
+//! also answers while the gateway is off. The command itself interprets the labels.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! `/skep/measures`: what all nodes measure of themselves and their tasks. A manager asks each node, and keeps the answers for a
-//! moment, so that many who look cost no more than one. Decides how long it waits for a node, and how long its connections to the
-//! nodes stay when nobody looks any more.
+//! `/skep/measures`: what all nodes measure of themselves and their tasks. A manager asks each node and caches the answers for a
+//! moment, so that many clients cost no more than one. Decides how long the manager waits for a node, and how long its connections
+//! to the nodes stay open after the last request.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};

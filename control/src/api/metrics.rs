@@ -1,5 +1,5 @@
-//! `POST /skep/metrics`: has all nodes serve metrics, or none, for `skep metrics on` and `off`. What a node says of it (`GET`), and
-//! the metrics themselves: `agent/src/metrics.rs`.
+//! `POST /skep/metrics`, for `skep metrics on` and `off`: switches the metrics of all nodes on or off. A node's own status (`GET`)
+//! and the metrics themselves: `agent/src/metrics.rs`.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

@@ -1,8 +1,8 @@
-//! `docker exec`, `logs`, `cp`, `stop` and the like for containers of tasks on other nodes. Decides on which node a container is,
-//! and sends the request to that node's API, as if the client had asked there. Also asks nodes for what they say of themselves.
+//! `docker exec`, `logs`, `cp`, `stop` and the like for containers of tasks on other nodes. Finds the container's node, and sends
+//! the request to that node's API, as if the client had asked there. Also asks other nodes for their own status pages.
 //!
-//! Containers that are no tasks are found on their own node only: scripts stop or inspect a container of the same name on every
-//! host. What is allowed: `api/core/visit.rs`; what the other node checks: `visits/guest.rs`.
+//! Plain containers are found only on their own node, because scripts stop or inspect a container of the same name on every host.
+//! What is allowed: `api/core/visit.rs`; what the other node checks: `visits/guest.rs`.
 
 mod execs;
 mod guest;

@@ -1,5 +1,6 @@
-//! `docker volume create` and `prune` on this node; the volumes of all nodes: `volumes/everywhere.rs`. Refuses cluster volumes (CSI). `prune` keeps volumes with a name,
-//! even if the Docker Engine is so old that it would remove them. The Engine answers everything else.
+//! `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps volumes with a name, even if the
+//! Docker Engine is so old that it would remove them. The Engine answers everything else. The volumes of all nodes:
+//! `volumes/everywhere.rs`.
 
 pub mod everywhere;
 

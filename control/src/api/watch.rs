@@ -1,9 +1,8 @@
-//! `GET /skep/watch`: tells the live page what the swarm looks like and what changes, as server-sent events. Decides how often it is
-//! looked at, and when a reader that does not read is cut off. What is told:
-//! `api/core/{live,load,traffic}.rs`.
+//! `GET /skep/watch`: sends the live page the swarm's state and its changes, as server-sent events. Decides how often the state is
+//! read, and when a client that does not read is cut off. The content: `api/core/{live,load,traffic}.rs`.
 //!
-//! One task draws the swarm for all readers, and ends with the last of them. A slow reader gets fewer events, each with all that changed
-//! since the one before.
+//! One task builds the picture of the swarm for all readers, and ends when the last reader has gone. A slow reader gets fewer
+//! events, each with all changes since the previous event.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

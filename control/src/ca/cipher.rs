@@ -1,8 +1,8 @@
 //! The cipher for what a manager stores: XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha). The Raft store uses it through
 //! `raft/seal.rs`, the unlock key through `lock.rs`.
 //!
-//! ring does the slow part in assembly, so a debug build is as fast. ring's own nonces are too short to be random, so this
-//! module derives a key for each long one.
+//! ring does the slow part in assembly, so the cipher is fast in a debug build too. ring's nonces are too short to be chosen at
+//! random, so this module derives a key for each long nonce.
 
 use chacha20::{R20, hchacha};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};

@@ -1,7 +1,8 @@
 //! Makes the certificate by which browsers know the managers that serve the live page.
 //!
-//! It signs itself. If the swarm's root signed it, people would tell their browsers to trust that root, and then every manager could pose
-//! as any site. It does not expire, because browsers ask about it anyway, and remember it once they have been told that it is right.
+//! The certificate is self-signed. If the swarm's root signed it, people would tell their browsers to trust that root, and then
+//! every manager could pose as any site. The certificate does not expire, because browsers warn about it anyway, and remember it
+//! once the user has accepted it.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair};
 

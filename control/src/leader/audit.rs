@@ -1,7 +1,7 @@
 //! Compares the managers' states, which must be equal. A manager whose state differs from that of the majority loses its
 //! vote. What that manager does, and how often states are hashed: `raft/audit.rs`.
 //!
-//! It keeps its vote if the others have no quorum without it. With two managers, nobody can say who is right.
+//! Such a manager keeps its vote if the others have no quorum without it. With two managers, nobody can say who is right.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

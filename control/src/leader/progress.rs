@@ -1,7 +1,7 @@
 //! Decides when a task that is to end may be stopped: when every connected node has confirmed that it took the task out
 //! of its tables (virtual IPs, DNS, published ports). The task is then *released*.
 //!
-//! Keeps what each session was sent and has acknowledged. Pure.
+//! Keeps track of what each session was sent and has acknowledged. The code is pure.
 
 use std::collections::{BTreeSet, VecDeque};
 

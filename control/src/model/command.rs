@@ -1,7 +1,7 @@
 //! The changes that managers write to the Raft log, such as `CreateService`, with their fields: a new kind of change begins
 //! here. What they do: `core/apply/`.
 //!
-//! Each brings its ids, times and random seeds with it, because `apply` may read neither a clock nor a random number.
+//! Each change carries its own ids, times and random seeds, because `apply` may read neither a clock nor a random number.
 
 use prost::{Enumeration, Message, Oneof};
 

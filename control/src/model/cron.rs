@@ -1,5 +1,5 @@
-//! What is stored of a service that runs by a schedule: which of its times were decided on, and what became of its last runs. Also
-//! the change that starts a run or ends it. What the labels mean: `core/cron.rs`.
+//! What is stored about a service with a schedule: which scheduled times were decided, and the results of its last runs. Also the
+//! change that starts or ends a run. What the labels mean: `core/cron.rs`.
 
 use prost::{Enumeration, Message};
 

@@ -1,5 +1,5 @@
-//! Who talks to whom, as the eBPF programs of a node see it while somebody watches: `GET /skep/flow` answers one [`Flow`] as JSON on
-//! each line, `GET /skep/flows` those of all nodes.
+//! Who talks to whom, as a node's eBPF programs see it while somebody watches. `GET /skep/flow` answers one [`Flow`] of this node
+//! as JSON on each line. `GET /skep/flows` answers the flows of all nodes.
 //!
 //! Nodes of other versions may lack fields or have more.
 

@@ -1,5 +1,5 @@
-//! What a node measures of itself and of its tasks, as its API answers it (`GET /skep/measure`). Counters begin with the host or
-//! with the container, and only grow: whoever wants rates compares two answers.
+//! What a node measures of itself and of its tasks (`GET /skep/measure`). Counters start when the host or the container starts, and
+//! only grow. A client computes rates by comparing two answers.
 //!
 //! Nodes of other versions may lack fields or have more.
 

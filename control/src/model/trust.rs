@@ -1,5 +1,5 @@
-//! The list of managers that nodes keep, and the moment that such a list or a certificate dates from. Which managers
-//! are accepted because of them: `core/trust.rs`.
+//! The list of managers that nodes keep, and the moment that such a list or a certificate dates from. How these decide which
+//! managers are accepted: `core/trust.rs`.
 
 use prost::Message;
 

@@ -1,5 +1,5 @@
-//! Remembers on the leader which log entry each manager has confirmed last. The leader repeats it to the manager, which
-//! can then notice if its disk was set back. What the manager does then: `admit.rs`.
+//! Remembers on the leader which log entry each manager has confirmed last. The leader sends that entry's id back to the manager,
+//! which can then notice if its disk was set back. What the manager does then: `admit.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -1,6 +1,6 @@
-//! Stops a manager that must not take part in its swarm any more, or whose disk takes no writes, and keeps the reason for users ("the
-//! manager of this node has stopped: ..."). Most reasons are in `admit.rs`, `recall.rs`, `audit.rs` and `machine.rs`; those of a disk are
-//! here.
+//! Stops a manager that must not take part in its swarm any more, or whose disk takes no writes. Keeps the reason for users ("the
+//! manager of this node has stopped: ..."). The reasons that concern the disk are here. Most others are in `admit.rs`, `recall.rs`,
+//! `audit.rs` and `machine.rs`.
 //!
 //! Only the manager stops: the node's containers, DNS and published ports go on, and what the manager had applied
 //! can still be read.

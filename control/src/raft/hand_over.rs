@@ -1,5 +1,5 @@
-//! Makes another manager the leader before the current one stops or is demoted, so that nobody waits for an election.
-//! Decides which manager gets it, and how long each step may take. Writes that come meanwhile wait for the next leader.
+//! Makes another manager the leader before the current leader stops or is demoted, so that nobody waits for an election. Decides
+//! which manager takes over, and how long each step may take. Writes that come meanwhile wait for the next leader.
 //!
 //! See Ongaro's thesis, 3.10.
 

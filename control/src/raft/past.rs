@@ -1,5 +1,5 @@
-//! Remembers the newest log entry that is known to be committed (`reached.json`), and lets this manager vote only for one that
-//! has it. Contains the notice "the disk of this manager was set back". Who is asked for that entry: `recall.rs`.
+//! Remembers the newest log entry that is known to be committed (`reached.json`), and lets this manager vote only for a candidate
+//! that has this entry. Contains the notice "the disk of this manager was set back". Who is asked for the entry: `recall.rs`.
 //!
 //! A restored backup, or a virtual machine that is set back, can leave a manager without entries that it had confirmed. Its
 //! vote could then elect a leader that never had them. So each manager learns the newest committed entry from a file outside

@@ -1,8 +1,8 @@
 //! The leader's sign of life to the other managers. Decides after how long a leader whose disk hangs lets others be elected.
 //! How often it is sent: `group.rs` (`Timing`).
 //!
-//! It has its own thread and connections, so it never waits for data, disks or planning, and a leader that is merely slow keeps
-//! its place. Elections run on the same thread.
+//! Pulses have their own thread and connections, so they never wait for data, disks or planning, and a leader that is merely slow
+//! stays leader. Elections run on the same thread.
 
 use std::collections::BTreeSet;
 use std::io;

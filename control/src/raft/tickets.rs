@@ -1,5 +1,5 @@
-//! Numbers this manager's commands, so that one that is sent again after a lost answer is not applied twice.
-//! The answers that are kept for that: `core/answers.rs`.
+//! Numbers this manager's commands, so that a command that is sent again after a lost answer is not applied twice. The answers that
+//! are kept for this: `core/answers.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

@@ -1,7 +1,7 @@
-//! Asks the other managers for their time: how often, and how long one may take to answer. Which time then counts: `clock.rs`
+//! Asks the other managers for their time: how often, and how long a manager may take to answer. Which time then counts: `clock.rs`
 //! and `core/clock.rs`.
 //!
-//! Because of this, one wrong clock neither ends certificates nor delays tasks, whoever leads.
+//! With the time of the majority, a single wrong clock neither expires certificates nor delays tasks, even if it is the leader's.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Carries a connection between a manager and a node inside a gRPC stream (`docker exec` into a container on another node). Decides
-//! how much of it waits for a slow reader.
+//! how much data is buffered for a slow reader.
 //!
 //! Each direction ends on its own, as with a socket: `echo x | docker exec -i` ends its input first.
 

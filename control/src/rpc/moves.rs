@@ -1,7 +1,7 @@
-//! Where managers are now whose new addresses are not in the Raft membership yet. Connections to those managers go to the new
-//! addresses. How the addresses are learned: `raft/meet.rs`.
+//! Keeps the new addresses of managers that have moved, until the Raft membership has them. Connections to those managers go to the
+//! new addresses. How the addresses are learned: `raft/meet.rs`.
 //!
-//! Nothing of this is stored. Every connection checks the other manager's certificate, so a wrong address does no harm.
+//! These addresses are not stored. Every connection checks the other manager's certificate, so a wrong address does no harm.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,6 +1,6 @@
-//! `docker swarm join`: gets a certificate, starts a manager if the token says so, and undoes everything on an error.
-//! Decides when a new manager may give up; the leader's side: `leader/joins.rs`. The node's addresses: `agent/src/daemon/join.rs`; calls to the
-//! managers: `rpc/join.rs`.
+//! `docker swarm join`: gets a certificate, starts a manager if the token is a manager's, and undoes everything on an error.
+//! Decides when a new manager may give up. The leader's side: `leader/joins.rs`. The node's addresses: `agent/src/daemon/join.rs`.
+//! Calls to the managers: `rpc/join.rs`.
 
 use std::net::SocketAddr;
 use std::path::Path;

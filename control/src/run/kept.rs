@@ -1,7 +1,7 @@
-//! Keeps the data of a manager whose swarm went on without it (`--force-new-cluster` on another one), in the folder
-//! `before-new-cluster-...`. A person can remove it or go on with it.
+//! Keeps the data of a manager whose swarm went on without it (`--force-new-cluster` on another manager), in the folder
+//! `before-new-cluster-...`. An operator can remove the data or go on with it.
 //!
-//! It may be the only copy of changes that were acknowledged.
+//! The folder may have the only copy of changes that were acknowledged.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! The newest of something that many readers follow, each at its own pace, and the event that leads there.
+//! Holds the newest version of a value that many readers follow, each at its own pace, and the event that updates a reader to that
+//! version.
 
 use std::sync::Arc;
 

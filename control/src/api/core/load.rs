@@ -1,6 +1,6 @@
 //! What the live page is told of load: rates from two measurements of each node. How nodes measure: `agent/src/measure/`.
 //!
-//! Figures are as coarse as the page shows them, so that only what can be seen is sent again.
+//! Figures are rounded to what the page shows, so that only visible changes are sent.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What the live page is told of: objects as JSON text by id, and what changed from one set of them to the next.
+//! The objects that the live page is sent, as JSON text by id, and the changes from one set of objects to the next.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What the live page is told of traffic: flows of all nodes, summed by service. How nodes see them: `api/flows.rs`.
+//! The traffic that the live page shows: the flows of all nodes, summed by service. How flows are collected: `api/flows.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Features of Swarm that Skep refuses because it does not have them yet ("... is not supported by Skep yet"). Examples are
 //! plugin services, cluster volumes, credential specs, secret drivers, external certificate authorities and `--ca-cert`.
 //!
-//! If Skep ignored that part of a request, the user would get something else.
+//! Such a request is refused, because ignoring the feature would give the user something other than what was asked for.
 
 use serde::Deserialize;
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! Containers of tasks on other nodes: which one a name such as `web.3` means, and what may be done with it from here. What
-//! `docker events` shows of it.
+//! Containers of tasks on other nodes: which container a name such as `web.3` means, which requests are allowed from this node, and
+//! how `docker events` shows such a request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What `skep volume ls` shows of a volume: where it is, and which services use it there. What `docker events` shows when one is removed
-//! from another node.
+//! What `skep volume ls` shows of a volume: its node, and the services that use it there. Also what `docker events` shows when a
+//! volume is removed from another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

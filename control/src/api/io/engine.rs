@@ -1,5 +1,5 @@
-//! Sends requests of API clients to the node's Docker Engine. Decides how long Skep waits for it ("the Docker Engine of
-//! this node did not answer"), how large an answer may be, and how often it is asked for its version. The agent's own
+//! Sends requests of API clients to the node's Docker Engine. Decides how long Skep waits for the Engine ("the Docker Engine of
+//! this node did not answer"), how large an answer may be, and how often the Engine is asked for its version. The agent's own
 //! calls: `agent/src/io/docker.rs`.
 //!
 //! Each request has its own connection, because hijacked and endless streams would block a pool, and a restart of the

@@ -1,4 +1,4 @@
-//! Remembers on which node each command of `docker exec` was made: the client names only the command's id when it starts it, resizes
+//! Remembers on which node each `docker exec` was created. The client names only the exec's id when it starts the command, resizes
 //! its terminal and asks for its exit code.
 
 use std::collections::VecDeque;

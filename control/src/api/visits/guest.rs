@@ -1,5 +1,6 @@
-//! The side of the node that has the container. A manager's connection serves requests about the one container for which it was
-//! opened, and about commands in it; without a container, it serves what the node says of itself. Each request is shown in this node's `docker events`, too.
+//! The side of the node that has the container. A manager's connection may ask only about the container that it was opened for, and
+//! about commands in that container. A connection without a container may ask only about the node itself. Each request is also
+//! shown in this node's `docker events`.
 
 use hyper::StatusCode;
 

@@ -1,5 +1,5 @@
-//! `/skep/volumes`: the volumes of all nodes, for `skep volume ls`, `inspect` and `rm`. `docker volume` shows those of one node. Each
-//! node's Docker Engine is asked; how long it may take is decided here.
+//! `/skep/volumes`: the volumes of all nodes, for `skep volume ls`, `inspect` and `rm`. `docker volume` shows only the volumes of
+//! one node. Asks each node's Docker Engine, and decides how long a node may take.
 
 use std::sync::Arc;
 use std::time::Duration;

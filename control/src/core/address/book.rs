@@ -1,7 +1,7 @@
-//! Gives containers and services their IP addresses in a network: the next free one, or the one that was asked for. An
-//! address that was freed lately is given out again only if no other is left. The waiting time is in `core/state.rs`.
+//! Gives containers and services their IP addresses in a network: the next free address, or the address that was asked for. A
+//! recently freed address is given out again only if no other is left. The waiting time is in `core/state.rs`.
 //!
-//! It is read from the state for one command.
+//! The address book is built from the state anew for each command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,12 +12,12 @@ use super::{Family, is_host, number, numbered, subnets_of};
 use crate::core::state::*;
 use crate::model::*;
 
-/// Why a wished address cannot be had.
+/// Why a requested address cannot be given out.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unavailable {
-    /// It is in no subnet of the network, or is the network's or broadcast address.
+    /// The address is in no subnet of the network, or is a subnet's network or broadcast address.
     Outside,
-    /// Somebody has it, or may have it unseen.
+    /// The address is in use, or a container on a lost node may still use it.
     InUse,
 }
 
@@ -25,9 +25,9 @@ pub enum Unavailable {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Usage {
     pub subnet: String,
-    /// Addresses that nobody can be given, because they are taken or the subnet's own.
+    /// Addresses that cannot be given out: those in use, and the subnet's network and broadcast addresses.
     pub used: u64,
-    /// Addresses left in the range that they are taken from.
+    /// Free addresses in the subnet's IP range.
     pub free: u64,
 }
 
@@ -35,14 +35,14 @@ pub struct Usage {
 #[derive(Default)]
 struct Places {
     used: BTreeSet<IpAddr>,
-    /// Free for a short while only, and until when that counts.
+    /// Recently freed addresses, each with the time at which its rest ends.
     rested: BTreeMap<IpAddr, Timestamp>,
-    /// Those of them that are still free, the longest rested first.
+    /// The addresses of `rested` that are still free. The address whose rest ends first comes first.
     queue: BTreeSet<(Timestamp, IpAddr)>,
 }
 
 impl Places {
-    /// `false`: somebody has it.
+    /// Returns `false` if the address is in use.
     fn take(&mut self, address: IpAddr) -> bool {
         if let Some(until) = self.rested.get(&address) {
             self.queue.remove(&(*until, address));
@@ -64,7 +64,7 @@ impl Places {
         }
     }
 
-    /// Whether nobody has it, nor had it lately.
+    /// Whether the address is neither in use nor recently freed.
     fn is_fresh(&self, address: &IpAddr) -> bool {
         !self.used.contains(address) && !self.rested.contains_key(address)
     }
@@ -73,7 +73,8 @@ impl Places {
 /// The addresses in use, for one command.
 pub struct AddressBook {
     places: BTreeMap<String, Places>,
-    /// Where the search for fresh addresses goes on: there are none below. Nothing is freed while the book is open.
+    /// For each subnet, where the search for fresh addresses continues. No lower address is fresh, because nothing is freed while
+    /// the book exists.
     cursor: BTreeMap<(String, IpNet), u128>,
 }
 
@@ -107,7 +108,7 @@ impl AddressBook {
                 book.mark(&attachment.network.network_id, address.ip());
             }
         }
-        // Last: who was given an address while it rested has it.
+        // Resting addresses come last: an address that was given out again during its rest is in use.
         for ((network, address), rested) in &state.resting {
             if rested.until <= now || network.is_empty() {
                 continue;
@@ -129,7 +130,7 @@ impl AddressBook {
         self.of(network_id).take(address);
     }
 
-    /// An address of each family that the network has; all of them or none.
+    /// Takes one address of each family that the network has. Takes none if a family has no free address.
     pub fn take(&mut self, network: &Network) -> Option<Vec<Address>> {
         let mut taken = Vec::new();
         for family in Family::ALL {
@@ -147,14 +148,14 @@ impl AddressBook {
         (!taken.is_empty()).then_some(taken)
     }
 
-    /// The lowest fresh address of the subnet whose turn it is, or of the next one that has any; then the one that has rested
-    /// for longest.
+    /// Takes the lowest fresh address of the subnet whose turn it is, or of the next subnet that has a fresh address. If no subnet
+    /// has, takes the address that has rested longest.
     pub fn take_one(&mut self, network: &Network, family: Family) -> Option<Address> {
         let subnets: Vec<(IpNet, IpNet)> = subnets_of(network, family)
             .map(|(config, subnet)| (subnet, config.range.parse().unwrap_or(subnet)))
             .collect();
         let places = self.places.entry(network.id.clone()).or_default();
-        // Every address given out passes the turn on; nothing more has to be remembered.
+        // The subnets take turns. The turn follows from the number of addresses given out, so it need not be stored.
         let turn = match subnets.len() {
             1 => 0,
             _ => {
@@ -199,7 +200,7 @@ impl AddressBook {
             let subnet: IpNet = config.subnet.parse().ok()?;
             let range = config.range.parse().unwrap_or(subnet);
             let within = |net: &IpNet| used.iter().filter(|a| net.contains(*a)).count() as u64;
-            // What no endpoint can have is the subnet's own.
+            // Counts the network and broadcast addresses, which no endpoint can have.
             let own = |net: &IpNet| {
                 let ends = [subnet.network(), subnet.broadcast()];
                 ends.iter()
@@ -218,7 +219,7 @@ impl AddressBook {
         network.ipam.iter().filter_map(of).collect()
     }
 
-    /// The address asked for.
+    /// Takes the address that a user asked for.
     pub fn take_wished(&mut self, network: &Network, address: IpAddr) -> Result<Address, Unavailable> {
         let (_, subnet) = subnets_of(network, Family::of(address))
             .find(|(_, s)| is_host(s, address))
@@ -230,7 +231,7 @@ impl AddressBook {
         }
     }
 
-    /// Whether each of the networks has a place left; takes none.
+    /// Whether each of the networks has a free address. Takes no address.
     pub fn has_room<'a>(&mut self, mut networks: impl Iterator<Item = &'a Network>) -> bool {
         networks.all(|network| {
             let Some(taken) = self.take(network) else {

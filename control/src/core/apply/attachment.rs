@@ -33,7 +33,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer 
     let mut book = AddressBook::new(state, at.now);
     let mut addresses = Vec::new();
     let wishes = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);
-    // Where the node's Engine gives the address, it also hears which one is wished.
+    // On a node-local network, the node's Engine gives out the address and handles `--ip`.
     for (family, wish) in wishes.filter(|_| !network.spec.is_node_local()) {
         if !wish.is_empty() {
             addresses.push(wished(&mut book, &network, family, wish)?);
@@ -83,7 +83,8 @@ fn wished(book: &mut AddressBook, network: &Network, family: Family, text: &str)
     })
 }
 
-/// The container became known, or the place is given back. Removing twice is no error: the node may repeat itself.
+/// Stores the id of the attachment's container, or removes the attachment. Removing twice is no error, because the node may repeat
+/// its request.
 pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer {
     let Some(attachment) = state.attachments.get(&c.id).cloned() else {
         return if c.remove {
@@ -111,7 +112,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer 
     Ok(Applied::default())
 }
 
-/// Removes the record; its address rests.
+/// Removes the attachment, and lets its addresses rest.
 pub fn free(state: &mut ClusterState, attachment: &Attachment, rested: &Rested) {
     state.attachments.remove(&attachment.id);
     for address in &attachment.network.addresses {

@@ -14,7 +14,7 @@ use crate::model::*;
 /// The ingress network's name in every answer of the API.
 const INGRESS: &str = "ingress";
 
-/// Cluster, first node (index 1, Raft id 1 if a manager) and ingress network.
+/// Stores the swarm, its first node (index 1, and Raft id 1 if it is a manager) and the ingress network.
 pub fn init(state: &mut ClusterState, at: At, c: &InitCluster) -> Answer {
     if state.cluster.is_some() {
         return Err(refuse(
@@ -69,7 +69,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateCluster) -> Answer {
     if let Some(spec) = &c.spec {
         cluster.spec = spec.clone();
     }
-    // swarmkit manager/controlapi/cluster.go UpdateCluster: a key while managers are locked, none otherwise.
+    // The swarm has an unlock key only while autolock is on (swarmkit manager/controlapi/cluster.go UpdateCluster).
     let locked = cluster.spec.encryption.auto_lock_managers;
     if !locked {
         cluster.unlock_key = String::new();
@@ -94,7 +94,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateCluster) -> Answer {
     Ok(Applied::default())
 }
 
-/// The new root takes over: tokens name it, and nodes trust it alone.
+/// Replaces the old root certificate: join tokens now name the new root, and nodes trust no other.
 pub fn finish_rotation(state: &mut ClusterState, at: At, c: &FinishRootRotation) -> Answer {
     let Some(cluster) = &mut state.cluster else {
         return Err(refuse(Code::FailedPrecondition, "the swarm is not initialized"));
@@ -117,7 +117,7 @@ pub fn finish_rotation(state: &mut ClusterState, at: At, c: &FinishRootRotation)
     cluster.root_ca_cert = rotation.ca_cert;
     cluster.root_ca_key = rotation.ca_key;
     cluster.root_rotation = None;
-    // They name the old root.
+    // These tokens name the old root.
     cluster.join_tokens.clear();
     cluster.worker_token = c.worker_token.clone();
     cluster.manager_token = c.manager_token.clone();

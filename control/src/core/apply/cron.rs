@@ -1,8 +1,8 @@
-//! Starts a run of a service with a schedule, or ends it, and keeps the history of runs. Returns the errors "it has no schedule" and "a
-//! run goes on". Gives a service its schedule when labels change. When a run is due: `core/plan/orchestrate/cron.rs`.
+//! Starts and ends the runs of a service with a schedule, and keeps the history of runs. Returns the errors "it has no schedule"
+//! and "runs already". Gives a service its schedule when labels change. When a run is due: `core/plan/orchestrate/cron.rs`.
 //!
-//! Each time of a schedule is decided on once, whoever proposes it and however often: a decision on an earlier time than the last
-//! one is refused.
+//! Each scheduled time is decided once, whoever proposes a decision and however often. A decision is refused unless its time is
+//! later than the last decided time.
 
 use std::sync::Arc;
 
@@ -70,7 +70,7 @@ fn begin(cron: &mut CronStatus, job: &mut JobStatus, at: At, c: &RunService) -> 
     Ok(())
 }
 
-/// Only the run that the planner saw ends.
+/// Ends the run of the iteration that the planner saw, if that run is still running.
 fn end(cron: &mut CronStatus, at: At, c: &RunService) {
     let mut runs = cron.runs.iter_mut();
     let run = runs.find(|run| run.state() == RunState::Running && run.iteration == c.iteration);
@@ -81,7 +81,7 @@ fn end(cron: &mut CronStatus, at: At, c: &RunService) {
     }
 }
 
-/// Several times without a run, for the same reason, are one entry.
+/// Records a skipped or missed time. Consecutive times with the same reason share one entry.
 fn leave_out(cron: &mut CronStatus, c: &RunService) {
     let first_tick = if c.first_tick == 0 { c.tick } else { c.first_tick };
     match cron.runs.last_mut() {
@@ -95,7 +95,7 @@ fn leave_out(cron: &mut CronStatus, c: &RunService) {
     }
 }
 
-/// Forgets the oldest runs, but none that goes on.
+/// Forgets the oldest runs, except those that are still running.
 fn trim(cron: &mut CronStatus, kept: u32) {
     let kept = usize::try_from(kept).unwrap_or(usize::MAX);
     let mut surplus = cron.runs.len().saturating_sub(kept);
@@ -109,7 +109,8 @@ fn trim(cron: &mut CronStatus, kept: u32) {
     });
 }
 
-/// Gives the service a schedule, another one, or none, as its labels say. `before`: what they and those of the swarm said until now.
+/// Sets, changes or removes the service's schedule, as its labels say. `before` is the schedule that the labels of the service and
+/// the swarm asked for until now.
 pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, service: &mut Service) {
     let swarm = swarm_labels(state);
     let now = asked(&swarm, &service.spec.labels).filter(|_| state.level() >= LEVEL);
@@ -119,7 +120,7 @@ pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, se
             service.job = service.job.filter(|_| is_job(&service.spec));
         }
         Some(_) if before == now => {}
-        // Times of the new schedule that are past were not meant.
+        // Past times of the new schedule do not count as missed.
         Some(cron) => cron.decided = cron.decided.max(at.now),
         None => {
             service.cron = Some(CronStatus {
@@ -131,7 +132,7 @@ pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, se
     }
 }
 
-/// The same for all services, when labels of the swarm or its level have changed.
+/// Calls [`settle`] for all services, after the swarm's labels or level have changed.
 pub(super) fn settle_all(state: &mut ClusterState, at: At, before: &Labels) {
     for id in state.services.keys().cloned().collect::<Vec<_>>() {
         let Some(known) = state.services.get(&id).cloned() else {
@@ -146,7 +147,7 @@ pub(super) fn settle_all(state: &mut ClusterState, at: At, before: &Labels) {
     }
 }
 
-/// Jobs must not be started by swarm-cronjob and by the swarm.
+/// Refuses `skep cron on` while swarm-cronjob runs, because both would start the same jobs.
 pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), Refused> {
     let is_on = labels.contains_key(ADOPTS) && state.level() >= LEVEL;
     let mut services = state.services.values().filter(|_| is_on);
@@ -159,7 +160,7 @@ pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), R
     }
 }
 
-/// The same when somebody creates or changes a service.
+/// Refuses a service that runs swarm-cronjob while `skep cron on` is in force.
 pub(super) fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
     let is_on = swarm_labels(state).contains_key(ADOPTS) && state.level() >= LEVEL;
     if is_on && is_swarm_cronjob(spec) {

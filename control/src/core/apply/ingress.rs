@@ -1,6 +1,6 @@
-//! Adds, removes and moves ingress addresses. Limits their number. Refuses to add one that a node has or that is in a network's
-//! subnet, and to remove one that a service still uses. Also refuses `skep.ingress.mode=dsr` where the network drops such
-//! packets, and wrong values of `skep.ingress.allow` and `skep.ingress.affinity`.
+//! Adds, removes and moves ingress addresses, and limits their number. Refuses to add an address that a node has or that is in a
+//! network's subnet, and to remove an address that a service still uses. Also refuses `skep.ingress.mode=dsr` where the network
+//! drops such packets, and wrong values of `skep.ingress.allow` and `skep.ingress.affinity`.
 //!
 //! The planner's ranking is stored unless the address has changed meanwhile.
 
@@ -16,10 +16,10 @@ use crate::core::validate::refuse;
 use crate::core::{address, affinity, allow};
 use crate::model::*;
 
-/// Every node carries a table of them, and a holder's claims go out for each.
+/// Ingress addresses are limited because every node has a table of all of them, and a holder sends claims for each address.
 const MAX_ADDRESSES: usize = 256;
 
-/// Owners come with the leader's next plan.
+/// The new address has no owners until the leader's next plan.
 pub fn create(state: &mut ClusterState, at: At, c: &CreateIngressAddress) -> Answer {
     let address = checked(state, &c.spec)?;
     if c.id.is_empty() || state.ingress_addresses.contains_key(&c.id) {
@@ -167,7 +167,8 @@ pub fn move_to(state: &mut ClusterState, at: At, c: &MoveIngressAddress) -> Answ
     Ok(Applied::default())
 }
 
-/// What a service's labels ask for can be had. `old` is the spec that an update replaces: what it had is not refused again.
+/// Refuses labels that ask for something the swarm cannot provide. `old` is the spec that an update replaces: a setting that the
+/// service already had is not refused.
 pub fn check_labels(
     state: &ClusterState,
     spec: &ServiceSpec,

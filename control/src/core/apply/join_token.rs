@@ -10,7 +10,7 @@ use crate::core::state::ClusterState;
 use crate::core::validate::refuse;
 use crate::model::*;
 
-/// Tokens that are valid at a time.
+/// The most join tokens that may be valid at the same time.
 const MOST: usize = 1000;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateJoinToken) -> Answer {
@@ -38,8 +38,8 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveJoinToken) -> Answer {
     Ok(Applied::default())
 }
 
-/// Counts a node that joins by the token of that id; refused when the token has come to its end. Called last, when
-/// nothing else can refuse the node.
+/// Counts one use of the token with this id. Refuses if the token has expired or is used up. Call this last, when nothing else can
+/// refuse the joining node.
 pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
     if id.is_empty() {
         return Ok(());
@@ -57,7 +57,8 @@ pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
     Ok(())
 }
 
-/// The others are forgotten. None of this touches the version of the swarm's record: no user's update conflicts with it.
+/// Drops expired and used-up tokens, and returns the rest. The version of the swarm's record stays the same, so changes to tokens
+/// conflict with no user's update.
 fn valid_tokens(state: &mut ClusterState, at: At) -> Result<&mut Vec<JoinToken>, Refused> {
     let cluster = state.cluster.as_mut();
     let cluster = cluster.ok_or_else(|| refuse(Code::FailedPrecondition, "the swarm is not initialized"))?;

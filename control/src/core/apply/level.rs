@@ -1,5 +1,5 @@
-//! Raises the swarm's level (`skep upgrade finish`), unless a node does not know it yet. Also notes since when all nodes know
-//! the next one. What a level is, and when it rises by itself: `core/level.rs`.
+//! Raises the swarm's level (`skep upgrade finish`), unless a node does not know the new level yet. Also notes since when all nodes
+//! know the next level. What a level is, and when it rises by itself: `core/level.rs`.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
     Ok(Applied::default())
 }
 
-/// Notes since when all nodes know a level above the swarm's. To be called whenever a node came, went or changed its version.
+/// Notes since when all nodes know a level above the swarm's. Call this whenever a node joins, leaves or changes its version.
 pub fn note(state: &mut ClusterState, at: At) {
     let is_known = level::common(state) > state.level();
     let Some(cluster) = &mut state.cluster else { return };

@@ -1,7 +1,7 @@
 //! Creates and removes networks: subnets, gateways, IP ranges and VNIs. Returns the errors "Pool overlaps with other
 //! one" and "network ... is in use by". How a free subnet is found: `core/address.rs`.
 //!
-//! A new network gets all of them at once, or it is refused.
+//! A new network gets its subnets and its VNI at once, or it is refused.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -55,7 +55,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
     Ok(Applied::default())
 }
 
-/// The VNI asked for, else the next one.
+/// The VNI that the spec asks for, or else the next free VNI.
 fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
     if let Some(vni) = asked_vni(spec)? {
         return match state.networks.values().find(|network| network.vni == vni) {
@@ -73,10 +73,10 @@ fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
     Ok(vni)
 }
 
-/// The first of the option's list: Swarm has one for each subnet, and here a network has one for all of them.
+/// The first VNI in the option's list. Swarm has one VNI for each subnet, but Skep has one for the whole network.
 ///
 /// # Errors
-/// One of the list is no VNI that a network can have.
+/// An entry of the list is not a valid VNI.
 pub fn asked_vni(spec: &NetworkSpec) -> Result<Option<u32>, Refused> {
     let Some(list) = spec.options.get(VNI_OPTION) else {
         return Ok(None);
@@ -93,12 +93,12 @@ pub fn asked_vni(spec: &NetworkSpec) -> Result<Option<u32>, Refused> {
     Ok(all.first().copied())
 }
 
-/// An IPv6 subnet asks for IPv6 too: stack files have no other word for it. (Docker ignores the subnet then.)
+/// An IPv6 subnet also switches IPv6 on, because stack files have no other way to ask for it. (Docker ignores such a subnet.)
 pub fn has_ipv6(spec: &NetworkSpec) -> bool {
     spec.ipv6 || spec.subnets().iter().any(IpamConfig::is_ipv6)
 }
 
-/// The subnets asked for, checked and with their gateways; the next free one of a family for which none is asked.
+/// Checks the subnets that the spec asks for, and gives them gateways. A family without such a subnet gets the next free subnet.
 fn subnets(state: &ClusterState, at: At, spec: &NetworkSpec) -> Result<Vec<IpamConfig>, Refused> {
     let mut taken: Vec<IpamConfig> = Vec::new();
     for family in Family::ALL {
@@ -219,8 +219,8 @@ fn reserved(config: &IpamConfig, subnet: &IpNet) -> Result<BTreeMap<String, Stri
     Ok(config.reserved.clone())
 }
 
-/// Tasks that are about to stop do not hold a network: `stack rm` deletes it while they still run
-/// (swarmkit manager/controlapi/network.go). Nor does the gateway, which joined it by itself.
+/// Tasks that are about to stop do not keep a network from being removed, because `stack rm` removes it while they still run
+/// (swarmkit manager/controlapi/network.go). The gateway does not either, because it joined the network by itself.
 pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
     let network = state
         .networks

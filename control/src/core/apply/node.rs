@@ -2,7 +2,7 @@
 //! "attempting to demote the last manager" and "is not down and can't be removed". When a node counts as down:
 //! `leader/liveness.rs`.
 //!
-//! Numbers of nodes come from counters that only rise.
+//! Node indexes and Raft ids come from counters that only rise.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,8 +54,8 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
     Ok(applied)
 }
 
-/// A manager that is asked to be a worker stays a Raft member (`raft_id`) until the leader has taken it out; a worker
-/// that is asked to be a manager has its Raft id at once, and its address as a manager when it runs.
+/// A demoted manager stays a Raft member (`raft_id`) until the leader has taken it out of the group. A promoted worker gets its
+/// Raft id at once, and its manager address when its manager runs.
 pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
     let managers: BTreeSet<String> = state
         .nodes
@@ -96,8 +96,8 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
     Ok(Applied::default())
 }
 
-/// The Raft group of the named manager goes on alone. The others are workers; such as come back renew their certificates. The new
-/// generation also outdates the certificates of managers that this state, which may be an old one, never knew.
+/// Makes the named manager the only one. The other managers become workers, and renew their certificates if they come back. The
+/// state may be old, so the new generation also invalidates the certificates of managers that this state never knew.
 pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) -> Answer {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));
@@ -127,7 +127,7 @@ pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) 
         at.touch(&mut node.meta);
     }
     if let Some(cluster) = &mut state.cluster {
-        // More than in any later state that was lost: the time rises too.
+        // The current time makes the generation higher than that of any later state that was lost.
         let second = u64::try_from(at.now / 1_000_000_000).unwrap_or(0);
         let cluster = Arc::make_mut(cluster);
         cluster.generation = second.max(cluster.generation.max(c.after) + 1);
@@ -140,7 +140,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
         .nodes
         .get_mut(&c.id)
         .ok_or_else(|| not_found("node", &c.id))?;
-    // What it said before it left may come after it.
+    // A report that the node sent before it left may arrive after it has left.
     if record.has_left && !c.leaves && !c.demoted {
         return Ok(Applied::default());
     }
@@ -151,7 +151,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
             node.down_since = if known == NodeState::Down { at.now } else { 0 };
         }
         node.state = known as i32;
-        // Nothing else makes a node ready.
+        // Only a session makes a node ready.
         node.had_session |= known == NodeState::Ready;
     }
     if let Some(description) = &c.description {
@@ -198,7 +198,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
         super::level::note(state, at);
     }
     if is_back {
-        // Its first assignments tell it to stop what nobody knows any more.
+        // The node's first assignments tell it to stop all unknown containers, so their addresses are free soon.
         let held = state.resting.values_mut().filter(|rested| rested.held_on == c.id);
         held.for_each(|rested| rested.until = rested.until.min(at.now + REST));
     }
@@ -208,10 +208,10 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
     Ok(Applied::default())
 }
 
-/// Its tasks are orphaned (swarmkit manager/controlapi/node.go `orphanNodeTasks`), its attachments go.
+/// Removes the node and its attachments, and marks its tasks as orphaned (swarmkit manager/controlapi/node.go `orphanNodeTasks`).
 pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNode) -> Answer {
     let node = state.nodes.get(&c.id).ok_or_else(|| not_found("node", &c.id))?;
-    // One that left the swarm, or never came into it, has no address as a manager any more: it is no Raft member.
+    // A manager that has left the swarm, or never finished joining, has no manager address and is no Raft member.
     if node.raft_id != 0 && !node.manager_address.is_empty() {
         return Err(refuse(
             Code::FailedPrecondition,

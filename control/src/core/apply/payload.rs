@@ -31,7 +31,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreatePayload) -> Answer {
     Ok(Applied::default())
 }
 
-/// `docker stack deploy` sends every secret and config again each time, with its data.
+/// Unchanged data is accepted, because `docker stack deploy` sends every secret and config again each time, with its data.
 pub fn update(state: &mut ClusterState, at: At, c: &UpdatePayload) -> Answer {
     let kind = c.kind();
     let found = state.payloads_mut(kind).get_mut(&c.id);
@@ -51,7 +51,8 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdatePayload) -> Answer {
     Ok(Applied::default())
 }
 
-/// Services hold it; tasks that still run without one do not, so `docker stack rm` succeeds at once.
+/// Only services keep a secret or config from being removed. Tasks of a removed service do not, so `docker stack rm` succeeds at
+/// once.
 pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> Answer {
     let kind = c.kind();
     let payload = state.payloads(kind).get(&c.id);

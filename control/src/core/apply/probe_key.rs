@@ -8,7 +8,7 @@ use crate::core::state::ClusterState;
 use crate::core::validate::refuse;
 use crate::model::*;
 
-/// A node that knows the keys is gone. The leader makes a new one: its bytes are chance, which apply does not know.
+/// Notes that a node which knows the keys is gone. The leader makes the new key, because `apply` has no random numbers.
 pub fn expose(state: &mut ClusterState) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).is_probe_key_exposed = true;
@@ -24,9 +24,10 @@ pub fn turn(state: &mut ClusterState, at: At, c: &TurnProbeKey) -> Answer {
     let change = cluster.probe_key_change.take();
     let is_taken_over = change.as_ref().is_some_and(|change| change.is_taken_over);
     cluster.probe_key_change = match change {
-        // Nobody signs with it any more.
+        // No node signs with the old key any more.
         Some(_) if is_taken_over => None,
-        // Nobody signs with a new key yet: where another node left meanwhile, one that it does not know takes its place.
+        // No node signs with a new key yet. If another node has left meanwhile, the new key is replaced by a key that this node
+        // does not know.
         _ if cluster.is_probe_key_exposed => {
             cluster.is_probe_key_exposed = false;
             Some(ProbeKeyChange {

@@ -18,7 +18,7 @@ use crate::core::state::*;
 use crate::core::validate::refuse;
 use crate::model::*;
 
-/// Rows of a published service: 2^12, whatever the number of its tasks will be. Nodes store them only while they have room.
+/// A published service has 2^12 rows, however many tasks it has. Nodes store the rows only while they have room.
 const ROWS_LOG2: u32 = 12;
 /// Rendezvous hash of the task id, 64 bits.
 const ROWS_ALGORITHM: u32 = 1;
@@ -101,7 +101,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     let mut service = with_spec(state, at, &old, spec)?;
     service.previous_spec = Some(old.spec.clone());
     service.update_progress = None;
-    // A schedule says when it runs, and not that somebody changes it.
+    // An update starts a job again, but not a service with a schedule.
     if let Some(job) = service.job.as_mut().filter(|_| service.cron.is_none()) {
         job.iteration += 1;
         job.last_execution = at.now;
@@ -119,7 +119,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     Ok(Applied::default())
 }
 
-/// The service as another spec makes it, with what has to be allocated for it.
+/// The service with a new spec, and with the ports and virtual IPs that the spec needs.
 fn with_spec(state: &ClusterState, at: At, old: &Service, spec: ServiceSpec) -> Result<Service, Refused> {
     cron::check_service(state, &spec)?;
     check_networks(state, &spec)?;
@@ -145,8 +145,8 @@ fn rest_vips(state: &mut ClusterState, at: At, old: &Service, new: &Service) {
     }
 }
 
-/// The service back at its previous spec, with the status that `next` has. The previous spec is gone then, so that nobody
-/// rolls back to what failed. Where the way back is barred (a network was removed meanwhile), the update is paused.
+/// The service rolled back to its previous spec, with the update status of `next`. The failed spec is dropped, so that nobody can
+/// roll back to it. If the rollback is impossible, for example because a network was removed, the update is paused.
 pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone().ok_or_else(|| {
         let message = "no previous spec is available";
@@ -176,7 +176,7 @@ pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next:
     }
 }
 
-/// Its tasks are to be removed; the planner deletes each when it has ended.
+/// Marks the service's tasks for removal. The planner deletes each task when it has ended.
 pub fn remove(state: &mut ClusterState, at: At, c: &RemoveService) -> Answer {
     let service = state
         .services
@@ -222,8 +222,9 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refuse
     Ok(())
 }
 
-/// A port of the mesh belongs to one service, on each ingress address that services ask for and everywhere else; host
-/// ports of several services may be equal, on different nodes (swarmkit manager/controlapi/service.go `checkPortConflicts`).
+/// A port of the mesh belongs to one service for each ingress address that services ask for, and to one service for all other
+/// addresses. Several services may have the same host port, on different nodes (swarmkit manager/controlapi/service.go
+/// `checkPortConflicts`).
 fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Refused> {
     let asked: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     let asked = asked.iter().filter(|p| p.published_port != 0);
@@ -259,7 +260,8 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
     Ok(())
 }
 
-/// The spec's ports with published ports chosen where it leaves them open; a choice once made stays.
+/// The spec's ports, with a published port chosen for each port of the mesh that has none. A service keeps a port once it is
+/// chosen.
 fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Refused> {
     let asked: &[PortConfig] = service.spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     if asked.iter().all(|p| p.published_port != 0) {
@@ -295,7 +297,8 @@ fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Ref
     Ok(ports)
 }
 
-/// One address of each family for each network in VIP mode, kept while the network stays.
+/// The virtual IPs of a service in VIP mode: one of each family on each network. The service keeps them while it stays on the
+/// network.
 fn vips(state: &ClusterState, at: At, service: &Service) -> Result<Vec<VirtualIp>, Refused> {
     if !is_vip_mode(service.spec.endpoint.as_ref()) {
         return Ok(Vec::new());
@@ -314,7 +317,7 @@ fn vips(state: &ClusterState, at: At, service: &Service) -> Result<Vec<VirtualIp
         }
         let book = book.get_or_insert_with(|| AddressBook::new(state, at.now));
         let network = state.networks.get(id);
-        // Nothing is found through the ingress network: its one address is there for tools that expect it.
+        // Skep does not use the virtual IP on the ingress network. It exists only for tools that expect it.
         let addresses = network.and_then(|n| match n.spec.ingress {
             true => Some(vec![book.take_one(n, Family::V4)?]),
             false => book.take(n),

@@ -11,24 +11,24 @@ use crate::core::placement;
 use crate::core::state::*;
 use crate::model::*;
 
-/// Swarm's messages of the states that managers write.
+/// Swarm's messages for the task states that managers write.
 const CREATED: &str = "created";
 const PENDING: &str = "pending task scheduling";
 const ASSIGNED: &str = "scheduler assigned task to node";
 const CONFIRMED: &str = "scheduler confirmed task can run on preassigned node";
-/// swarmkit's allocator, shown as the task's error.
+/// The error of swarmkit's allocator. It is shown as the task's error.
 const NO_ADDRESS: &str = "could not find an available IP";
 
-/// What a plan needs to know of the state as a whole, read once for all its steps.
+/// What a plan needs to know about the whole state. It is read once for all steps of the plan.
 struct Round {
     book: AddressBook,
-    /// Wanted tasks by place: service, slot, and the node of one that has no slot.
+    /// The number of wanted tasks in each place. The key is the service, the slot, and the node of a task that has no slot.
     live: BTreeMap<(String, u64, String), usize>,
     /// The node with the data of each slot that has local volumes.
     data: BTreeMap<(String, u64), String>,
 }
 
-/// Nodes with the data of slots' local volumes: where the newest task of the slot ran.
+/// For each slot with local volumes, the node that has their data: the node where the slot's newest task ran.
 fn data(state: &ClusterState) -> BTreeMap<(String, u64), String> {
     let mut newest: BTreeMap<(&str, u64), &Task> = BTreeMap::new();
     for task in state
@@ -90,7 +90,7 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
             TaskAction::UpdateStatus(step) => set_update_status(state, at, step),
             TaskAction::Orphan(id) => give_up(state, at, id),
             TaskAction::Evict(id) => evict(state, at, id),
-            // What somebody else decided meanwhile stands.
+            // A refusal is ignored: an earlier decision on the same run stands.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Connect(step) => {
                 let round = round.get_or_insert_with(|| Round::read(state, at));
@@ -112,7 +112,7 @@ impl Round {
         Round { book, live, data }
     }
 
-    /// Takes a place. It has one, and one more for a task that starts beside the one that runs.
+    /// Takes a place for a new task. A place has room for one task, and for a second task that starts beside the running one.
     fn enter(&mut self, step: &CreateTask) -> bool {
         let wanted = self
             .live
@@ -138,7 +138,7 @@ fn key(task: &Task) -> (String, u64, String) {
     (task.service_id.clone(), task.slot, node_id.to_string())
 }
 
-/// A slot never has two wanted tasks, but while one starts beside the other: one more is not made, whoever plans it.
+/// Creates a task unless its place is full. A slot has two wanted tasks only while one starts beside the other, whoever plans them.
 fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round) {
     let Some(service) = state.services.get(&step.service_id).cloned() else {
         return;
@@ -205,7 +205,7 @@ fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round
     allocate(state, at, &step.id, &mut round.book);
 }
 
-/// Nothing where the service says itself what it logs with.
+/// The swarm's default log driver. `None` if the service names its own.
 fn default_log_driver(state: &ClusterState, service: &Service) -> Option<Driver> {
     let cluster = state.cluster.as_ref()?;
     let driver = cluster.spec.task_defaults.log_driver.clone();
@@ -221,8 +221,8 @@ fn status(at: At, state: TaskState, message: &str) -> TaskStatus {
     }
 }
 
-/// Gives the task an address on each of its networks, or none and the reason. A network without room keeps none of the
-/// others' addresses; the nodes' own networks give theirs themselves.
+/// Gives the task an address on each of its networks. If a network is full, the task gets no address at all, and an error. On
+/// node-local networks, the node's Engine gives out the address.
 fn allocate(state: &mut ClusterState, at: At, id: &str, book: &mut AddressBook) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state != TaskState::New as i32 || !is_wanted(task) {
@@ -255,7 +255,7 @@ fn allocate(state: &mut ClusterState, at: At, id: &str, book: &mut AddressBook) 
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// A task of the gateway joins networks and leaves others. It does not join one that has no address left.
+/// Connects a task of the gateway to networks, and disconnects it from others. A network without a free address is skipped.
 fn connect(state: &mut ClusterState, at: At, step: &ConnectTask, book: &mut AddressBook) {
     let task = state.tasks.get(&step.id);
     let Some(task) = task.filter(|t| is_gateway_task(t) && holds_addresses(t)) else {
@@ -320,7 +320,8 @@ fn assign(state: &mut ClusterState, at: At, step: &AssignTask) {
     at.touch(&mut task.meta);
 }
 
-/// Desired state only rises. A running task that is no longer wanted leaves the tables at this index.
+/// Sets the task's desired state, which can only rise. A running task that is no longer wanted leaves the tables at this Raft
+/// index.
 pub(super) fn desire(state: &mut ClusterState, at: At, id: &str, desired: TaskState) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.desired_state >= desired as i32 {
@@ -356,8 +357,8 @@ fn explain(state: &mut ClusterState, at: At, step: &ExplainTask) {
     at.touch(&mut task.meta);
 }
 
-/// Only what is unwanted and ended goes, or never was on a node, or is on a node that is down: what that node still
-/// runs it stops when it hears of managers again. Addresses of such a task rest long.
+/// Deletes an unwanted task if it has ended, was never on a node, or is on a node that is down. Such a node stops the container
+/// when it hears from a manager again. The container may run until then, so the task's addresses rest for a long time.
 fn delete(state: &mut ClusterState, at: At, id: &str) {
     let Some(task) = state.tasks.get(id).cloned() else {
         return;
@@ -372,7 +373,7 @@ fn delete(state: &mut ClusterState, at: At, id: &str) {
     }
 }
 
-/// Says how the service's update goes, unless a user changed the service since it was planned.
+/// Stores the status of the service's update, unless the service has changed since the step was planned.
 fn set_update_status(state: &mut ClusterState, at: At, step: &SetUpdateStatus) {
     let Some(known) = state.services.get(&step.service_id).cloned() else {
         return;
@@ -394,7 +395,7 @@ fn set_update_status(state: &mut ClusterState, at: At, step: &SetUpdateStatus) {
     state.services.insert(step.service_id.clone(), Arc::new(service));
 }
 
-/// The planner's last word on a task whose node has been down too long.
+/// Marks a task as orphaned because its node has been down too long.
 fn give_up(state: &mut ClusterState, at: At, id: &str) {
     let lost = state
         .tasks
@@ -428,7 +429,7 @@ fn evict(state: &mut ClusterState, at: At, id: &str) {
     at.touch(&mut task.meta);
 }
 
-/// The node of an evicted task says that it has ended.
+/// Records that the node of an evicted task has stopped the task.
 fn stopped(state: &mut ClusterState, at: At, id: &str) {
     let Some(task) = state.tasks.get(id) else { return };
     let mut task = Task::clone(task);
@@ -441,7 +442,7 @@ fn stopped(state: &mut ClusterState, at: At, id: &str) {
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Writes an observed state that no node will report any more. Nobody is given the task's addresses before `until`.
+/// Marks a task as orphaned: no node will report its state any more. Its addresses are not given out before `until`.
 pub(super) fn orphan(state: &mut ClusterState, at: At, id: &str, text: &str, until: Timestamp) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state >= TaskState::Orphaned as i32 {
@@ -475,8 +476,8 @@ fn rest_networks(state: &mut ClusterState, networks: &[NetworkAttachment], reste
     }
 }
 
-/// Observed state moves forward only, so reports that are lost, doubled or reordered do no harm. Of two reports of one
-/// state the later wins.
+/// Stores what a node reports about its tasks. The observed state only moves forward, so lost, repeated or reordered reports do no
+/// harm. Of two reports of the same state, the later report wins.
 pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
     for report in &c.reports {
         let Some(task) = state.tasks.get(&report.task_id) else {
@@ -506,7 +507,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
         if told.state == TaskState::Running as i32 && task.ran_at == 0 {
             task.ran_at = at.now;
         }
-        // An unhealthy task is being stopped, which may take long: it has failed when it fell ill.
+        // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became unhealthy.
         let has_failed = has_ended(&task) || task.status.unhealthy;
         if has_failed && is_wanted(&task) && task.failed_at == 0 {
             task.failed_at = at.now;

@@ -10,7 +10,7 @@ use crate::core::ingress::{ADDRESS_LABEL, MODE_LABEL, address_of, mode_of};
 use crate::core::validate::{invalid, refuse};
 use crate::model::*;
 
-/// Of a network device's name, without the end mark (IFNAMSIZ, linux/if.h).
+/// The longest name of a network interface, without the final zero byte (IFNAMSIZ, linux/if.h).
 const MAX_INTERFACE: usize = 15;
 
 pub fn spec(spec: &IngressAddressSpec) -> Result<(), Refused> {
@@ -23,7 +23,7 @@ pub fn spec(spec: &IngressAddressSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// What a service's labels say can be understood.
+/// Refuses a service whose ingress labels cannot be parsed.
 pub fn labels(spec: &ServiceSpec) -> Result<(), Refused> {
     mode_of(spec).map_err(|word| {
         let expected = IngressMode::choices();
@@ -37,7 +37,7 @@ pub fn labels(spec: &ServiceSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// An address that a node of the subnet could have.
+/// Parses an ingress address. It must be an address that a host in its subnet could have.
 fn address(text: &str) -> Result<Ipv4Net, Refused> {
     let no_cidr = || {
         invalid(format!(

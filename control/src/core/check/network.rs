@@ -1,7 +1,7 @@
 //! Refuses invalid options of `docker network create`: an MTU that is too small, a subnet of a wrong size, or an
 //! ingress network that is `--attachable`. Conflicts with other networks: `core/apply/network.rs`.
 //!
-//! So a mistake is refused at once and does not fail every task on every node.
+//! These checks refuse a mistake at once, before it can fail every task on every node.
 
 use ipnet::IpNet;
 
@@ -10,7 +10,7 @@ use crate::core::apply::network::{asked_vni, has_ipv6};
 use crate::core::validate::{self, invalid};
 use crate::model::*;
 
-/// The smallest MTU of IPv4 (RFC 791) and of IPv6 (RFC 8200), and the outer headers.
+/// The smallest MTU of IPv4 (RFC 791) and of IPv6 (RFC 8200), plus the outer headers.
 const MIN_MTU: u32 = 68 + 50;
 const MIN_MTU_V6: u32 = 1280 + 50;
 

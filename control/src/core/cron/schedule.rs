@@ -1,8 +1,8 @@
 //! When a schedule such as `0 3 * * *` or `@every 1h30m` is due, in its time zone. Decides what becomes of times that summer time
 //! leaves out or repeats, and how many times were missed.
 //!
-//! A time that does not exist, because clocks go forward, is made up for when they have; one that comes twice counts once. This is
-//! for fixed times of the day. What runs every so many minutes or hours goes on as the clock on the wall does.
+//! When clocks go forward, a skipped time is made up for right after the change. When clocks go back, a repeated time counts once.
+//! Both rules are for fixed times of the day. A schedule that runs every few minutes or hours follows the wall clock.
 
 use std::sync::LazyLock;
 
@@ -15,10 +15,10 @@ use crate::core::duration;
 use crate::model::*;
 
 const SECOND: Nanos = 1_000_000_000;
-/// What was never due until then never is: the calendar repeats itself.
+/// A schedule that is never due after this time is never due at all, because the calendar repeats itself.
 const SOME_TIME: Timestamp = 1_767_225_600 * SECOND;
 
-/// The zones as this program brings them, not the node's own: all managers must know the same.
+/// The time zones that are built into this program. The node's own database is not used, because all managers must agree.
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
 #[derive(Clone, Debug)]
@@ -37,15 +37,15 @@ enum Times {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
     pub newest: Timestamp,
-    /// The first and last of those before it.
+    /// The first and the last time before `newest`.
     pub earlier: Option<(Timestamp, Timestamp)>,
 }
 
 impl Schedule {
-    /// `zone`: where the text names none.
+    /// `zone` is used if the text names no time zone.
     ///
     /// # Errors
-    /// What is wrong, to follow the text.
+    /// What is wrong, worded to follow the schedule's text in a message.
     pub fn parse(text: &str, zone: &str) -> Result<Schedule, String> {
         let text = text.trim();
         let prefixed = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ="));
@@ -64,7 +64,7 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// The first time after `after`. `@every` counts from `decided`, the last time that was decided on.
+    /// The first scheduled time after `after`. `@every` counts from `decided`, the last time that was decided.
     pub fn next(&self, decided: Timestamp, after: Timestamp) -> Option<Timestamp> {
         match &self.times {
             Times::Every(period) => {
@@ -79,7 +79,7 @@ impl Schedule {
         }
     }
 
-    /// What has come since `decided`.
+    /// The scheduled times after `decided` and up to `now`.
     pub fn due(&self, decided: Timestamp, now: Timestamp) -> Option<Due> {
         let first = self.next(decided, decided).filter(|tick| *tick <= now)?;
         let newest = self.newest(decided, now);
@@ -87,8 +87,8 @@ impl Schedule {
         Some(Due { newest, earlier })
     }
 
-    /// The last time until `until`, if there is one since `decided`. Halves the time in question until no two fit into it: a
-    /// schedule may have been due millions of times.
+    /// The last scheduled time up to `until`, or `decided` if there is no later time. Uses a binary search, because a schedule may
+    /// have been due millions of times.
     fn newest(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
         let next = |after| self.next(decided, after).filter(|tick| *tick <= until);
         let (mut low, mut high) = (decided, until);
@@ -129,7 +129,7 @@ fn times(text: &str) -> Result<Times, String> {
     let parser = CronParser::builder()
         .seconds(Seconds::Optional)
         .year(Year::Disallowed)
-        // `5/15` is from 5 on every 15, as in swarm-cronjob.
+        // `5/15` means every 15, starting at 5, as in swarm-cronjob.
         .sloppy_ranges(true)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .build();
@@ -138,7 +138,7 @@ fn times(text: &str) -> Result<Times, String> {
 }
 
 /// # Errors
-/// There is none of this name.
+/// No time zone has this name.
 pub fn find_zone(name: &str) -> Result<TimeZone, String> {
     if name.is_empty() {
         return Ok(TimeZone::UTC);

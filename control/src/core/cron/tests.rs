@@ -1,4 +1,4 @@
-//! When schedules are due: against a walk through every minute, and on the days when clocks change.
+//! Tests when schedules are due: compared with a walk through every minute, and on the days when clocks change.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
 //! What a host name in a label means, such as `auth` in `forwardauth.address=http://auth:9091`. The name belongs to the networks of
 //! the service that has the label. The gateway's own resolver cannot answer this, because it sees the networks of all stacks at once.
 //!
-//! Names have the forms that DNS knows: a service, an alias or a container, also as `tasks.NAME` and `NAME.NETWORK`. The own stack
-//! comes first, then the full name of a service, then an alias in another stack. Such an alias never stands for a name with a dot,
-//! which may be a name outside of the swarm.
+//! Names have the forms that DNS knows: a service, an alias or a container, also as `tasks.NAME` and `NAME.NETWORK`. The service's
+//! own stack comes first, then the full name of a service, then an alias in another stack. An alias in another stack never matches
+//! a name with a dot, because that may be a name outside of the swarm.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,10 +16,10 @@ use crate::model::*;
 const STACK: &str = "com.docker.stack.namespace";
 /// The end of the labels whose value is a URL that the gateway asks.
 const ADDRESS: &str = ".forwardauth.address";
-/// So many services are named where a name is ambiguous.
+/// The most services that the error for an ambiguous name lists.
 const SHOWN: usize = 4;
 
-/// Empty: the service is in no stack.
+/// The name of the service's stack. Empty if the service is in no stack.
 pub fn stack_of(spec: &ServiceSpec) -> &str {
     spec.labels.get(STACK).map_or("", String::as_str)
 }
@@ -29,19 +29,20 @@ pub struct Directory<'a> {
     state: &'a ClusterState,
     /// Ids of the networks that the gateway is on, or joins for a route.
     joined: BTreeSet<&'a str>,
-    /// By name in lower case, and by network id. Made when the first name is looked up.
+    /// Who has each name, by the name in lower case and by network id. Built at the first look-up.
     names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
-    /// By name in lower case. Made when they are first needed.
+    /// All services, by their name in lower case. Built when first needed.
     services: OnceCell<BTreeMap<String, &'a Service>>,
 }
 
-/// Whoever has one name on one network. Plain containers and services without a stack have the empty stack.
+/// The services and containers that share a name on one network, by stack. The key is empty for plain containers and for services
+/// without a stack.
 type ByStack<'a> = BTreeMap<&'a str, Vec<Bearer<'a>>>;
 
 /// A service or a plain container.
 #[derive(Clone, Copy)]
 struct Bearer<'a> {
-    /// Of the service or the attachment.
+    /// The id of the service or of the attachment.
     id: &'a str,
     name: &'a str,
 }
@@ -88,8 +89,9 @@ impl<'a> Directory<'a> {
 
     /// The service whose full name this is, whatever aliases others have. `own` and `stack` are the asker's networks and stack.
     ///
-    /// The service may be on any network, with two exceptions that need one of `own`. `NAME.NETWORK` may be a name outside of the
-    /// swarm. And a stack that says `auth` may mean its own service that is not deployed yet, rather than a service without a stack.
+    /// The service may be on any network. In two cases it must be on one of the `own` networks. First, `NAME.NETWORK` may be a name
+    /// outside of the swarm. Second, a stack that says `auth` may mean its own service that is not deployed yet, rather than a
+    /// service without a stack.
     fn in_full(&self, name: &str, own: &[&str], stack: &str) -> Option<HostItem> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();
@@ -125,7 +127,7 @@ impl<'a> Directory<'a> {
 
     /// Looks a name up on these networks, in one stack or in all.
     fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostItem> {
-        // The gateway joins no further network without need.
+        // Networks that the gateway has joined come first, so that it joins no other network without need.
         networks.sort_by_key(|id| !self.joined.contains(id));
         let groups = readings(name).into_iter().find_map(|(bare, network)| {
             let known = self.names().get(bare)?;
@@ -159,8 +161,8 @@ impl<'a> Directory<'a> {
         )
     }
 
-    /// A name that is known only where it does not count must not reach the gateway's resolver. A name with a dot can still be one outside of
-    /// the swarm, unless the gateway is on such a network.
+    /// An obstacle for a name that exists only on networks where it does not count. Such a name must not reach the gateway's
+    /// resolver. A name with a dot may still be a name outside of the swarm, unless the gateway is on a network that has the name.
     fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
         readings(name).into_iter().find_map(|(bare, network)| {
             let mut known = self.names().get(bare)?.iter();
@@ -236,7 +238,7 @@ fn named(labels: &Labels) -> impl Iterator<Item = String> {
     addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
 }
 
-/// In the order of `dns/src/core/answer.rs`: the whole name, then split at each dot from the right.
+/// All ways to read a name, in the order of `dns/src/core/answer.rs`: the whole name, then split at each dot from the right.
 fn readings(name: &str) -> Vec<Reading<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name

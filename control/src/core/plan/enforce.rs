@@ -12,15 +12,15 @@ use crate::core::generic::Stock;
 use crate::core::state::*;
 use crate::model::*;
 
-/// What an active node has left for its tasks, the oldest first.
+/// The resources that an active node has left. Its tasks take their shares from the oldest to the newest.
 struct Left {
-    /// Nanoseconds of CPU a second, and bytes; `None` while its Engine has told nothing.
+    /// Nanoseconds of CPU per second, and bytes of memory. `None` until the node's Engine has reported them.
     capacity: Option<(i64, i64)>,
     generic: Stock,
 }
 
-/// Drained nodes lose their tasks anyway, those of paused nodes are left alone. Only a node that changed can have less room
-/// than its tasks were promised: the scheduler gives no more away than there is.
+/// Checks only active nodes: drained nodes lose their tasks anyway, and paused nodes keep theirs. Only a node that has changed can
+/// have less room than its tasks reserved (`may_lack_room`), because the scheduler never gives away more than a node has.
 pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_room: bool) {
     let mut left: BTreeMap<&str, Left> = BTreeMap::new();
     let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();
@@ -47,8 +47,8 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_
     }
 }
 
-/// What the task is measured by: what its service says now, which may have changed without a new task. While an update is
-/// to replace it, what it was made from: the update replaces tasks at its own pace.
+/// The spec that the task is checked against: the service's current spec, which may have changed without a new task. While an
+/// update has yet to replace the task, the task's own spec counts, because the update replaces tasks at its own pace.
 fn measure<'a>(state: &'a ClusterState, task: &'a Task) -> (&'a TaskSpec, u64) {
     let settled = |service: &Service| {
         let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
@@ -64,7 +64,7 @@ fn constraints_of(spec: &TaskSpec) -> &[String] {
     spec.placement.as_ref().map_or(&[], |p| &p.constraints)
 }
 
-/// Tasks that could be rejected: wanted, on a node, not ended, and with something that a node can fail to have.
+/// The tasks that could be rejected: wanted, on a node, not ended, and with a reservation or a constraint.
 fn oldest_first<'a>(round: &Round<'a, '_>, services: &Services<'a>) -> Vec<&'a Task> {
     let is_asked = |task: &&Task| {
         is_wanted(task)
@@ -93,7 +93,7 @@ impl Left {
         }
     }
 
-    /// False if the node has not what the task was promised.
+    /// Subtracts the task's reservations. Returns false if the node does not have enough left.
     fn take(&mut self, task: &Task) -> bool {
         let Some((nano_cpus, memory)) = self.capacity else {
             return true;

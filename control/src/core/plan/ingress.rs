@@ -1,6 +1,6 @@
-//! Decides in which order nodes take over an ingress address, how several addresses are spread over the nodes, and when one is
-//! moved for an even spread. Also chooses the nodes that grant its lease, and how many. Which nodes may hold it at all:
-//! `core/ingress.rs`.
+//! Decides in which order nodes take over an ingress address, how several addresses are spread over the nodes, and when an address
+//! is moved for an even spread. Also chooses the nodes that grant an address's lease, and how many. Which nodes may hold an address
+//! at all: `core/ingress.rs`.
 //!
 //! As few addresses move as possible. The first owner stays if it may, and the others keep their order, because the nodes may
 //! have handed the address on in that order already. Otherwise, an address moves only to a node that has at least two fewer. A
@@ -12,14 +12,14 @@ use crate::core::ingress::{Behind, Candidates, MAX_OWNERS, candidates};
 use crate::core::state::ClusterState;
 use crate::model::*;
 
-/// Observers of an address at most.
+/// The most observers that an address can have.
 const MAX_OBSERVERS: usize = 7;
 
 /// One address under consideration.
 struct Ranked<'a> {
     address: &'a IngressAddress,
     candidates: Candidates<'a>,
-    /// A user moved it there, or connections would end: it does not move for the sake of spread.
+    /// The address is not moved for an even spread, because a user put it where it is, or because connections would end.
     is_settled: bool,
     owners: Vec<u32>,
 }
@@ -89,8 +89,8 @@ fn spread(ranked: &[Ranked]) -> Vec<Option<u32>> {
     firsts
 }
 
-/// Moves an address off a node as long as another that may have it has two less: one that moves anyway if there is such,
-/// else the newest. Each move brings the two closer, so it ends.
+/// Moves an address while its node has at least two addresses more than another node that may hold it. Prefers an address that
+/// moves anyway, then the newest address. Each move narrows the gap between two nodes, so the loop ends.
 fn even_out(ranked: &[Ranked], firsts: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let of = |node: u32| load.get(&node).copied().unwrap_or(0);
@@ -121,7 +121,7 @@ impl Ranked<'_> {
         self.candidates.all.iter().any(|n| n.index == node)
     }
 
-    /// Who has the address by the present ranking: the first that still may.
+    /// The node that has the address by the current ranking: the first owner that may still be first.
     fn heir(&self) -> Option<u32> {
         let mut owners = self.address.owners.iter().copied();
         owners.find(|owner| self.may_be_first(*owner))
@@ -132,7 +132,7 @@ impl Ranked<'_> {
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
-    /// The owners that stay, in their order, behind the first; those that may not be first go behind those that may.
+    /// Keeps the remaining owners in their order, behind `first`. Owners that may be first come before owners that may not.
     fn keep(&mut self, first: Option<u32>) {
         let known = self.address.owners.iter().copied();
         let (may, others): (Vec<u32>, Vec<u32>) = known
@@ -141,15 +141,15 @@ impl Ranked<'_> {
         self.owners = first.into_iter().chain(may).chain(others).collect();
     }
 
-    /// Adds the other nodes: such as may be first before such as may not. The second owner gets the address when the first
-    /// dies, so addresses of one node get different ones where there are as many.
+    /// Adds the other candidates. Nodes that may be first come before nodes that may not. The second owner gets the address when
+    /// the first owner dies, so the addresses of one node get different second owners if there are enough nodes.
     fn fill(&mut self, seconds: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;
         };
         let mut new: Vec<u32> = self.candidates.all.iter().map(|n| n.index).collect();
         new.retain(|node| !self.owners.contains(node));
-        // Round the circle from the first one on.
+        // By node index, starting after the first owner and wrapping around.
         new.sort_by_key(|node| (*node < first, *node));
         if self.owners.len() == 1 {
             let taken = |node: &u32| seconds.get(&(first, *node)).copied().unwrap_or(0);
@@ -165,10 +165,11 @@ impl Ranked<'_> {
     }
 }
 
-/// An odd number, so that no half stands against another half; two in a swarm of two, which has a rule of its own.
+/// Chooses the observers of an address. Their number is odd, so that a split leaves no two equal halves. A swarm of two nodes has
+/// two observers, and a rule of its own.
 ///
-/// Those that are ready stay. If they are no majority of the present ones, none is taken out: it may be this manager that is
-/// cut off, and those it does not hear may have granted the lease on their side.
+/// Observers that are ready stay. If they are no majority of the current observers, no observer is removed: this manager may be the
+/// node that is cut off, and the silent observers may have granted the lease on their side.
 fn observers(state: &ClusterState, known: &[u32]) -> Vec<u32> {
     let mut nodes: Vec<(u32, bool)> = state
         .nodes

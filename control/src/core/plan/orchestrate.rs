@@ -1,6 +1,6 @@
-//! Decides which tasks a service needs next. The mode's file decides how many and where: `replicated.rs`, `global.rs` or `jobs.rs`;
-//! for a service with a schedule `cron.rs` decides when. What they have in common is here: whether a task stays, is replaced or has
-//! finished.
+//! Decides which tasks a service needs next. The file of the service's mode decides how many and where: `replicated.rs`,
+//! `global.rs` or `jobs.rs`. For a service with a schedule, `cron.rs` decides when. This file has what all modes share: whether a
+//! task stays, is replaced or has finished.
 
 mod cron;
 mod global;
@@ -29,23 +29,23 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
     }
 }
 
-/// The tasks of a service that is gone.
+/// Removes the tasks of a service that is gone.
 pub fn remove_all<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>) {
     for slot in slots.values() {
         remove(round, slot);
     }
 }
 
-/// What a place is, before anything is done about it.
+/// The state of a place before this round changes anything.
 #[derive(Clone, Copy)]
 pub enum Fate<'a> {
     /// A wanted task stays.
     Kept(&'a Task),
-    /// The wanted task has to go; another takes its place.
+    /// The wanted task must go, and a new task takes its place.
     Replaced(&'a Task, Leaving),
-    /// The task ended, and its policy wants no other. It stands for the place until the service changes.
+    /// The task has ended, and its restart policy allows no successor. The task stands for the place until the service changes.
     Finished(&'a Task),
-    /// Only leftovers.
+    /// The place has only old tasks that are no longer wanted.
     Dead,
 }
 
@@ -85,7 +85,7 @@ fn shut_down<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
     }
 }
 
-/// `by_update`: the update under way watches what becomes of the next task.
+/// Shuts `task` down and creates its successor. `by_update`: the current update watches the successor.
 fn replace<'a>(
     round: &mut Round<'a, '_>,
     service: &Service,
@@ -113,7 +113,7 @@ fn replace<'a>(
     });
 }
 
-/// A task for a place; one that waits prepares meanwhile.
+/// A new task for a place. If it `waits`, the task is prepared but not started yet.
 pub fn new_task(service: &Service, place: Place, waits: bool) -> CreateTask {
     let desired = if waits {
         TaskState::Ready
@@ -133,7 +133,7 @@ pub fn new_task(service: &Service, place: Place, waits: bool) -> CreateTask {
     }
 }
 
-/// Fills a place that nothing stands in.
+/// Creates a task in an empty place.
 fn fill<'a>(
     round: &mut Round<'a, '_>,
     service: &Service,

@@ -28,8 +28,8 @@ pub fn reap<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     lost(round, services);
 }
 
-/// How many tasks a slot keeps, the live one included; `None` = all. Restart attempts are counted in the history, so a
-/// limit on them keeps as many.
+/// How many tasks a slot keeps, including the live task. `None` means all. Restart attempts are counted in the history, so a
+/// service that limits them keeps that many old tasks.
 fn kept(limit: i64, service: Option<&Service>) -> Option<usize> {
     match service.map_or(0, max_attempts) {
         0 => usize::try_from(limit).ok(),
@@ -42,8 +42,8 @@ fn max_attempts(service: &Service) -> u64 {
     policy.map_or(0, |p| p.max_attempts)
 }
 
-/// A task to be removed goes when it has ended, was never on a node, or its node is down: when that node comes back,
-/// its first set of assignments tells it to stop what it still runs.
+/// Deletes a task that is marked for removal once it has ended, was never on a node, or its node is down. When such a node comes
+/// back, its first set of assignments tells it to stop the container.
 fn removed(round: &mut Round, slot: &[&Task]) {
     for task in slot
         .iter()
@@ -65,9 +65,9 @@ fn under_way(service: &Service) -> u64 {
     }
 }
 
-/// Trims a slot's history, oldest first; the newest task stays, since it stands for the slot, and so does one that the
-/// update under way made, since it says that the slot was taken and what came of it. Where restart attempts are limited, as
-/// many that count stay.
+/// Trims a slot's history, oldest first. The newest task stays, because it stands for the slot. A task that the current update made
+/// also stays, because it shows that the slot was updated and with what result. If restart attempts are limited, that many attempts
+/// stay.
 fn history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], kept: Option<usize>, service: Option<&Service>) {
     let (Some(kept), Some(service)) = (kept, service) else {
         return;
@@ -88,7 +88,7 @@ fn history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], kept: Option<usize>
             return;
         }
         let is_new = update != 0 && update == task.update;
-        // Tasks that a job completed stay wanted; those of an earlier run of it say nothing any more.
+        // Completed tasks of a job stay wanted. Those of an earlier run no longer count.
         let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
         let past = is_done || !is_wanted(task) && (has_ended(task) || !is_assigned(task));
         if is_new || !past || task.desired_state >= TaskState::Remove as i32 {

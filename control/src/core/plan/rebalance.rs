@@ -14,7 +14,7 @@ use crate::core::placement;
 use crate::core::state::*;
 use crate::model::*;
 
-/// After a task failed in its new place, its service is left alone so long.
+/// How long a service is not rebalanced after a moved task has failed.
 const REST_AFTER_FAILURE: Nanos = 600 * 1_000_000_000;
 
 pub fn rebalance<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, failures: &FailureMemory) {
@@ -57,7 +57,7 @@ pub fn rebalance<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, failure
     }
 }
 
-/// Whether every slot has one task, which runs and is what the service asks for, and no update is under way.
+/// Whether no update is under way, and every slot has exactly one task that runs and is up to date.
 fn is_quiet<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) -> bool {
     let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_settled = |task: &Task| {
@@ -81,16 +81,16 @@ fn is_quiet<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'
     matches!(update, "" | "completed" | "rollback_completed")
 }
 
-/// One branch of the preferences, or a node at their end.
+/// A branch of the placement preferences. The nodes are the leaves.
 #[derive(Default)]
 struct Branch<'a> {
-    /// The least crowded of its own branches that could take one more task.
+    /// The number of tasks in the least crowded sub-branch that has room for another task.
     least: Option<usize>,
-    /// The most crowded of its own branches, by its last name.
+    /// The number of tasks in the most crowded sub-branch, and that sub-branch's name.
     most: Option<(usize, &'a str)>,
 }
 
-/// The node that a task should leave: its branch has two more than another that has room.
+/// The node that a task should leave: its branch has at least two tasks more than another branch that has room.
 fn crowded_node<'a>(ask: &Ask, rooms: &'a [Room]) -> Option<&'a str> {
     let mut branches: BTreeMap<Vec<&str>, (usize, bool)> = BTreeMap::new();
     for room in rooms {
@@ -123,7 +123,7 @@ fn crowded_node<'a>(ask: &Ask, rooms: &'a [Room]) -> Option<&'a str> {
     let ((depth, path), _) = uneven?;
     let mut path = path.to_vec();
     let mut depth = *depth;
-    // Down to the most crowded node below.
+    // Descend to the most crowded node in this branch.
     loop {
         let (_, name) = parents.get(&(depth, &path[..]))?.most?;
         path.push(name);

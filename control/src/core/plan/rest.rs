@@ -10,24 +10,24 @@ use crate::core::placement;
 use crate::core::state::ClusterState;
 use crate::model::*;
 
-/// The last state in which nothing was left to do. Records are compared by their place in memory, which this keeps from
-/// being used again.
+/// The last state in which the planners had nothing to do. Records are compared by their address in memory. Keeping the state
+/// ensures that no other record gets the same address.
 #[derive(Clone, Debug, Default)]
 pub struct Rest {
     state: Option<Arc<ClusterState>>,
-    /// When time alone gives a service something to do.
+    /// For each service, when it has something to do even if the state does not change.
     wakes: BTreeMap<String, Timestamp>,
 }
 
-/// What happened since.
+/// What has changed since the state in [`Rest`].
 pub enum News<'a> {
-    /// Something that concerns all.
+    /// A change that concerns all services.
     Everywhere,
     Of(BTreeSet<&'a str>),
 }
 
 impl Rest {
-    /// To be called with the plan for that state, if it has no changes.
+    /// Remembers `state`. Call this when `plan`, the plan for that state, has no changes.
     pub fn begin(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         *self = Rest {
             state: Some(state),
@@ -35,7 +35,7 @@ impl Rest {
         };
     }
 
-    /// Services that go on waiting, and until when.
+    /// The services without news that still wait for a time, each with that time.
     pub(super) fn waking<'a>(&'a self, news: &News<'a>) -> impl Iterator<Item = (&'a str, Timestamp)> {
         let all = self.wakes.iter().map(|(id, at)| (id.as_str(), *at));
         all.filter(|(id, _)| !news.has(id))
@@ -56,7 +56,7 @@ impl Rest {
         changed(&before.tasks, &state.tasks, |task| {
             services.insert(task.service_id.as_str());
         });
-        // These look at what others leave free.
+        // Rebalanced services are always planned, because they depend on the room that other services leave.
         let spreads = state.services.values();
         let spreads = spreads.filter(|service| placement::is_rebalanced(&service.spec));
         services.extend(spreads.map(|service| service.id.as_str()));
@@ -78,7 +78,7 @@ impl News<'_> {
     }
 }
 
-/// Whether all that services stand on is as it was.
+/// Whether the swarm's record, the nodes and the networks are unchanged.
 fn is_same_ground(before: &ClusterState, now: &ClusterState) -> bool {
     let cluster = match (&before.cluster, &now.cluster) {
         (Some(before), Some(now)) => Arc::ptr_eq(before, now),
@@ -95,7 +95,7 @@ fn is_same<T>(before: &BTreeMap<String, Arc<T>>, now: &BTreeMap<String, Arc<T>>)
             .all(|(before, now)| Arc::ptr_eq(before, now))
 }
 
-/// Tells of records that are new, gone or changed; of the latter both versions.
+/// Calls `tell` for each record that is new, gone or changed. A changed record is passed in both versions.
 fn changed<'a, T>(
     before: &'a BTreeMap<String, Arc<T>>,
     now: &'a BTreeMap<String, Arc<T>>,
@@ -107,7 +107,7 @@ fn changed<'a, T>(
             (None, None) => return,
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
-            // The usual case, without a look at the names.
+            // In the usual case the record is unchanged, and the keys need not be compared.
             (Some((_, old)), Some((_, new))) if Arc::ptr_eq(old, new) => {
                 before.next();
                 now.next();

@@ -12,11 +12,11 @@ use crate::model::*;
 /// Why a wanted task must be replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Leaving {
-    /// It failed, completed or was rejected: the restart delay applies.
+    /// The task failed, completed or was rejected. The restart delay applies.
     Ended,
-    /// Its node is down, drained or gone: the replacement starts as soon as it may.
+    /// The task's node is down, drained or gone. The restart delay does not apply.
     NodeLost,
-    /// Its node took no part in an update: as above.
+    /// The task's node missed an update. The restart delay does not apply.
     Outdated,
 }
 
@@ -36,8 +36,9 @@ pub fn is_lost(node: Option<&Node>) -> bool {
 /// Whether the policy wants another task in place of `task`, the newest of its place. A job that is done is not run again,
 /// whatever the policy says.
 ///
-/// Attempts are limited for tasks that ended by themselves; one that was taken from its node (drained, down, gone) did not.
-/// They count for one version of the spec (of a job: for one iteration), and only those the history still holds.
+/// The limit on attempts applies only to tasks that ended by themselves, not to tasks whose node was drained, down or gone.
+/// Attempts are counted for one version of the spec, and for one iteration of a job. Only attempts that are still in the history
+/// count.
 pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
     let policy = task.spec.restart.as_ref();
     let completed = task.status.state == TaskState::Complete as i32;
@@ -61,7 +62,7 @@ pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
     (restarted.count() as u64) < max_attempts
 }
 
-/// Whether the task failed as another of its place may: under the same spec, in the same run of a job.
+/// Whether `task` counts as a failed attempt for `other`: it failed with the same spec, and in the same run of a job.
 pub fn is_attempt(task: &Task, other: &Task) -> bool {
     let is_same = task.spec_version == other.spec_version && task.job_iteration == other.job_iteration;
     is_same && task.failed_at != 0
@@ -76,15 +77,15 @@ pub fn start_not_before(round: &Round, task: &Task, leaving: Leaving) -> Timesta
     }
 }
 
-/// Whether the task ended while it waited for its own start (an image that is not there is noticed early): its replacement
-/// comes when the delay is over, or a slot would be tried without any pause.
+/// Whether the task ended while it still waited for its own start, for example because its image is missing. Its replacement is
+/// created only when the delay is over. Otherwise the slot would be retried without any pause.
 pub fn is_delayed(round: &Round, task: &Task, leaving: Leaving) -> bool {
     leaving == Leaving::Ended
         && task.desired_state == TaskState::Ready as i32
         && task.start_not_before > round.now
 }
 
-/// Whether a task of the slot that is no longer wanted may still run somewhere in reach: its successor waits.
+/// Whether an unwanted task of the slot may still run on a reachable node. Its successor waits until then.
 pub fn is_blocked(round: &Round, slot: &[&Task]) -> bool {
     slot.iter()
         .any(|t| !is_wanted(t) && !has_ended(t) && is_assigned(t) && round.state.may_run(&t.node_id))

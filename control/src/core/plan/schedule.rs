@@ -45,7 +45,7 @@ pub(super) fn schedule<'a>(round: &mut Round<'a, '_>, waiting: &[&'a Task], fail
     }
 }
 
-/// Tasks of one service and version, which fit the same nodes; the group with the oldest task first.
+/// Groups tasks by service and spec version, because such tasks fit the same nodes. The group with the oldest task comes first.
 fn groups(pending: Vec<&Task>) -> Vec<Vec<&Task>> {
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut numbers: BTreeMap<(&str, u64), usize> = BTreeMap::new();
@@ -61,8 +61,8 @@ fn groups(pending: Vec<&Task>) -> Vec<Vec<&Task>> {
     groups
 }
 
-/// Each in turn goes to the best node. What a task takes from a node changes that node's rank and no other's, so one
-/// ordering serves them all.
+/// Assigns each task in turn to the best node. A task changes only the rank of its own node, so the nodes are sorted once for all
+/// tasks.
 fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>], tasks: &[&'a Task]) {
     let mut failed: BTreeMap<Filter, usize> = BTreeMap::new();
     let mut tree = Tree::default();
@@ -96,7 +96,7 @@ fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>], 
     }
 }
 
-/// A task that fits one node only.
+/// Schedules a task that can run on only one node.
 fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>], task: &'a Task) {
     let pin = ask.pin(round.state, task).unwrap_or("");
     let Ok(number) = rooms.binary_search_by(|room| room.node.id.as_str().cmp(pin)) else {

@@ -25,30 +25,31 @@ use crate::core::rollout;
 use crate::core::state::*;
 use crate::model::*;
 
-/// After the last place, a delay that is longer than the monitor is waited out and this on top.
+/// If the update's delay is at least its monitor time, the last new task is watched for the delay plus this time.
 const AFTER_DELAY: Nanos = 1_000_000_000;
 
-/// Where the new task starts first, the next place waits for so long at most until the old one has ended. The tables of published ports
-/// have room for one task that ends: a connection that began meanwhile and whose task ends next would be lost.
+/// With `start-first`, the longest time that the next place waits for the old task to end. The tables of published ports have room
+/// for only one ending task. A connection that began meanwhile would be lost if its task ended next.
 const DRAINING: Nanos = 5_000_000_000;
 
-/// The update of a service as one round finds it, under way or not.
+/// The state of a service's update in one round. It also exists when no update is under way.
 pub struct Update<'a> {
     service: &'a Service,
     config: UpdateConfig,
     /// Number of the update; 0 if it has not begun.
     number: u64,
-    /// Places it had to replace when it began.
+    /// How many places the update had to replace when it began.
     places: u64,
     /// The new tasks, of all places.
     made: Vec<&'a Task>,
-    /// Tasks that stand for places which are yet to get their new one. Places where nothing runs come first: nothing is lost there.
+    /// The tasks that stand for places without a new task yet. Places where nothing runs come first, because replacing them loses
+    /// nothing.
     open: Vec<&'a Task>,
-    /// New tasks that are yet to run.
+    /// New tasks that have not run yet.
     waiting: Vec<&'a Task>,
-    /// Old tasks that new ones were started beside, and that end now.
+    /// Old tasks that are ending after their new tasks were started first.
     draining: Vec<&'a Task>,
-    /// How many places keep the next ones waiting.
+    /// How many places are being replaced now. They count against the update's parallelism.
     under_way: usize,
     /// Ids of the tasks in `open` that are replaced in this round.
     taken: BTreeSet<&'a str>,
@@ -93,7 +94,7 @@ impl<'a> Update<'a> {
                 update.waiting.push(task);
             }
         }
-        // What stands for a place may be yet to run, beside an older task that serves.
+        // The task that stands for a place may not run yet, while an older task serves.
         let is_served = |place: &Place| {
             let mut tasks = slots.get(place).into_iter().flatten();
             tasks.any(|t| slot::serves(round, t))
@@ -104,7 +105,7 @@ impl<'a> Update<'a> {
         update
     }
 
-    /// What is paused goes on with the next change of the spec; what is completed left only places that it gave up.
+    /// A paused update goes on only with the next change of the spec. A completed update has left only the places that it gave up.
     fn may_go_on(&self) -> bool {
         let state = self.service.update_status.as_ref().map_or("", |s| &s.state);
         matches!(state, "" | "updating" | "rollback_started")
@@ -114,8 +115,8 @@ impl<'a> Update<'a> {
         self.number != 0 && task.update == self.number
     }
 
-    /// Whether the next task of the place is its new one: it had none yet, or lost it too early. `task` stands for the place,
-    /// or is its newest.
+    /// Whether the place still needs its new task: the place had none yet, or lost it too early. `task` stands for the place, or is
+    /// the place's newest task.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
         if !self.may_go_on() {
             return false;
@@ -140,9 +141,9 @@ impl<'a> Update<'a> {
         new.failed_at == 0 && (new.ran_at == 0 || left_at < watched_until)
     }
 
-    /// Begins the update where one is due, and takes the failure action where it has failed. Answers whether it did the
-    /// latter: the service is another one then, and its places are looked after in the next round. To be called before
-    /// anything is made for them, so that it is known whose task it is.
+    /// Begins the update if one is due, and takes the failure action if the update has failed. Returns true in the second case: the
+    /// service changes then, and its places are planned in the next round. Call this before any task is created for the places, so
+    /// that the task is known to belong to the update.
     pub fn stops(&mut self, round: &mut Round<'a, '_>) -> bool {
         if !self.may_go_on() || self.number == 0 && self.open.is_empty() {
             return false;
@@ -168,7 +169,7 @@ impl<'a> Update<'a> {
         false
     }
 
-    /// Places whose new tasks came up too short a time ago for the next one to be taken.
+    /// Places whose new task came up less than the update's delay ago.
     fn resting(&self, round: &mut Round) -> Vec<Place<'a>> {
         let mut resting = Vec::new();
         for task in &self.made {
@@ -237,14 +238,14 @@ impl<'a> Update<'a> {
     }
 }
 
-/// Whether an update emptied the place and nothing came up there since: this update or an earlier one, and also if the new task was lost
-/// with its node and `task` came instead.
+/// Whether this update or an earlier one emptied the place, and no task has come up there since. This also holds if the new task
+/// was lost with its node and `task` replaced it.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
     came_up(task) == 0 && newest.is_some_and(|t| came_up(t) == 0)
 }
 
-/// When a new task ran, or failed without; 0 before. From then on its place counts as replaced.
+/// When a new task first ran, or failed without running. 0 until then. From this time on, its place counts as replaced.
 fn came_up(task: &Task) -> Timestamp {
     if task.ran_at != 0 {
         task.ran_at

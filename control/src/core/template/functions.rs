@@ -20,7 +20,7 @@ pub fn is_known(name: &str, is_payload: bool) -> bool {
 }
 
 /// # Errors
-/// Go's text.
+/// The error in Go's words.
 pub fn call(
     name: &str,
     arguments: Vec<Value>,
@@ -31,7 +31,7 @@ pub fn call(
         ("and" | "or" | "not" | "len", _) if arguments.is_empty() => {
             return Err(format!("wrong number of args for {name}: want at least 1 got 0"));
         }
-        // The evaluation stopped where it was decided.
+        // The caller stopped evaluating arguments at the one that decides the result.
         ("and" | "or", _) => return Ok(arguments.into_iter().next_back().unwrap_or(Value::Bool(false))),
         ("not", _) => Value::Bool(!arguments[0].is_true()),
         ("len", _) => Value::Number(length(&arguments[0]).map_err(called)?),
@@ -80,7 +80,7 @@ fn texts<'a>(name: &str, values: &'a [Value]) -> Result<Vec<&'a str>, String> {
     values.iter().map(text).collect()
 }
 
-/// Go's `fmt.Sprint`: a space between two that are no strings.
+/// Go's `fmt.Sprint`: puts a space between two values if neither is a string.
 fn print(values: &[Value]) -> String {
     let mut out = String::new();
     for (number, value) in values.iter().enumerate() {
@@ -101,7 +101,7 @@ fn length(value: &Value) -> Result<i64, String> {
     }
 }
 
-/// Unlike a field, a key that is not there is an empty text.
+/// A missing key gives an empty string here. With the syntax of a field, it is an error.
 fn index(arguments: &[Value]) -> Result<Value, String> {
     match arguments {
         [value] => Ok(value.clone()),
@@ -216,7 +216,7 @@ fn url_query(text: &str) -> String {
     out
 }
 
-/// Go's verbs for texts, numbers and truth, with `-`, `0`, a width and (for texts) a precision.
+/// Go's verbs for strings, numbers and booleans, with `-`, `0`, a width and (for strings) a precision.
 fn printf(arguments: &[Value]) -> Result<String, String> {
     let Some((Value::Text(format), values)) = arguments.split_first() else {
         return Err("the first argument is no format".to_string());

@@ -1,4 +1,4 @@
-//! Splits a template into plain text and `{{...}}`, and those into words. Returns the errors for wrong characters,
+//! Splits a template into plain text and actions (`{{...}}`), and actions into words. Returns the errors for wrong characters,
 //! numbers and quotes, such as "unclosed action".
 
 use super::TemplateError;
@@ -42,7 +42,8 @@ pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> TemplateError {
     }
 }
 
-/// Cuts the text. `{{- ` takes the white space before an action away, ` -}}` that behind it; comments are left out.
+/// Splits the text into pieces, without comments. `{{- ` removes the white space before an action, and ` -}}` the white space after
+/// it.
 pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
     let mut pieces = Vec::new();
     let mut at = 0;
@@ -104,14 +105,14 @@ impl<'a> Lexer<'a> {
         Ok(())
     }
 
-    /// Whether the action ends here, white space before it aside.
+    /// Whether the action ends here, apart from white space.
     fn ends(&self) -> bool {
         let rest = self.rest();
         let trimmed = rest.trim_start();
         trimmed.starts_with("}}") || (trimmed.len() < rest.len() && trimmed.starts_with("-}}"))
     }
 
-    /// Takes the closing braces; true if they take white space with them.
+    /// Reads the closing braces. Returns true for ` -}}`, which removes the white space that follows.
     fn end(&mut self, start: usize) -> Result<bool, TemplateError> {
         if !self.ends() {
             return Err(fail(self.text, start, "comment ends before closing delimiter"));
@@ -137,7 +138,7 @@ impl<'a> Lexer<'a> {
                 to: self.at,
             });
         }
-        // The white space before a closing `-}}` is part of it.
+        // The white space before `-}}` belongs to that delimiter, so it is not skipped here.
         Ok((words.first().map_or(self.at, |word| word.from), words))
     }
 
@@ -203,7 +204,7 @@ impl<'a> Lexer<'a> {
         Ok(Word::Number(if text.starts_with('-') { -value } else { value }))
     }
 
-    /// A string, or a character, which is a number.
+    /// Reads a quoted string, or a character constant, which counts as a number.
     fn quoted(&mut self, quote: char) -> Result<Word, TemplateError> {
         let from = self.at;
         let mut text = String::new();

@@ -32,9 +32,9 @@ pub enum Node {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pipeline {
-    /// Variables that the value is given to, with their dollar signs.
+    /// The variables that the value is assigned to, with their dollar signs.
     pub variables: Vec<String>,
-    /// They are new (`:=`).
+    /// Whether the variables are new (`:=`).
     pub declares: bool,
     pub commands: Vec<Command>,
 }
@@ -49,9 +49,9 @@ pub struct Command {
 pub struct Operand {
     pub base: Base,
     pub fields: Vec<String>,
-    /// Where it stands in the text.
+    /// The operand's range in the text.
     pub source: Range<usize>,
-    /// The place that Go names for it: of several fields that of the second.
+    /// The position that Go's errors name. In a chain of fields, this is the position of the second field.
     pub at: usize,
 }
 
@@ -88,7 +88,7 @@ struct Parser<'a> {
     text: &'a str,
     is_payload: bool,
     pieces: std::vec::IntoIter<Piece>,
-    /// Those that are known here.
+    /// The variables that are in scope.
     variables: Vec<String>,
     depth: usize,
 }
@@ -186,7 +186,7 @@ impl Parser<'_> {
         fail(self.text, token.from, format!("unexpected {word:?} in command"))
     }
 
-    /// Up to a closing parenthesis or the end.
+    /// Parses a pipeline up to a closing parenthesis or the end of the action.
     fn pipeline_of(&mut self, at: usize, words: &mut &[Token]) -> Result<Pipeline, TemplateError> {
         let (variables, declares) = self.assigned(words)?;
         let mut commands = vec![self.command(at, words)?];
@@ -194,7 +194,7 @@ impl Parser<'_> {
             *words = &words[1..];
             commands.push(self.command(at, words)?);
         }
-        // Not before: a variable is not known in its own value.
+        // A variable is declared only now, because its own value cannot use it.
         if declares {
             self.variables.extend(variables.iter().cloned());
         }

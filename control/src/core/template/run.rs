@@ -5,7 +5,8 @@ use super::functions::call;
 use super::parse::{Base, Command, Node, Operand, Pipeline};
 use super::{PayloadFunctions, TemplateError, Value};
 
-/// Nodes that one expansion may visit, and bytes it may write: managers expand what anybody sends them.
+/// Limits for the nodes that one expansion visits and the bytes that it writes, because managers expand any template that a user
+/// sends.
 const MAX_STEPS: usize = 20_000;
 pub const MAX_OUTPUT: usize = 4 << 20;
 
@@ -35,7 +36,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// As Go's `ErrorContext` names places: lines from 1 on, columns from 0 on.
+    /// An error with its position, counted as Go's `ErrorContext` does: lines from 1, columns from 0.
     fn fail(&self, at: usize, source: &std::ops::Range<usize>, reason: impl Into<String>) -> TemplateError {
         let before = &self.text[..at];
         let line = before.matches('\n').count() + 1;
@@ -95,7 +96,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Over the labels, which are all that there is of several.
+    /// `range` works only over maps, because labels are the only collection that templates can see.
     fn range(
         &mut self,
         pipeline: &Pipeline,
@@ -179,7 +180,7 @@ impl Run<'_> {
             if size > MAX_OUTPUT {
                 return Err(self.fail(source.start, &source, "the arguments are too large"));
             }
-            // `and` and `or` look no further than they have to.
+            // `and` and `or` evaluate no more arguments than they need.
             let decides = match name.as_str() {
                 "and" => !value.is_true(),
                 "or" => value.is_true(),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{TemplateError, TemplateValues, expand};
 use crate::model::{ContainerSpec, Mount, ServiceSpec};
 
-/// A text with what led to it, as Swarm words it.
+/// A template's error with the option that it occurred in, in Swarm's words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{context}: {source}")]
 pub struct ExpandError {
@@ -24,7 +24,7 @@ fn in_context(context: impl Into<String>) -> impl FnOnce(TemplateError) -> Expan
 /// The spec with its templates expanded.
 ///
 /// # Errors
-/// [`ExpandError`]: a task without the values it asks for is rejected with it.
+/// [`ExpandError`] if a template cannot be expanded. The task is rejected with this error.
 pub fn expand_spec(spec: &ContainerSpec, values: &TemplateValues) -> Result<ContainerSpec, ExpandError> {
     let mut spec = spec.clone();
     for variable in &mut spec.env {
@@ -65,8 +65,9 @@ fn expand_map(
     Ok(())
 }
 
-/// The service's container as it could be on some node, to be checked (swarmkit manager/controlapi/service.go
-/// `validateContainerSpec`). The service's labels are known here; Swarm has none and refuses templates that use them.
+/// Expands the service's container with placeholder values for the node and the task, so that it can be checked (swarmkit
+/// manager/controlapi/service.go `validateContainerSpec`). The service's labels are known here. Swarm leaves them out, and refuses
+/// templates that use them.
 pub fn on_some_node(spec: &ServiceSpec) -> Result<ContainerSpec, ExpandError> {
     let values = TemplateValues {
         service_id: "serviceid",

@@ -1,4 +1,4 @@
-//! Who may connect to published ports: from which level of the swarm on, what nodes are told, and what is refused.
+//! Who may connect to published ports: the swarm level that the setting needs, what nodes are told, and what is refused.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Services with a schedule while leaders die: each time of the schedule has one run, whoever plans it and however often.
+//! Services with a schedule while leaders die: each scheduled time has exactly one run, whoever plans it and however often.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Published ports in masses: the limit of the swarm, and that a service keeps what it has. Also which services keep a client at one task.
+//! Large numbers of published ports: the swarm's limit, and that a service keeps the ports it has. Also which services keep a
+//! client at one task.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! A new probe key replaces one that a former node knows.
+//! The probe key is replaced after a node that knows it has left the swarm.
 
 use std::collections::BTreeMap;
 

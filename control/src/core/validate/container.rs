@@ -1,15 +1,15 @@
 //! Checks the container options of a service: image, stop grace period, mounts and health check. Returns the errors
 //! "ContainerSpec: ...", such as "duplicate mount point".
 //!
-//! It is no stricter than Swarm. `docker stack deploy` creates one service after another and stops at the first that is
-//! refused. If no node can create the container, its task shows the error.
+//! The checks are no stricter than Swarm's, because `docker stack deploy` creates one service after another and stops at the first
+//! that is refused. If no node can create the container, its task shows the error.
 
 use std::collections::BTreeSet;
 
 use super::invalid;
 use crate::model::*;
 
-/// Nanoseconds: the Engine refuses health checks that are faster.
+/// The shortest time in a health check that the Engine accepts, in nanoseconds.
 const MIN_HEALTH_TIME: Nanos = 1_000_000;
 
 /// `spec` has its templates expanded.

@@ -1,4 +1,5 @@
-//! How many bytes the entries of the Raft log have. Snapshots, and the patience with a new manager, go by these sizes.
+//! The sizes of the Raft log's entries, in bytes. They decide when a snapshot is made, and how long a new manager may take to catch
+//! up.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Keeps the limits for callers without a certificate, such as joining nodes. How much one may send is decided here. How many may
-//! be connected: `core/strangers.rs`; how many nodes may join in a short time: `core/joins.rs`.
+//! Enforces the limits for callers without a certificate, such as joining nodes. Decides how much such a caller may send. How many
+//! may be connected: `core/strangers.rs`; how many nodes may join in a short time: `core/joins.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

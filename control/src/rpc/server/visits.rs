@@ -1,5 +1,6 @@
-//! Takes the connections that nodes open for requests about their containers (`docker exec` from another node), and has the leader
-//! ask a node for one. How long a manager waits for it: `rpc/inbox.rs`. The API request: `api/visits.rs`.
+//! Accepts the connections that nodes open for requests about their containers (`docker exec` from another node), and has the
+//! leader ask a node to open such a connection. How long a manager waits for the connection: `rpc/inbox.rs`. The API request:
+//! `api/visits.rs`.
 
 use std::pin::Pin;
 use std::time::Duration;

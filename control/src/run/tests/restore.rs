@@ -1,4 +1,4 @@
-//! Backups that are restored at another address: old ones, locked ones, and restores that fail or crash.
+//! Backups that are restored at another address: old backups, locked backups, and restores that fail or crash.
 
 use super::*;
 use crate::core::backup::{Backup, BackupKey};

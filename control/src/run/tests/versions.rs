@@ -1,5 +1,5 @@
-//! Managers of two versions in one swarm: they get the same state from the log, and a level that one of them does not
-//! know stops only that one.
+//! Managers of two versions in one swarm. They get the same state from the log, and a new level stops only the manager that does
+//! not know it.
 
 use super::*;
 use crate::core::level::{NEWEST, next};

@@ -1,7 +1,7 @@
 //! Starts the runs of services with a schedule (`skep.cron.schedule`), and notes how they ended. Decides which times are missed or
-//! skipped. A run is that of a job: `jobs.rs` looks after its tasks.
+//! skipped. A run works like a job: `jobs.rs` plans its tasks.
 //!
-//! Whatever leads may plan this, and more than once: `apply` takes one decision for each time of a schedule, the first.
+//! Several leaders may plan the same run, and more than once. `apply` accepts only the first decision for each scheduled time.
 
 use super::jobs::{self, Part, Progress};
 use crate::core::cron::schedule::Due;
@@ -38,7 +38,7 @@ pub fn service<'a>(
             goes_on = true;
         }
     }
-    // Labels of swarm-cronjob may be wrong: `skep cron ls` says so.
+    // Labels of swarm-cronjob may be invalid. `skep cron ls` shows the error.
     let Some(settings) = settings else { return };
     if let Some(due) = settings.schedule.due(status.decided, round.now) {
         decide(round, service, &settings, due, goes_on);
@@ -48,8 +48,8 @@ pub fn service<'a>(
     }
 }
 
-/// Whether tasks run that are part of no run: the service had no schedule when they began. Those that would never end by themselves
-/// are ended.
+/// Whether tasks are running that belong to no run, because they began before the service had a schedule. Shuts down those tasks
+/// that would never end by themselves.
 fn strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
     let mut any = false;
     for task in slots.values().flatten().filter(|t| takes_place(t)) {
@@ -95,7 +95,7 @@ fn reason(task: &Task) -> &str {
     }
 }
 
-/// Of several times that have come, only the newest can have a run.
+/// Decides the times that are due. Only the newest time can have a run, and earlier times are missed.
 fn decide(round: &mut Round, service: &Service, settings: &Settings, due: Due, goes_on: bool) {
     let step = |state: RunState, tick: Timestamp| RunService {
         service_id: service.id.clone(),

@@ -1,7 +1,7 @@
 //! Services with `--mode global`: on which nodes they have a task, and what becomes of it when its node is drained, paused
 //! or down. Jobs on every node: `jobs.rs`.
 //!
-//! A node that is drained or down loses its task; one that is paused keeps it and gets no other. In Swarm: swarmkit
+//! A node that is drained or down loses its task. A paused node keeps its task but gets no new one. In Swarm: swarmkit
 //! manager/orchestrator/global/global.go.
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
         match place {
             Place::Node(id) if nodes.contains_key(id) => {}
             Place::Node(id) if round.state.nodes.contains_key(*id) => shut_down(round, slot),
-            // The node is gone for good, and what was on it with it.
+            // The node was removed from the swarm, so its tasks are removed too.
             _ => remove(round, slot),
         }
     }
@@ -59,7 +59,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
     update.go_on(round, slots);
 }
 
-/// Nodes that are to have a task, or may keep it.
+/// The nodes that should have a task, or may keep theirs.
 fn fitting<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
     let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();
@@ -69,7 +69,7 @@ fn fitting<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'
         .collect()
 }
 
-/// Constraints were checked when the service was made.
+/// Whether the node meets the service's constraints. Their syntax was checked when the service was created.
 pub fn meets_constraints(service: &Service, node: &Node) -> bool {
     let texts = service.spec.task.placement.as_ref();
     let texts = texts.map_or(&[][..], |placement| &placement.constraints);
@@ -80,7 +80,8 @@ fn is_paused(node: &Node) -> bool {
     node.spec.availability() == Availability::Pause
 }
 
-/// The places that an update sees. A paused node keeps an outdated task; one that is up to date may still have to start.
+/// The places that take part in an update. A paused node keeps an outdated task. It takes part only if its task is up to date,
+/// because that task may still have to start.
 fn following<'a>(
     service: &Service,
     nodes: &BTreeMap<&'a str, &'a Node>,
@@ -97,9 +98,9 @@ fn following<'a>(
         .collect()
 }
 
-/// Whether the node was paused while the service was updated. It follows when it is active again, whatever the update's pace
-/// was, and the update's status stays as it is. Where a newer task is up to date, the node took part, and `task` serves
-/// because that one failed.
+/// Whether the node was paused while the service was updated. The task is replaced when the node is active again, regardless of the
+/// update's pace, and the update's status does not change. If a newer task is up to date, the node did take part, and `task` serves
+/// because the newer task failed.
 fn missed_update(service: &Service, slot: &[&Task], task: &Task, node: &Node) -> bool {
     let state = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_current = |task: &Task| is_up_to_date(service, task, Some(node));

@@ -12,15 +12,15 @@ use crate::core::plan::{MAX_ROUND, Round, Slots};
 use crate::core::state::*;
 use crate::model::*;
 
-/// The run whose places are looked after.
+/// The run whose tasks are being planned.
 pub struct Part<'s> {
     pub iteration: u64,
-    /// Iterations of runs that go on beside it, in places of their own.
+    /// The iterations of other runs that go on at the same time, in their own places.
     pub others: &'s [u64],
 }
 
 impl Part<'_> {
-    /// Where there is one at a time.
+    /// The newest run, for a job that has only one run at a time.
     pub fn newest(service: &Service) -> Part<'static> {
         Part {
             iteration: service.job.map_or(0, |job| job.iteration),
@@ -42,15 +42,15 @@ pub struct Progress<'a> {
     pub failed: Vec<&'a Task>,
 }
 
-/// What a place of this iteration is.
+/// The state of a place in this iteration.
 enum Fate<'a> {
     Runs,
     /// The task failed or lost its node.
     Replaced(&'a Task, Leaving),
-    /// The task failed, and its policy wants no other.
+    /// The task has failed, and its restart policy allows no successor.
     Failed(&'a Task),
     Completed,
-    /// Nothing is there, or only leftovers.
+    /// The place has no task, or only tasks that are no longer wanted.
     Open,
 }
 
@@ -71,8 +71,8 @@ fn fate<'a>(round: &Round, slot: &[&'a Task]) -> Fate<'a> {
     }
 }
 
-/// The place's tasks of this iteration. Older ones that run are sent away; those that ended stay as a slot's history, but a
-/// node has none.
+/// Returns the place's tasks of this iteration, and removes older tasks that have not ended. Ended tasks stay as the history of a
+/// slot. A global job keeps no such history.
 fn of_iteration<'a>(round: &mut Round<'a, '_>, part: &Part, slot: &[&'a Task]) -> Vec<&'a Task> {
     let is_current = |task: &&Task| task.job_iteration == Some(part.iteration);
     let (current, older): (Vec<&Task>, Vec<&Task>) = slot.iter().copied().partition(is_current);
@@ -82,7 +82,7 @@ fn of_iteration<'a>(round: &mut Round<'a, '_>, part: &Part, slot: &[&'a Task]) -
     current
 }
 
-/// One completed task in each slot at the end, and no more at a time than the job says.
+/// Plans a replicated job: each slot ends with one completed task, and at most `max_concurrent` tasks run at a time.
 pub fn replicated<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,
@@ -116,7 +116,7 @@ pub fn replicated<'a>(
     }
     let open = job.total_completions.saturating_sub(over + running);
     let mut missing = open.min(job.max_concurrent.saturating_sub(running));
-    // Only names of tasks of jobs begin at 0.
+    // Slots of jobs are numbered from 0. Those of other services with a schedule are numbered from 1.
     let mut number = u64::from(!is_job(&service.spec));
     while missing > 0 && round.plan.steps.len() < MAX_ROUND {
         let place = Place::Slot(number);
@@ -132,8 +132,8 @@ pub fn replicated<'a>(
     }
 }
 
-/// One completed task on every node that meets the constraints, now or later. It is over when no node lacks its task, but not before
-/// there is a node at all.
+/// Plans a global job: one completed task on every node that meets the constraints, now or later. The run is over when no node
+/// lacks its task, but not before at least one node has had a task.
 pub fn global<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,

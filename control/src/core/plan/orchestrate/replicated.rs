@@ -57,7 +57,7 @@ fn is_removed(slot: &[&Task]) -> bool {
         .is_some_and(|t| t.desired_state >= TaskState::Remove as i32)
 }
 
-/// New tasks in the lowest slots that nothing stands in.
+/// Creates tasks in the lowest empty slots.
 fn fill<'a>(
     round: &mut Round<'a, '_>,
     service: &Service,
@@ -78,8 +78,8 @@ fn fill<'a>(
     }
 }
 
-/// Which slots go when there are too many: first those that do not run, then those on nodes with most tasks of the
-/// service; among equals the highest.
+/// Chooses the slots to remove when there are too many: first slots whose task does not run, then slots on the nodes with the most
+/// tasks of the service. Among equals, the highest slot goes first.
 fn surplus<'a>(fates: &BTreeMap<Place<'a>, Fate>, count: u64) -> BTreeSet<Place<'a>> {
     let mut idle = Vec::new();
     let mut running: BTreeMap<&str, Vec<Place>> = BTreeMap::new();

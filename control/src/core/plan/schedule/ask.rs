@@ -1,6 +1,6 @@
 //! Decides whether a node can take a task: its network to other nodes, resources, plugins, constraints, platform, host ports,
 //! `--replicas-max-per-node` and local volumes. Returns the error "no suitable node" with its reasons, such as "insufficient
-//! resources". The same for one node, in sentences: `why.rs`.
+//! resources". The reasons of each node in full sentences: `why.rs`.
 //!
 //! In Swarm: swarmkit manager/scheduler/filter.go, pipeline.go.
 
@@ -17,7 +17,7 @@ use crate::model::*;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Filter {
     Ready,
-    /// Most other nodes do not reach it, and the task has an overlay network.
+    /// Most other nodes do not reach the node, and the task has an overlay network.
     Reach,
     Resources,
     Plugin,
@@ -29,7 +29,7 @@ pub enum Filter {
     Volume,
 }
 
-/// Those that a node can fail by itself.
+/// The filters that are checked for each node: all except `Volume`.
 const OF_NODE: [Filter; 8] = [
     Filter::Ready,
     Filter::Reach,
@@ -42,7 +42,7 @@ const OF_NODE: [Filter; 8] = [
 ];
 
 impl Filter {
-    /// Swarm's words.
+    /// The reason in Swarm's words.
     fn explain(self, nodes: usize) -> String {
         let on = |text: &str| match nodes {
             1 => format!("{text} on 1 node"),
@@ -63,8 +63,8 @@ impl Filter {
     }
 }
 
-/// Most common reason first, as Swarm has it. Behind them stands what a node says that cannot work: the user would have to look
-/// for it there.
+/// The error of a task that fits no node. The most common reason comes first, as in Swarm. If a node cannot work, its own message
+/// is added, so that the user need not look it up.
 pub fn explain<'a>(failed: &BTreeMap<Filter, usize>, nodes: impl IntoIterator<Item = &'a Node>) -> String {
     let text = reasons(failed);
     if !failed.contains_key(&Filter::Ready) {
@@ -92,9 +92,9 @@ pub struct Ask<'a> {
     pub generic: &'a [GenericResource],
     /// Fill nodes up instead of spreading.
     pub packed: bool,
-    /// One of the tasks: they differ in nothing that is asked for here.
+    /// Any task of the group. The tasks do not differ in anything that the filters check.
     task: &'a Task,
-    /// `None` if they do not parse, which no node meets.
+    /// `None` if the constraints cannot be parsed. No node meets them then.
     constraints: Option<Vec<Constraint>>,
     stays_with_data: bool,
     avoids_cut_off: bool,
@@ -117,7 +117,8 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// The only node for this task, if there is one: that it was made for, or that with its data, as long as the swarm has it.
+    /// The only node that this task can run on, if there is such a node: the node that the task was made for, or the node with its
+    /// data while that node is in the swarm.
     pub fn pin<'t>(&self, state: &ClusterState, task: &'t Task) -> Option<&'t str> {
         if task.preassigned {
             return Some(&task.node_id);
@@ -131,7 +132,8 @@ impl<'a> Ask<'a> {
         penalty.copied().unwrap_or(0)
     }
 
-    /// The values by which the preferences tell nodes apart, outermost first. A preference over what nodes do not have is none.
+    /// The node's value for each placement preference, outermost first. A preference whose key names no property of nodes is
+    /// ignored.
     pub fn branches<'n>(&self, node: &'n Node) -> Vec<&'n str> {
         let placement = self.task.spec.placement.as_ref();
         let preferences = placement.map_or(&[][..], |p| &p.preferences).iter();
@@ -149,7 +151,7 @@ impl<'a> Ask<'a> {
         self.lacks(room).next().map_or(Ok(()), Err)
     }
 
-    /// The filters whose answer changes with every task that a node takes.
+    /// Checks only the filters whose result changes when the node takes a task.
     pub fn has_room(&self, room: &Room) -> Result<(), Filter> {
         let filters = [Filter::Resources, Filter::HostPort, Filter::MaxReplicas];
         let lacks = filters.into_iter().find(|filter| !self.passes(*filter, room));
@@ -176,12 +178,12 @@ impl<'a> Ask<'a> {
                 let most = placement.map_or(0, |p| p.max_replicas);
                 most == 0 || (room.of_service(self.service_id) as u64) < most
             }
-            // Of the task, not of the node: see [`Ask::pin`].
+            // This filter depends on the task, not on the node: see [`Ask::pin`].
             Filter::Volume => true,
         }
     }
 
-    /// What asks for nothing fits a node that promised too much.
+    /// A task that reserves nothing fits even a node that is overbooked.
     fn has_resources(&self, room: &Room) -> bool {
         let (nano_cpus, memory) = reserved(&self.task.spec);
         (nano_cpus == 0 || nano_cpus <= room.nano_cpus)
@@ -190,7 +192,8 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// Volume and log drivers that are not built in must be there. A node that tells of no plugins of a kind is not asked.
+/// Whether the node has the task's volume and log drivers, apart from those that are built in. A node that reports no plugins of a
+/// kind passes for that kind.
 fn has_plugins(node: &Node, task: &Task) -> bool {
     let plugins = node.description.as_ref().map_or(&[][..], |d| &d.plugins);
     let has = |kind: &str, name: &str| {
@@ -204,7 +207,7 @@ fn has_plugins(node: &Node, task: &Task) -> bool {
         && (log.is_empty() || log == "none" || has("Log/", log))
 }
 
-/// Any of the platforms is enough; blank fields match everything, so do blank lists.
+/// Whether the node matches any of the platforms. An empty field or an empty list matches everything.
 fn fits_platform(node: &Node, platforms: &[Platform]) -> bool {
     let own = node.description.as_ref().and_then(|d| d.platform.as_ref());
     platforms.is_empty()

@@ -15,7 +15,7 @@ pub struct Room<'a> {
     pub memory: i64,
     pub generic: Stock,
     pub host_ports: BTreeSet<(i32, u32)>,
-    /// Wanted tasks in all, and by service.
+    /// The number of wanted tasks on the node.
     pub tasks: usize,
     by_service: BTreeMap<&'a str, usize>,
 }
@@ -63,7 +63,7 @@ impl<'a> Room<'a> {
         self.by_service.get(service_id).copied().unwrap_or(0)
     }
 
-    /// How much of the node nobody reserved, in millionths of its CPUs and of its memory together.
+    /// How much of the node is not reserved: the free share of its CPUs plus the free share of its memory, both in millionths.
     pub fn empty(&self) -> u64 {
         let description = self.node.description.as_ref();
         let share = |left: i64, all: i64| {
@@ -75,7 +75,7 @@ impl<'a> Room<'a> {
     }
 }
 
-/// Nanoseconds of CPU a second, and bytes.
+/// What the task reserves: nanoseconds of CPU per second, and bytes of memory.
 pub fn reserved(spec: &TaskSpec) -> (i64, i64) {
     let reservations = spec.resources.as_ref().and_then(|r| r.reservations.as_ref());
     reservations.map_or((0, 0), |r| (r.nano_cpus, r.memory))

@@ -7,35 +7,35 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// The least comes first.
+/// The node with the lowest rank gets the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeRank {
-    /// Recent failures of the service there.
+    /// Recent failures of the service on the node.
     pub penalty: usize,
-    /// What nobody reserved, where nodes are to be filled up; else 0.
+    /// The node's unreserved share if the service fills nodes up (`binpack`). Otherwise 0.
     pub empty: u64,
     pub of_service: usize,
     pub tasks: usize,
-    /// The node's place among all.
+    /// The node's index in the list of all nodes.
     pub number: usize,
 }
 
-/// Tasks of the service in each branch on the way down, and the node at its end.
+/// The service's number of tasks in each branch on the way down to a node, and that node's rank.
 type Rank = (Vec<usize>, NodeRank);
 
 #[derive(Debug, Default)]
 pub struct Tree {
-    /// Tasks of the service on all nodes below, those that do not fit included.
+    /// The service's tasks on all nodes below this branch, including nodes that have no room.
     tasks: usize,
     nodes: BinaryHeap<Reverse<NodeRank>>,
     numbers: BTreeMap<String, usize>,
     branches: Vec<Tree>,
-    /// The branches with room, by the best that each has.
+    /// The branches with room, ordered by their best nodes.
     order: BinaryHeap<Reverse<(Rank, usize)>>,
 }
 
 impl Tree {
-    /// A node with `tasks` of the service, at the end of `branches`; `rank` if it has room.
+    /// Adds a node at the end of `branches`. The node has `tasks` tasks of the service. `rank` is `None` if it has no room.
     pub fn add(&mut self, branches: &[&str], tasks: usize, rank: Option<NodeRank>) {
         self.tasks += tasks;
         let Some((first, rest)) = branches.split_first() else {
@@ -53,7 +53,7 @@ impl Tree {
         self.branches[number].add(rest, tasks, rank);
     }
 
-    /// To be called once after all nodes were added.
+    /// Sorts the branches. Call this once, after all nodes were added.
     pub fn order(&mut self) {
         for (number, branch) in self.branches.iter_mut().enumerate() {
             branch.order();
@@ -62,7 +62,7 @@ impl Tree {
         }
     }
 
-    /// The best below, seen from above.
+    /// The rank of the best node in this branch, as the parent branch compares it.
     fn best(&self) -> Option<Rank> {
         let (mut crowd, rank) = match (self.nodes.peek(), self.order.peek()) {
             (Some(Reverse(rank)), _) => (Vec::new(), *rank),
@@ -73,7 +73,8 @@ impl Tree {
         Some((crowd, rank))
     }
 
-    /// Takes the best node; `place` answers its new rank, or nothing if that was its last room. False if no node has room.
+    /// Calls `place` with the number of the best node. `place` returns the node's new rank, or `None` if the node is full now.
+    /// Returns false if no node has room.
     pub fn place(&mut self, place: &mut dyn FnMut(usize) -> Option<NodeRank>) -> bool {
         if let Some(Reverse(rank)) = self.nodes.pop() {
             self.nodes.extend(place(rank.number).map(Reverse));

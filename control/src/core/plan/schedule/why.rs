@@ -1,5 +1,5 @@
-//! Says in sentences why a node cannot take a task, with what is missing and what to do: all reasons, where the scheduler needs only
-//! the first. The rules are those of `ask.rs`.
+//! Explains in sentences why a node cannot take a task, with what is missing and what to do. Lists all reasons, while the scheduler
+//! stops at the first. The rules are those of `ask.rs`.
 
 use super::ask::{Ask, Filter};
 use super::room::{Room, generic, host_ports, reserved, rooms};
@@ -9,11 +9,11 @@ use crate::core::placement::AFFINITY_LABEL;
 use crate::core::state::*;
 use crate::model::*;
 
-/// What a node has to say to a task.
+/// Whether one node can take a task, and why not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub node: String,
-    /// Why it cannot take the task; none if it can.
+    /// Why the node cannot take the task. Empty if it can.
     pub reasons: Vec<Reason>,
 }
 
@@ -31,14 +31,15 @@ fn reason(text: impl Into<String>, remedy: impl Into<String>) -> Reason {
     }
 }
 
-/// What each node of the swarm says to a task that waits for one. Those with the fewest reasons come first: there it is easiest to help.
+/// The answer of each node for a task that waits for a node. Nodes with the fewest reasons come first, because they are the easiest
+/// to fix.
 pub fn answers(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<Answer> {
     let memory = FailureMemory::default();
     let failures = memory.by_version(now);
     let ask = Ask::new(state, task, &failures);
     let pin = ask.pin(state, task);
     let rooms = rooms(state);
-    // A task that was made for a node concerns no other.
+    // A task that was made for one node gets only that node's answer.
     let asked = rooms.iter().filter(|room| !room.node.has_left);
     let asked = asked.filter(|room| !task.preassigned || pin == Some(&room.node.id));
     let mut asked: Vec<&Room> = asked.collect();
@@ -147,7 +148,7 @@ fn unavailable(node: &Node) -> Reason {
     }
 }
 
-/// What the task reserves and the node has not got.
+/// Names the resources that the task reserves and the node lacks.
 fn lacking(task: &Task, room: &Room) -> String {
     let (nano_cpus, memory) = reserved(&task.spec);
     let cpus = |nano: i64| format!("{:.2}", nano.max(0) as f64 / 1e9);
@@ -175,7 +176,7 @@ fn lacking(task: &Task, room: &Room) -> String {
     format!("it is asked for {}", texts.join("; for "))
 }
 
-/// Names who has the port.
+/// Names the service that has the host port.
 fn taken_port(state: &ClusterState, task: &Task, node: &Node) -> Reason {
     let on_node = state.tasks.values();
     let mut on_node =

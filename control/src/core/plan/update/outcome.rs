@@ -26,7 +26,7 @@ fn started_at(service: &Service) -> Option<Timestamp> {
     service.update_status.as_ref().and_then(|s| s.started_at)
 }
 
-/// A rollback has its status already.
+/// Records the beginning of an update. A rollback keeps the status that it already has.
 pub fn begin(round: &mut Round, service: &Service, places: u64) {
     let fresh = UpdateStatus {
         state: "updating".to_string(),
@@ -57,8 +57,8 @@ pub fn complete(round: &mut Round, service: &Service) {
     say(round, service, status, SetUpdateStatus::default());
 }
 
-/// Pauses the update or turns it back if too many of its tasks failed, or if one of them finds no end of starting.
-/// Answers whether it did.
+/// Pauses the update or rolls it back if too many of its tasks failed, or if a task takes too long to start. Returns whether the
+/// update was stopped.
 pub fn stop(round: &mut Round, update: &Update) -> bool {
     let action = update.config.failure_action();
     if action != FailureAction::Continue
@@ -107,14 +107,14 @@ fn failed<'a>(update: &Update<'a>) -> Option<&'a Task> {
     failures.into_iter().max_by_key(|t| (t.failed_at, &t.id))
 }
 
-/// A rollback is never rolled back.
+/// Pauses the update or rolls it back. A failed rollback is always paused.
 fn end(round: &mut Round, service: &Service, action: FailureAction, why: &str) {
     let turns_back = action == FailureAction::Rollback;
     let (state, message) = match (is_rollback(service), turns_back) {
         (false, true) => ("rollback_started", format!("update rolled back {why}")),
         (false, false) => ("paused", format!("update paused {why}")),
         (true, true) => ("rollback_paused", format!("rollback paused {why}")),
-        // So swarmkit says it.
+        // swarmkit also says "update" here, not "rollback".
         (true, false) => ("rollback_paused", format!("update paused {why}")),
     };
     let status = UpdateStatus {

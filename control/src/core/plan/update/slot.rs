@@ -7,14 +7,13 @@ use crate::core::plan::orchestrate::new_task;
 use crate::core::state::*;
 use crate::model::*;
 
-/// The task that stands for a slot, of those wanted: one that is what the service asks for before one that is not, one
-/// that serves before one that does not, a newer before an older.
+/// The wanted task that stands for a slot. An up-to-date task is preferred, then a task that serves, then the newer task.
 pub fn standing<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&'a Task> {
     let wanted = || slot.iter().copied().filter(|t| is_wanted(t));
     if wanted().count() < 2 {
         return wanted().next();
     }
-    // What makes room for a task elsewhere stands only until that one runs.
+    // A task that is being moved to another node gives way to its successor there.
     let leaves = |task: &Task| {
         wanted().any(|t| t.moves && t.id != task.id && t.meta.created_at >= task.meta.created_at)
     };
@@ -25,7 +24,7 @@ pub fn standing<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Opti
         .or_else(|| wanted().next_back())
 }
 
-/// Shuts down what `standing` makes superfluous: a task that serves stays until `standing` does, any other goes.
+/// Shuts down the slot's other wanted tasks. A task that serves stays until `standing` serves.
 pub fn clear<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], standing: &Task) {
     for task in slot.iter().filter(|t| is_wanted(t) && t.id != standing.id) {
         if serves(round, standing) || !serves(round, task) {
@@ -39,13 +38,13 @@ pub fn is_served(round: &Round, slot: &[&Task], standing: &Task) -> bool {
     slot.iter().any(|t| t.id != standing.id && serves(round, t))
 }
 
-/// Whether it runs, is well and may go on.
+/// Whether the task runs, is healthy and may stay.
 pub fn serves(round: &Round, task: &Task) -> bool {
     let runs = task.status.state == TaskState::Running as i32 && !task.status.unhealthy;
     is_wanted(task) && runs && restart::leaving(round, task).is_none()
 }
 
-/// Another task beside the one that runs. Where nothing runs there is nothing to wait for.
+/// Starts the new task beside the serving task. If no task serves, there is nothing to keep, and the order is `stop-first`.
 pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let Some(serving) = slot.iter().rfind(|t| serves(round, t)) else {
         return stop_first(round, service, slot, task);
@@ -60,7 +59,7 @@ pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a
     });
 }
 
-/// The slot's tasks stop; the new one prepares meanwhile and starts when they have.
+/// Stops the slot's tasks. The new task is prepared meanwhile, and starts when they have stopped.
 pub fn stop_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let mut waits = restart::is_blocked(round, slot);
     for old in slot.iter().filter(|t| is_wanted(t)) {

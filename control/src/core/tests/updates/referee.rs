@@ -1,4 +1,4 @@
-//! Checks an update from outside: by the desired and observed states of the tasks, not by what the planner stores about it.
+//! Checks an update from outside: by the desired and observed states of the tasks, not by the planner's own records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
