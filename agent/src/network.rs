@@ -1,12 +1,11 @@
-//! The node's network as the rest of the agent uses it, with its error texts and the fixed address of the DNS resolver. Published
-//! ports, DNS and firewall: `network/keeper.rs`; containers that join an overlay: `network/driver.rs`; encryption:
-//! `network/tunnel.rs`.
+//! The node's network as the rest of the agent uses it, and the texts of its errors. Published ports, DNS and firewall:
+//! `network/keeper.rs`; containers that join an overlay: `network/driver.rs`; encryption: `network/tunnel.rs`.
 //!
-//! [`serve_driver`] comes first, before Docker and before a swarm: Docker waits for the socket when it starts. [`start`] is
-//! called once this node is in a swarm (from the ledger after a boot). Level-triggered: after any change (items, liveness, local
-//! endpoints, links), everything is computed again and compared with what the node has.
+//! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. The agent calls
+//! [`start`] once this node is in a swarm; after a boot, the ledger says so. After any change (items, liveness, local endpoints,
+//! links), the whole network is computed again and compared with what the node has.
 //!
-//! - [`core`]: pure functions: what Docker may have, which tables follow from the items, the text of the firewall;
+//! - [`core`]: pure functions: which of Docker's requests are accepted, the data plane's tables, the firewall's rules;
 //! - [`start`](mod@start): brings the network up;
 //! - [`driver`]: the Docker network driver and its records;
 //! - [`flows`]: cleans and counts the flow tables;
@@ -16,7 +15,7 @@
 //! - [`tunnel`]: the task that keeps the WireGuard devices of encrypted networks;
 //! - `zones`: DNS for clients outside of the swarm, if it has zones for them;
 //! - [`twins`]: the Engine's local networks, one for each of the swarm's networks that is used here;
-//! - [`watching`]: tells who talks to whom while somebody reads it;
+//! - [`watching`]: reports who talks to whom, while `skep flows` runs;
 //! - [`remove`]: removes what is left of a network that does not run;
 //! - [`io`]: rtnetlink, nft, iptables, firewalld, sysctls, guard sockets, the driver's socket, files.
 
@@ -78,17 +77,17 @@ use crate::network::keeper::{KeeperReports, Question};
 use crate::network::tunnel::TunnelError;
 
 const DNS_PORT: u16 = 53;
-/// Requests that may wait for the keeper; more wait for a place, with their own deadlines.
+/// How many requests may be queued for the keeper. Further senders wait for a free place, each with its own deadline.
 const QUEUE: usize = 64;
 
 /// What stays the same while the node is in its swarm.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
-    /// Folder of what must not be forgotten,
+    /// Folder for files that must survive a reboot.
     pub state_dir: PathBuf,
-    /// and of what a boot may take: the namespace of encrypted networks, and the sockets of their devices.
+    /// Folder for files that a reboot may remove: the namespace of encrypted networks, and the sockets of their devices.
     pub run_dir: PathBuf,
-    /// Directory on a bpffs, this node's own.
+    /// This node's own directory on a bpffs.
     pub pin_dir: PathBuf,
     pub engine: Engine,
     pub gateway: GatewayFiles,
@@ -99,23 +98,23 @@ pub struct NetworkConfig {
     pub is_new: bool,
     /// UDP port of VXLAN: 4789 unless the swarm says otherwise.
     pub data_path_port: u16,
-    /// How programs get onto interfaces.
+    /// How the eBPF programs are attached to interfaces.
     pub hook: Hook,
-    /// Bytes of memory of this node: the flow tables take a small part.
+    /// This node's memory in bytes. It sets the size of the flow tables.
     pub memory: u64,
-    /// Command that is told of addresses this node takes over.
+    /// The command to run when this node takes over an ingress address.
     pub ingress_hook: Option<PathBuf>,
-    /// Its certificate is shown to clients outside that ask by DNS over TLS.
+    /// The node's identity. Outside clients that use DNS over TLS may get its certificate.
     pub identity: watch::Receiver<Identity>,
 }
 
-/// What the network follows, made from [`crate::core::desired::Desired`].
+/// The wanted state of the network, made from [`crate::core::desired::Desired`].
 #[derive(Debug, Clone, Default)]
 pub struct Feed {
     pub items: Arc<Items>,
     /// Raft index of `items`.
     pub index: u64,
-    /// Hashes of this node's tasks that have ended, whatever the items say.
+    /// Hashes of this node's tasks that have ended, even if the items still list them.
     pub ended: Arc<BTreeSet<u64>>,
 }
 
@@ -173,13 +172,13 @@ impl From<EngineError> for NetworkError {
 }
 
 impl NetworkError {
-    /// Whether waiting helps, without anybody changing anything.
+    /// Whether the error goes away by itself after a while.
     pub fn will_pass(&self) -> bool {
         matches!(self, Self::Twin(TwinError::Leaving { .. }))
     }
 }
 
-/// Serves the Docker network driver on `<plugin_dir>/skep.sock` from what `run_dir` holds, or else `state_dir`.
+/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. Its records come from `run_dir`, or else from `state_dir`.
 ///
 /// # Errors
 /// When the socket or the driver's records cannot be made.
@@ -191,7 +190,7 @@ pub async fn serve_driver(
     Ok(Driver::serve(state_dir, run_dir, plugin_dir).await?)
 }
 
-/// The agent ends: the Engine finds no driver there until the next one serves it.
+/// Removes the driver's socket when the agent ends. The Engine finds no driver until the next agent serves it.
 ///
 /// # Errors
 /// When the socket's file cannot be removed.
@@ -222,13 +221,13 @@ pub struct Network {
     run_dir: PathBuf,
     keys: KeyFile,
     keeper: JoinHandle<()>,
-    /// They end with the network.
+    /// Helper tasks, which end with the network.
     helpers: Mutex<Vec<AbortOnDropHandle<()>>>,
-    /// Of who talks to whom.
+    /// The readers of `skep flows`.
     readers: watching::Readers,
-    /// Only one twin is made at a time: no other may appear between the check for clashes and the creation.
+    /// Held while a twin is made, so that no other twin appears between the check for clashes and the creation.
     twin_turn: Mutex<()>,
-    /// The node leaves its swarm.
+    /// Set when the node leaves its swarm.
     leaves: AtomicBool,
 }
 
@@ -243,7 +242,7 @@ impl Network {
         self.told.problems.clone()
     }
 
-    /// Why containers of this node do not reach those of others; empty: they do. It changes before [`Self::problems`] does.
+    /// Why this node's containers do not reach those of other nodes; empty if they do. Changes before [`Self::problems`] does.
     pub fn outage(&self) -> String {
         self.told.outage.borrow().clone()
     }
@@ -253,7 +252,7 @@ impl Network {
         self.probe.alive.clone()
     }
 
-    /// Whether every other node is marked or silent. Marks alone do not tell: a node that is cut off marks nobody.
+    /// Whether every other node is marked or silent. Marks alone are not enough, because a node that is cut off marks nobody.
     pub fn hears_nobody(&self) -> bool {
         let (alive, troubles) = (
             self.probe.alive.borrow().clone(),
@@ -267,18 +266,18 @@ impl Network {
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
-    /// Addresses that probes of other nodes come from, but that those nodes are not known by.
+    /// Source addresses of other nodes' probes that differ from the known addresses of those nodes.
     pub fn new_sources(&self) -> Vec<IpAddr> {
         let troubles = self.probe.troubles.borrow();
         troubles.values().filter_map(|trouble| trouble.source).collect()
     }
 
-    /// By index of the ingress address: who holds it.
+    /// The holder of each ingress address, by the address's index.
     pub fn held(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()
     }
 
-    /// Largest IP packet, in bytes, that containers of other nodes can send here whole.
+    /// Largest IP packet, in bytes, that containers of other nodes can send here without fragments.
     pub fn mtu(&self) -> u32 {
         *self.told.mtu.borrow()
     }
@@ -288,7 +287,7 @@ impl Network {
         self.finding.clone()
     }
 
-    /// Whether the network between this node and others lets everything through.
+    /// What the tests of the network between this node and others found.
     pub fn reach(&self) -> watch::Receiver<Arc<reach::Report>> {
         self.reach.clone()
     }
@@ -298,12 +297,12 @@ impl Network {
         self.requests.clone()
     }
 
-    /// What becomes of encrypted networks on this node.
+    /// The state of this node's tunnel for encrypted networks.
     pub fn tunnel(&self) -> watch::Receiver<tunnel::State> {
         self.tunnel.clone()
     }
 
-    /// Begins to replace this node's WireGuard keys; `false`: that is being done already.
+    /// Begins to replace this node's WireGuard keys. Returns `false` if a replacement is already under way.
     ///
     /// # Errors
     /// When the network has stopped.
@@ -314,12 +313,12 @@ impl Network {
         answered.await.map_err(|_| NetworkError::Stopped)
     }
 
-    /// Where this node would carry ingress addresses.
+    /// The interfaces on which this node would carry ingress addresses.
     pub fn local_ingress(&self) -> Arc<LocalIngress> {
         self.told.local_ingress.borrow().clone()
     }
 
-    /// Before a planned stop: other nodes take the addresses that this one holds, or `deadline` passes.
+    /// Hands this node's ingress addresses to other nodes before a planned stop. Waits until `deadline` at most.
     pub async fn hand_over_all(&self, deadline: Duration) {
         self.probe.hand_over_all(deadline).await;
     }
@@ -347,7 +346,7 @@ impl Network {
     /// How full the flow tables are.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// When the flow tables cannot be read.
     pub async fn flow_usage(&self) -> Result<FlowUsage, NetworkError> {
         flows::usage(&self.flows).await
     }
@@ -359,7 +358,7 @@ impl Network {
             .map_err(|_| NetworkError::Stopped)
     }
 
-    /// What became of the containers' DNS queries.
+    /// Counters of the containers' DNS queries.
     pub fn dns_counts(&self) -> Arc<skep_dns::Counts> {
         Arc::clone(&self.dns_counts)
     }
@@ -369,17 +368,17 @@ impl Network {
         RESOLVER
     }
 
-    /// Lets go. `remove`: the node leaves its swarm, everything of ours in kernel and Engine goes; otherwise all of it
-    /// stays and goes on forwarding. Probes and DNS end either way.
+    /// Stops the network, with its probes and DNS. With `remove`, the node leaves its swarm, and all of Skep's objects in the kernel
+    /// and the Engine are removed. Otherwise they stay and go on forwarding packets.
     ///
     /// # Errors
-    /// [`NetworkError::Stopped`] the second time; else all that could not be removed; the rest is.
+    /// [`NetworkError::Stopped`] on a second call. Otherwise a list of what could not be removed; everything else is removed.
     pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
         let mut errors = Vec::new();
         if remove {
             errors.extend(self.take_twins_away().await.err().map(Into::into));
         }
-        // Before what they look after is removed.
+        // The helpers end first, before the objects that they look after are removed.
         for helper in self.helpers.lock().await.drain(..) {
             helper.abort();
             if let Err(error) = helper.await
@@ -402,7 +401,7 @@ impl Network {
             errors.extend(self.namespace.remove().err().map(Into::into));
             errors.extend(self.keys.remove().err().map(Into::into));
         }
-        // The keeper has answered, so it is at its end.
+        // The keeper has answered, so its work is done.
         self.keeper.abort();
         if errors.is_empty() {
             Ok(())

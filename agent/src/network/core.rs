@@ -1,28 +1,28 @@
 //! Rules of the node's network. In `network/core/`: which tasks get connections (`tables.rs`), the firewall (`firewall.rs`), the
 //! MTU (`links.rs`), addresses that containers may have (`records.rs`), and WireGuard keys (`tunnel.rs`).
 //!
-//! They are pure functions: no clock, no socket, no file.
+//! All are pure functions: no clock, no socket, no file.
 //!
 //! In reading order:
-//! - [`wire`]: what Docker says to a network driver and hears from it.
+//! - [`wire`]: the requests and answers between Docker and a network driver.
 //! - [`records`]: what the driver has to remember, and which of Docker's requests it accepts.
 //! - [`ports`]: the published ports of the swarm.
-//! - [`probe_keys`]: what probes are signed with.
-//! - [`fixed`]: what is the same on all nodes.
+//! - [`probe_keys`]: the keys that sign probes.
+//! - [`fixed`]: addresses and numbers that are equal on all nodes.
 //! - [`links`]: which interfaces are uplinks, and how large packets may be.
-//! - [`problems`]: what does not work, and what mends it.
-//! - [`limits`]: who may connect to ports that the node itself publishes, or by way of other interfaces.
+//! - [`problems`]: faults of the node's network, and their remedies.
+//! - [`limits`]: `skep.ingress.allow` for ports in host mode, and in the firewall.
 //! - [`source_ports`]: keeps outgoing connections away from published ports.
-//! - [`crowding`]: when the flow table counts as tight.
+//! - [`crowding`]: when the flow table counts as nearly full.
 //! - [`tunnel`]: encrypted networks: peers, keys and their replacement.
-//! - [`reach`]: which ways to other nodes do not work.
+//! - [`reach`]: which paths to other nodes do not work.
 //! - [`tables`]: makes the data plane's tables from items, liveness and local endpoints.
 //! - [`talk`]: who talks to whom, with names.
 //! - [`firewall`]: the text of the node's nftables table.
-//! - [`losses`]: whether others took away that table, or rules that let our packets pass.
-//! - [`sandbox`]: the text of the tables in a container's own namespace.
-//! - [`samples`]: all of these texts with every kind of rule, to try whether `nft` takes them.
-//! - [`refusal`]: what `nft` and `iptables` say, in one line.
+//! - [`losses`]: whether another program removed that table, or rules that let Skep's packets pass.
+//! - [`sandbox`]: the nftables rules in a container's own namespace.
+//! - [`samples`]: scripts with every kind of rule, to check that `nft` accepts them.
+//! - [`refusal`]: shortens the errors of `nft` and `iptables` to one line.
 
 pub mod crowding;
 pub mod firewall;

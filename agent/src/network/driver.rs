@@ -2,8 +2,8 @@
 //! MTU, and `docker run -p` with its errors ("port ... cannot be published"). Whether the address is accepted:
 //! `network/core/records.rs`.
 //!
-//! This is libnetwork's remote driver protocol, scope local. A call never calls Docker and never waits for a manager. It changes
-//! the driver's records and the node's links; what the data plane has to know follows from [`Driver::locals`].
+//! This is libnetwork's remote driver protocol, scope local. A handler never calls Docker and never waits for a manager. It changes
+//! the driver's records and the node's links. The data plane learns of these changes from [`Driver::locals`].
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -31,10 +31,11 @@ use crate::network::io::sandbox::{self, SandboxError};
 use crate::network::io::sysctl::{self, SysctlError};
 use crate::network::{Feed, tunnel};
 
-/// How long a call waits for the data plane: it comes up from what lies on disk, within moments of the socket.
+/// How long a call waits for the data plane. The data plane starts from files on disk, moments after the socket appears.
 const PLANE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The namespace of a container that has ended is gone by then. Where it is not, the container has only left our networks.
+/// Within this time, the namespace of a container that has ended is gone. If it still exists, the container has only left our
+/// networks.
 const ENDED_WITHIN: Duration = Duration::from_millis(300);
 
 /// Smallest MTU of IPv6 (RFC 8200, 5), in bytes.
@@ -69,21 +70,21 @@ pub enum DriverError {
     Socket(#[from] SocketError),
 }
 
-/// What a running network lends to the driver.
+/// What the driver needs from a running network.
 #[derive(Debug, Clone)]
 pub struct Plane {
     pub desired: watch::Receiver<Feed>,
-    /// "Apply what stands now, and tell me when it is in the kernel."
+    /// Asks the keeper to apply the current state, and to answer when that state is in the kernel.
     pub apply: mpsc::Sender<ApplyRequest>,
     /// MTU of containers' interfaces, in bytes.
     pub mtu: watch::Receiver<u32>,
     pub tunnel: watch::Receiver<tunnel::State>,
 }
 
-/// Answered with what went wrong, in words for the user.
+/// A request to apply the current state. An error is a text for the user.
 pub type ApplyRequest = oneshot::Sender<Result<(), String>>;
 
-/// The driver socket, serving. Clones share it; it lives as long as the process.
+/// The network driver that serves the socket. Clones share it, and it lives as long as the process.
 #[derive(Debug, Clone)]
 pub struct Driver {
     shared: Arc<Shared>,
@@ -96,7 +97,7 @@ struct Shared {
     locals: watch::Sender<Arc<BTreeMap<String, Local>>>,
     twins: watch::Sender<Arc<BTreeMap<String, String>>>,
     plane: watch::Sender<Option<Plane>>,
-    /// Why no data plane is to be expected soon.
+    /// Why the data plane will not come up soon.
     obstacle: watch::Sender<Option<String>>,
 }
 
@@ -107,12 +108,12 @@ struct State {
 }
 
 impl State {
-    /// What is new must be known after a crash.
+    /// Saves the records after an addition, which must be known after a crash.
     fn save(&mut self, durable: bool) -> Result<(), RecordsFileError> {
         self.file.save(&self.records, durable)
     }
 
-    /// What is gone may be known for longer than it was there: [`Driver::prune`] forgets it again.
+    /// Saves the records after a removal. A failure is only logged, because [`Driver::prune`] removes a stale endpoint again.
     fn keep(&mut self, durable: bool) {
         if let Err(error) = self.save(durable) {
             tracing::warn!(%error, "forget what has gone");
@@ -129,7 +130,7 @@ impl Driver {
         let mut file = RecordsFile::open(state_dir, run_dir)?;
         let mut records = file.load();
         for endpoint in records.endpoints.values_mut() {
-            // A Join that a former process did not finish.
+            // Discards a Join that an earlier process did not finish.
             if endpoint
                 .joined
                 .as_ref()
@@ -173,23 +174,23 @@ impl Driver {
         &self.shared.links
     }
 
-    /// From now on endpoints go into this data plane; `None`: there is none.
+    /// Sets the data plane that endpoints go into; `None` if there is none.
     pub fn set_plane(&self, plane: Option<Plane>) {
         self.shared.plane.send_replace(plane);
     }
 
-    /// While there is an obstacle and no data plane, calls fail at once with this reason. Docker answers no client until it has tried
-    /// to start its containers, so it must not wait in vain.
+    /// While there is an obstacle and no data plane, calls fail at once with this reason. Docker must not wait in vain, because it
+    /// answers no client until it has tried to start its containers.
     pub fn set_obstacle(&self, obstacle: Option<String>) {
         self.shared.obstacle.send_replace(obstacle);
     }
 
-    /// Unplugs endpoints whose veth is gone; answers the interfaces it saw.
+    /// Unplugs endpoints whose veth is gone. Returns the node's interfaces.
     ///
     /// # Errors
     /// When interfaces cannot be listed.
     pub async fn prune(&self) -> Result<Snapshot, DriverError> {
-        // Under the lock: a veth that a Join made after the list would look gone.
+        // The interfaces are listed under the lock. Otherwise a veth that a Join made just after the list would look gone.
         let mut state = self.shared.state.lock().await;
         let snapshot = self.shared.links.snapshot().await?;
         let changed = state
@@ -202,10 +203,10 @@ impl Driver {
         Ok(snapshot)
     }
 
-    /// Removes the veths of all endpoints; the node leaves its swarm.
+    /// Removes the veths of all endpoints when the node leaves its swarm.
     ///
     /// # Errors
-    /// The first veth that could not be removed; the others are.
+    /// The error of the first veth that could not be removed. The other veths are still removed.
     pub async fn unplug_all(&self) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         let ids: Vec<String> = state.records.endpoints.keys().cloned().collect();
@@ -224,7 +225,7 @@ impl Driver {
     /// Answers one call of dockerd.
     ///
     /// # Errors
-    /// What dockerd shows its user.
+    /// When the call fails. Dockerd shows the error to its user.
     pub async fn call(&self, operation: &str, body: &[u8]) -> Result<Value, DriverError> {
         match operation {
             "Plugin.Activate" => Ok(json!({ "Implements": ["NetworkDriver"] })),
@@ -255,7 +256,7 @@ impl Driver {
     /// Notes a network of the Engine that is new, or missing in the records.
     ///
     /// # Errors
-    /// When it is no twin of an overlay, or cannot be noted.
+    /// When the network is no twin of an overlay, or the records cannot be saved.
     pub async fn adopt(&self, request: &wire::CreateNetwork) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         state.records.create_network(request)?;
@@ -272,7 +273,7 @@ impl Driver {
     /// Notes a network of the swarm that another driver of this node has made.
     ///
     /// # Errors
-    /// When it cannot be noted.
+    /// When the records cannot be saved.
     pub async fn note_part(&self, engine_id: &str, network_id: &str) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         let parts = &mut state.records.parts;
@@ -286,12 +287,12 @@ impl Driver {
         Ok(())
     }
 
-    /// Engine network id -> swarm network id of those that another driver has made.
+    /// The networks that another driver has made: the swarm's id by Engine id.
     pub async fn parts(&self) -> BTreeMap<String, String> {
         self.shared.state.lock().await.records.parts.clone()
     }
 
-    /// Forgets a network that the Engine has no more.
+    /// Forgets a network that the Engine no longer has.
     pub async fn forget(&self, engine_id: &str) {
         let mut state = self.shared.state.lock().await;
         state.records.delete_network(engine_id);
@@ -319,7 +320,7 @@ impl Driver {
         Ok(json!({}))
     }
 
-    /// The container's process starts when this is answered, so everything has to work by then.
+    /// The container's process starts when this call is answered, so its network must work by then.
     async fn join(&self, request: &wire::Join) -> Result<Value, DriverError> {
         let plane = self.plane().await?;
         let plan = self.shared.state.lock().await.records.join(request, RESOLVER)?;
@@ -348,7 +349,8 @@ impl Driver {
             }
         }
         let mtu = network_mtu(mtu, plan.mtu.as_deref());
-        // The kernel takes IPv6 from an interface with less; what is too big for the way then goes in fragments of outer packets.
+        // The kernel switches IPv6 off on an interface with a smaller MTU. Packets that are too big for the path then travel in
+        // fragments of the outer packet.
         let mtu = if plan.has_v6 { mtu.max(MIN_MTU_V6) } else { mtu };
         let ifindex = self
             .shared
@@ -381,13 +383,13 @@ impl Driver {
         Ok(())
     }
 
-    /// A container that goes on without any of our networks has its names from Docker alone.
+    /// Gives a container's DNS queries back to Docker's resolver, if the container goes on without any of our networks.
     fn release_names(&self, left: JoinRecord) {
         let driver = self.clone();
         let namespace = PathBuf::from(&left.sandbox_key);
         tokio::spawn(async move {
             sleep(ENDED_WITHIN).await;
-            // Under the lock: it may join again.
+            // Under the lock, because the container may join again.
             let state = driver.shared.state.lock().await;
             if state.records.is_joined(&left.sandbox_key) || !sandbox::is_there(&namespace) {
                 return;
@@ -433,7 +435,7 @@ impl Driver {
         let endpoint = state.records.endpoints.get_mut(&request.endpoint_id);
         let endpoint = endpoint.ok_or_else(|| Refusal::UnknownEndpoint(request.endpoint_id.clone()))?;
         if let Some(joined) = &endpoint.joined {
-            // For 127.0.0.1; the firewall keeps the container from using it the other way.
+            // Lets connections to 127.0.0.1 reach the container. The firewall keeps the container from reaching the loopback.
             sysctl::route_localnet(&joined.host_name, true)?;
         }
         endpoint.ports = records;
@@ -485,7 +487,7 @@ fn replace_if_new<T: PartialEq>(sender: &watch::Sender<Arc<T>>, value: T) {
     });
 }
 
-/// A container of an encrypted network starts only where the network can be encrypted.
+/// Waits for the tunnel. A container of an encrypted network starts only on a node that can encrypt.
 async fn tunnelled(plane: &Plane) -> Result<(), DriverError> {
     let mut tunnel = plane.tunnel.clone();
     let settled = tunnel.wait_for(|tunnel| tunnel.up || tunnel.problem.is_some());

@@ -18,12 +18,13 @@ use crate::network::NetworkError;
 use crate::network::core::crowding::Crowding;
 use crate::network::core::problems::Problem;
 
-/// Flows that are over leave the table.
+/// How often flows that are over are removed from the table.
 const PERIOD: Duration = Duration::from_secs(10);
-/// A full table gets room.
+/// How often the collector checks whether the table is full and needs room.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Removes flows that are over or idle for too long, and makes room in a full table, for ever. `warning`: the table is tight.
+/// Removes flows that are over or idle for too long, and makes room in a full table. Never returns. Sets `warning` while the table is
+/// nearly full.
 pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
     let mut crowding = Crowding::default();
     let is_pressed = || {
@@ -49,7 +50,7 @@ pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Prob
     }
 }
 
-/// When flows are collected.
+/// Decides when flows are collected.
 struct Pace {
     tick: Interval,
     due: Instant,
@@ -86,7 +87,7 @@ async fn ask<T: Send + 'static>(
 ) -> Result<T, NetworkError> {
     let tables = tables.clone();
     let answered = spawn_blocking(move || question(&tables)).await;
-    // A thread that does not answer was ended with the runtime.
+    // The thread fails to answer only if the runtime is shutting down.
     answered.map_err(|_| NetworkError::Stopped)?
 }
 

@@ -2,11 +2,10 @@
 //! are texts of problems that `skep status` shows, such as "published port ... does not work on this node". Which tasks get
 //! connections: `network/core/tables.rs`.
 //!
-//! This task owns the data plane. It reads the desired items, the marks of the probes and the tasks that ended, the driver's
-//! endpoints and the node's links, and writes the kernel's tables, the firewall, the guards of published ports, the table of the
-//! DNS server, and what the probes are asked to watch. Whatever changes, it makes one whole pass; a pass that fails is made again
-//! with the next tick. Marks do not wait for a pass: the probes write them to the kernel at once, see
-//! [`crate::ingress::io::sink`].
+//! This task owns the data plane. It reads the desired items, the marks of the probes, the tasks that ended, the driver's endpoints
+//! and the node's links. It writes the kernel's tables, the firewall, the guards of published ports, the DNS server's table, and the
+//! list of what the probes watch. After any change, it makes one whole pass, and repeats a failed pass with the next tick. Marks do
+//! not wait for a pass: the probes write them to the kernel at once, see [`crate::ingress::io::sink`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -50,11 +49,11 @@ use crate::network::remove::remove_host_objects;
 use crate::network::tunnel::State;
 use crate::network::{Feed, NetworkConfig, NetworkError, flows, zones};
 
-/// A pass that failed is made again, and a change that nobody told is seen.
+/// How often a pass is made without a known change: to repeat a failed pass, and to find changes that nobody reported.
 const TICK: Duration = Duration::from_secs(5);
-/// Changes of interfaces come in bursts, most of them our own.
+/// The shortest wait after a change of interfaces. Such changes come in bursts, and most are our own.
 const LINK_PAUSE: Duration = Duration::from_millis(100);
-/// With hundreds of containers a pass takes a while: those for interfaces get at most one part in so many of the time.
+/// Passes caused by interfaces get at most 1/`LINK_SHARE` of the time, because a pass takes a while with hundreds of containers.
 const LINK_SHARE: u32 = 10;
 
 /// A question to the keeper.
@@ -62,7 +61,7 @@ const LINK_SHARE: u32 = 10;
 pub enum Question {
     Answering(oneshot::Sender<Answering>),
     Drops(oneshot::Sender<Result<Vec<(DropReason, u64)>, NetworkError>>),
-    /// To hear who talks to whom.
+    /// Starts the reports of who talks to whom.
     Watch(oneshot::Sender<Result<Watch, NetworkError>>),
     Stop {
         remove: bool,
@@ -70,13 +69,13 @@ pub enum Question {
     },
 }
 
-/// What the keeper listens to.
+/// The keeper's inputs.
 pub struct Sources {
     pub desired: watch::Receiver<Feed>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     /// Marked nodes whose kernel still answers.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
-    /// By node: hashes of its tasks that it says have ended.
+    /// By node index: hashes of the tasks that the node reports as ended.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
     /// What the caretaker of ingress addresses could not do.
     pub ingress_problems: watch::Receiver<Vec<String>>,
@@ -88,11 +87,11 @@ pub struct Sources {
     pub questions: mpsc::Receiver<Question>,
 }
 
-/// What the keeper tells.
+/// The keeper's outputs.
 pub struct Sinks {
     pub applied: watch::Sender<u64>,
     pub problems: watch::Sender<Vec<Problem>>,
-    /// Why this node's containers do not reach those of others; empty: they do.
+    /// Why this node's containers do not reach those of other nodes; empty if they do.
     pub outage: watch::Sender<String>,
     pub dns: watch::Sender<Arc<skep_dns::Table>>,
     /// `None`: this node has no task of the gateway.
@@ -141,12 +140,12 @@ impl Sinks {
 /// The owner of the node's data plane.
 pub struct Keeper {
     pub config: NetworkConfig,
-    /// Of encrypted networks.
+    /// The namespace of encrypted networks.
     pub namespace: Arc<Namespace>,
     pub driver: Driver,
     pub datapath: Datapath,
     pub flows: Arc<FlowTables>,
-    /// The warning that the flow table is tight.
+    /// The warning that the flow table is nearly full.
     pub crowding: watch::Sender<Option<Problem>>,
     pub links: NodeLinks,
     pub sources: Sources,
@@ -157,19 +156,19 @@ pub struct Keeper {
     pub firewall: String,
     /// The underlay as the last pass found it.
     pub underlay: Result<(), NetworkError>,
-    /// A pass has succeeded.
+    /// Whether any pass has succeeded yet.
     pub has_stood: bool,
 }
 
 impl Keeper {
-    /// Runs until it is told to stop or its network is dropped. Items whose sender is gone stay in force.
+    /// Runs until it is told to stop or its network is dropped. If the sender of the items goes away, the last items stay in force.
     pub async fn run(mut self) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut collector = std::pin::pin!(flows::collect(self.flows.clone(), self.crowding.clone()));
         let (mut link_due, mut link_pause) = (None, LINK_PAUSE);
         let mut fed = true;
-        // Those who tell these stop before this task is told to.
+        // The caretaker, the lookout and the tunnel stop before the keeper does. These flags say which of them still run.
         let (mut caring, mut watching, mut tunnelling) = (true, true, true);
         let mut waiting: Vec<ApplyRequest> = Vec::new();
         loop {
@@ -215,7 +214,7 @@ impl Keeper {
                 _ = tick.tick() => {}
                 never = &mut collector => match never {},
             }
-            // One pass serves all that wait.
+            // One pass serves all requests that are waiting.
             while let Ok(request) = self.sources.applies.try_recv() {
                 waiting.push(request);
             }
@@ -225,13 +224,13 @@ impl Keeper {
             link_pause = (began.elapsed() * LINK_SHARE).clamp(LINK_PAUSE, TICK);
             let answer = result.map_err(|error| error.to_string());
             for request in waiting.drain(..) {
-                // Who asked may have given up waiting.
+                // The requester may have given up waiting.
                 drop(request.send(answer.clone()));
             }
         }
     }
 
-    /// Makes everything equal to what stands now, and tells how far it came.
+    /// Applies the current inputs, and reports the problems and the index that was applied.
     async fn pass(&mut self) -> Result<(), NetworkError> {
         let began = Instant::now();
         let desired = self.sources.desired.borrow_and_update().clone();
@@ -242,7 +241,7 @@ impl Keeper {
             tracing::warn!(%error, index = desired.index, "network pass failed");
             problems.push(error.to_string());
         }
-        // Before the problems: who hears of them looks at this, too.
+        // The outage is reported first, because readers of the problems also look at it.
         self.tell_outage(&result);
         let problems = problems.sorted();
         self.sinks.problems.send_if_modified(|old| {
@@ -253,14 +252,14 @@ impl Keeper {
             new
         });
         tracing::debug!(index = desired.index, took = ?began.elapsed(), "network pass");
-        // Last, so that who waits for the index finds the problems that came with it.
+        // The index is reported last, so that whoever waits for it already finds its problems.
         if result.is_ok() {
             self.sinks.applied.send_replace(desired.index);
         }
         result
     }
 
-    /// A pass that fails now and then is no outage: what stood before goes on.
+    /// Reports an outage if the underlay is gone or no pass has ever succeeded. After a later failure, the previous state still works.
     fn tell_outage(&mut self, result: &Result<(), NetworkError>) {
         let error = match (&self.underlay, result) {
             (Err(error), _) => Some(error),
@@ -336,8 +335,8 @@ impl Keeper {
         attached
     }
 
-    /// A container whose packets no program sees must not start; an uplink without a program is a problem of the node; an
-    /// interface that has gone meanwhile is none.
+    /// Handles an interface that got no program. For a container, that is an error, because it must not start. For an uplink, it is a
+    /// problem of the node. An interface that has vanished meanwhile is ignored.
     fn not_attached(
         &self,
         ifindex: u32,
@@ -359,7 +358,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Peers hear of ended tasks first of all: they lead packets to them until then.
+    /// Tells the peers of ended tasks before all other work, because they send packets to these tasks until they know.
     fn tell_ended(&self, desired: &Feed) {
         self.sinks.watched.send_if_modified(|watched| {
             let is_new = watched.withdrawn != *desired.ended;
@@ -370,7 +369,7 @@ impl Keeper {
         });
     }
 
-    /// They change with the node's network (DHCP, a VPN).
+    /// Reads the node's name servers again, because they change with its network (DHCP, a VPN).
     fn read_name_servers(&self, problems: &mut Problems) {
         match resolv_conf::upstreams() {
             Ok(servers) => {
@@ -382,14 +381,14 @@ impl Keeper {
         }
     }
 
-    /// What the peers say of their tasks, and this node of its own.
+    /// The ended tasks of each node: as the peers report them, and this node's own.
     fn withdrawn(&mut self, desired: &Feed) -> BTreeMap<u32, BTreeSet<u64>> {
         let mut withdrawn = self.sources.withdrawn.borrow_and_update().as_ref().clone();
         withdrawn.insert(self.config.self_index, desired.ended.as_ref().clone());
         withdrawn
     }
 
-    /// Finds the interfaces of the ingress addresses; before the probes hear of the leases.
+    /// Finds the interfaces of the ingress addresses. This must happen before the probes hear of the leases.
     fn ground(&mut self, items: &Items, snapshot: &Snapshot, problems: &mut Problems) -> Homes {
         problems.extend(self.sources.ingress_problems.borrow_and_update().clone());
         let (data_path_address, self_index) = (self.config.data_path_address, self.config.self_index);
@@ -409,7 +408,7 @@ impl Keeper {
         homes
     }
 
-    /// Sees to it that the node's interfaces stand as the data plane was told, and follows the underlay's MTU.
+    /// Keeps the node's own interfaces as the data plane expects them, and follows the underlay's MTU.
     async fn keep_links(&mut self, snapshot: &Snapshot, problems: &mut Problems) -> Result<(), NetworkError> {
         let address = self.config.data_path_address;
         let Some(underlay) = snapshot.by_address(address) else {
@@ -453,7 +452,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Holds the published ports; answers those that another process has.
+    /// Holds the published ports, and returns those that another process has.
     fn guard(&mut self, items: &Items, uplinks: &[UplinkEntry], problems: &mut Problems) -> BTreeSet<Port> {
         let own: Vec<IpAddr> = uplinks
             .iter()
@@ -528,7 +527,7 @@ impl Keeper {
         }
     }
 
-    /// Lets go, or removes everything; collects all errors and goes on.
+    /// Closes the data plane, or with `remove` removes everything. Goes on after errors and returns them.
     async fn stop(self, remove: bool) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         self.driver.set_plane(None);
@@ -547,7 +546,7 @@ impl Keeper {
     }
 }
 
-/// What the data plane is told once.
+/// The data plane's settings that do not change while it runs.
 pub fn datapath_config(config: &NetworkConfig, links: NodeLinks) -> DatapathConfig {
     DatapathConfig {
         pin_dir: config.pin_dir.clone(),

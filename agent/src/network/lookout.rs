@@ -2,8 +2,8 @@
 //! `firewall-backend`), and decides how often to look. Puts Skep's rules for iptables and its interfaces in firewalld back, and
 //! switches `ip_forward` on. The nftables table itself is written again by `network/keeper.rs`.
 //!
-//! The kernel tells this task when somebody flushes Skep's table or rules. Nobody tells it when dockerd makes another chain, or of
-//! changes by iptables-legacy, so it looks regularly. It is not part of the keeper, because commands are slow on a busy machine, and
+//! The kernel tells this task when somebody flushes Skep's table or rules. But nothing reports a new chain of dockerd or a change by
+//! iptables-legacy, so the task also looks regularly. It is not part of the keeper, because commands are slow on a busy machine, and
 //! the marks of dead nodes must not wait for them.
 
 use std::future::pending;
@@ -18,15 +18,15 @@ use crate::network::io::nft_events::NftEvents;
 use crate::network::io::{firewalld, iptables, nft, sysctl};
 
 const TICK: Duration = Duration::from_secs(5);
-/// After a loss: dockerd is still putting its own chains back.
+/// How soon to look again after a loss, because dockerd may still be putting its own chains back.
 const SOON: Duration = Duration::from_secs(1);
 
-/// What was seen last.
+/// The result of the last look.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
     /// The nftables table is not there.
     pub table_is_gone: bool,
-    /// What could not be looked at or put right, in words.
+    /// What could not be checked or repaired, as texts for the user.
     pub problems: Vec<String>,
 }
 
@@ -63,7 +63,8 @@ fn log_deafness(error: &io::Error) {
 
 async fn look(seen: &watch::Sender<Seen>) {
     let table = nft::exists().await;
-    // At once, because the others may take long. Each time, because the keeper may have failed to make it.
+    // The keeper is told at once, because the other checks may take long. It is told after each look, because it may have failed to
+    // make the table again.
     let is_gone = matches!(table, Ok(false));
     seen.send_if_modified(|seen| {
         seen.table_is_gone = is_gone;

@@ -1,12 +1,12 @@
 //! Tests the network to other nodes when this node or another one joins, and as long as something is wrong. How long a connection to a
 //! manager may take. What is tested when, and what counts as a fault: `network/core/reach.rs`; the texts: `network/core/reach/words.rs`.
 //!
-//! - UDP 7946: the probes tell which nodes are not heard, or do not hear this one.
-//! - UDP 4789, and the tunnel of encrypted networks: this task sends packets as the tunnels do, small and as large as can be, and
-//!   answers those of others.
-//! - TCP 2377: it opens a connection to each manager and closes it.
+//! - UDP 7946: the probes show which nodes are not heard, or do not hear this node.
+//! - UDP 4789, and the tunnel of encrypted networks: this task sends small and full-size packets along the path of containers'
+//!   packets, and answers the tests of other nodes.
+//! - TCP 2377: this task opens a connection to each manager and closes it.
 //!
-//! While nothing changes and all is well, it tests only its two neighbours now and then.
+//! While nothing changes and all is well, the task tests mostly its two neighbours.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -31,15 +31,15 @@ use crate::network::io::test_socket::{TestSocket, TestSocketError};
 use crate::network::tunnel;
 
 const CONNECT: Duration = Duration::from_secs(3);
-/// Changes of the swarm come in bursts, and few concern who is in it.
+/// How long changes of the swarm are gathered. They come in bursts, and few concern its members.
 const GATHER: Duration = Duration::from_millis(500);
-/// A node that has not tested everybody by then tells what it knows.
+/// After this time, a node reports what it knows, even if it has not tested all partners.
 const FIRST: Duration = Duration::from_secs(8);
-/// Before the sockets are opened again after an error.
+/// The pause before the sockets are opened again after an error.
 const REOPEN: Duration = Duration::from_secs(60);
-/// Managers that were dialled, and whose answers wait.
+/// How many results of connection attempts to managers may be queued.
 const DIALS: usize = 16;
-/// What a test says; the rest of a large one only fills it.
+/// Enough bytes for a test's content. The rest of a large test is padding.
 const BUFFER: usize = 128;
 
 /// What the tests found.
@@ -49,7 +49,7 @@ pub struct Report {
     pub findings: Vec<Finding>,
     /// What other nodes do not receive from this one.
     pub outward: BTreeSet<Fault>,
-    /// Indexes of the nodes with whom overlay networks do not work; `None` before all were tested.
+    /// Indexes of the nodes with which overlay networks do not work; `None` until all were tested.
     pub cut: Option<BTreeSet<u32>>,
 }
 
@@ -146,7 +146,7 @@ impl Tester<'_> {
         self.began.elapsed()
     }
 
-    /// Takes over who is in the swarm.
+    /// Updates the partners and managers from the current items.
     fn look(&mut self) {
         let now = self.now();
         let items = self.setup.desired.borrow_and_update().items.clone();
@@ -155,7 +155,7 @@ impl Tester<'_> {
         self.reach.set(&items, &ways, mtu, now);
         let managers = items.swarm.as_ref().map_or(&[][..], |swarm| &swarm.managers);
         self.dials.set(managers, now);
-        // Names may have changed.
+        // The faults are reported again, because the nodes' names may have changed.
         self.told = None;
     }
 
@@ -189,7 +189,7 @@ impl Tester<'_> {
         let keys = probe_keys(&self.setup.desired.borrow().items);
         let Some(key) = keys.own() else { return };
         for Packet { to, test, size } in packets {
-            // What does not leave does not arrive either.
+            // A packet that cannot be sent counts as lost.
             if let Err(error) = self.socket.send(test.way, *to, &test.seal(key, *size)) {
                 tracing::debug!(%error, %to, "send a test of the network");
             }
@@ -249,7 +249,7 @@ impl Tester<'_> {
     }
 }
 
-/// Why there is no connection; empty: there is one.
+/// Connects to a manager. Returns why that failed; empty if it succeeded.
 async fn dial(address: &str) -> String {
     match timeout(CONNECT, TcpStream::connect(address)).await {
         Ok(Ok(_)) => String::new(),

@@ -17,7 +17,7 @@ use crate::network::io::key_file::KeyFile;
 use crate::network::io::namespace::{Namespace, NamespaceError};
 use crate::network::io::{firewalld, iptables, nft};
 
-/// Where it may be.
+/// The places where parts of the network may be left.
 #[derive(Debug, Clone)]
 pub struct Leftover {
     pub driver: Driver,
@@ -28,7 +28,7 @@ pub struct Leftover {
 }
 
 impl Leftover {
-    /// Removes all of it; loads and starts nothing. Goes on after errors and returns them.
+    /// Removes all that is left, without loading or starting anything. Goes on after errors and returns them.
     pub async fn remove(&self) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         errors.extend(self.take_twins_away().await.err());
@@ -43,8 +43,8 @@ impl Leftover {
         errors
     }
 
-    /// Removes the Engine's networks of a swarm that this node is in no more, also those that containers still use. They would
-    /// block their names and subnets in the next one.
+    /// Removes the Engine's networks of a swarm that this node has left, even those that containers still use. They would block their
+    /// names and subnets in the next swarm.
     ///
     /// # Errors
     /// When the Engine refuses.
@@ -64,7 +64,7 @@ pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     errors
 }
 
-/// Ingress addresses, and routes to their subnets.
+/// Removes ingress addresses from the interfaces, and the routes to their subnets.
 async fn put_addresses_down() -> Result<(), InterfaceError> {
     let interfaces = Interfaces::open()?;
     let standing = interfaces.standing().await?;

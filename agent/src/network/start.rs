@@ -1,5 +1,5 @@
-//! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. It fails if the
-//! data path address is not IPv4, or if no interface has it. When it is tried again: `member.rs`.
+//! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. The start fails if the
+//! data path address is not IPv4, or if no interface has that address. When the start is tried again: `member.rs`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -36,8 +36,7 @@ use crate::network::io::resolv_conf;
 /// Brings the data plane up and keeps it equal to `desired`. Needs a multi-threaded runtime.
 ///
 /// # Errors
-/// When this machine cannot run it: it has no eBPF, another VXLAN device uses the port, or no
-/// interface has the address.
+/// When this machine has no eBPF, another VXLAN device uses the port, or no interface has the address.
 pub async fn start(
     config: NetworkConfig,
     driver: Driver,

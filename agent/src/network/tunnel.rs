@@ -1,9 +1,9 @@
-//! Keeps the WireGuard devices of encrypted networks and carries out the change of keys. How often it looks at the devices, and
+//! Keeps the WireGuard devices of encrypted networks and carries out the change of keys. Also how often the devices are checked, and
 //! the problem "encrypted networks do not work on this node". How long a key is used: `network/core/tunnel.rs`.
 //!
 //! There is one device for each of this node's key pairs. The task reads the desired items and the marks of the probes, makes and
-//! watches the devices, tells them keys and peers, and replaces the key pair from time to time. Nothing that it does or fails to
-//! do lets a packet out in clear text: the namespace in which the devices are has no other way out.
+//! watches the devices, gives them keys and peers, and replaces the key pair from time to time. No failure of this task lets a packet
+//! out in clear text, because the devices' namespace has no other way out.
 
 mod devices;
 
@@ -27,12 +27,12 @@ use crate::network::io::key_file::{KeyFile, KeyFileError};
 use crate::network::io::links::LinkError;
 use crate::network::io::namespace::{Namespace, NamespaceError};
 
-/// A device that stands is looked at so often; one that waits for its first sessions more often.
+/// How often a device is checked: `TICK` normally, and `SOON` while the device waits for its first sessions.
 const TICK: Duration = Duration::from_secs(1);
 const SOON: Duration = Duration::from_millis(200);
-/// After a change, for so long.
+/// For this long after a change, devices are checked every `SOON`.
 const HURRY: Duration = Duration::from_secs(10);
-/// While there is nothing to encrypt: keys grow old.
+/// The pause between passes while there is nothing to encrypt. Keys still get old then.
 const REST: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -53,14 +53,14 @@ pub enum TunnelError {
     Keys(#[from] KeyFileError),
 }
 
-/// What others know of the tunnel.
+/// The tunnel's state, as other tasks read it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
-    /// Its devices stand and know their peers.
+    /// Whether the devices are up and know their peers.
     pub up: bool,
-    /// Why they do not.
+    /// Why the devices are not up.
     pub problem: Option<String>,
-    /// By node index: its addresses inside the tunnel, the one to send to last.
+    /// Each node's addresses inside the tunnel, by node index. Packets are sent to the last address.
     pub ways: Arc<BTreeMap<u32, Vec<Ipv4Addr>>>,
     /// This node's public keys.
     pub keys: Vec<TunnelKey>,
@@ -69,18 +69,18 @@ pub struct State {
 /// What the task needs.
 pub struct Setup {
     pub self_index: u32,
-    /// Of this node, for packets between nodes.
+    /// This node's address for packets between nodes.
     pub address: IpAddr,
     /// Folder of the sockets.
     pub run_dir: PathBuf,
     pub keys: KeyFile,
     pub namespace: Arc<Namespace>,
     pub desired: watch::Receiver<Feed>,
-    /// Of containers on networks that are not encrypted.
+    /// The MTU of containers on unencrypted networks.
     pub mtu: watch::Receiver<u32>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     pub state: watch::Sender<State>,
-    /// Orders to replace the key pair; answered with `false` while one is being replaced.
+    /// Requests to replace the key pair. The answer is `false` while a replacement is under way.
     pub renewals: mpsc::Receiver<oneshot::Sender<bool>>,
 }
 
@@ -92,9 +92,9 @@ struct Tunnel {
     told: BTreeMap<u32, (Device, u32)>,
     /// Slot that packets leave by.
     leads: Option<u32>,
-    /// As they are on the disk.
+    /// The keys as they are on the disk.
     saved: Option<Keys>,
-    /// When a device was last told something.
+    /// When a device's configuration last changed.
     changed: Instant,
 }
 
@@ -148,7 +148,7 @@ impl Tunnel {
         Ok((setup.keys.load()?, Devices::open(setup)?))
     }
 
-    /// Before anybody is told of new keys they are on the disk. While it takes nothing, the node goes on with those that are.
+    /// Saves new keys before anybody is told of them. If the disk fails, the node goes on with the keys that are saved.
     fn save(&mut self) -> Result<(), TunnelError> {
         if self.saved.as_ref() == Some(&self.keys) {
             return Ok(());
@@ -164,7 +164,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Makes the devices what they shall be; answers when to look again.
+    /// Brings the devices up to date, and returns the pause until the next pass.
     async fn pass(&mut self) -> Duration {
         let items = self.setup.desired.borrow_and_update().items.clone();
         let before = self.setup.state.borrow().clone();
@@ -189,7 +189,7 @@ impl Tunnel {
                     tracing::error!(%error, "encrypted networks do not work");
                 }
                 state.problem = Some(format!("encrypted networks do not work on this node: {error}"));
-                // Packets to nodes that are known wait for the device, and go nowhere else.
+                // The known addresses stay, so packets to those nodes wait for the device and go nowhere else.
                 state.ways = before.ways;
             }
         }
@@ -201,7 +201,7 @@ impl Tunnel {
         pause
     }
 
-    /// Answers the keys with which there is a session; `None`: there is nothing to encrypt.
+    /// Returns the keys with which there is a session; `None` if there is nothing to encrypt.
     async fn keep(&mut self, items: &Items) -> Result<Option<BTreeSet<Bytes>>, TunnelError> {
         if self.keys.is_old(now_s()) && self.keys.renew(&PrivateKey::generate(), now_s()) {
             tracing::info!("the node's WireGuard keys are replaced");
@@ -240,7 +240,7 @@ impl Tunnel {
         Ok(Some(sessions.remove(&self.keys.sending).unwrap_or_default()))
     }
 
-    /// A running device for the key pair that is as wanted.
+    /// Makes sure that the key pair has a running device with the wanted configuration.
     async fn ensure(&mut self, pair: &Pair, wanted: Device, mtu: u32) -> Result<Seen, TunnelError> {
         let seen = match self.devices.get(&self.setup, pair.slot).await? {
             Some(seen) => seen,
@@ -256,7 +256,8 @@ impl Tunnel {
             let links = self.devices.links();
             links.set_up_wireguard(&name(pair.slot), address, mtu).await?;
         }
-        // What it was told counts, not where its peers' packets come from now; unless it is another device.
+        // The change is computed from what the device was last told, because peers' endpoints move with their packets. If the device
+        // has another key, its actual state is used instead.
         let is_same = seen.device.private_key == wanted.private_key;
         let from = told
             .map(|(told, _)| told)
@@ -270,7 +271,7 @@ impl Tunnel {
         Ok(seen)
     }
 
-    /// Packets leave by the device of the key pair that is in use.
+    /// Routes packets through the device of the key pair that is in use.
     async fn lead(&mut self) -> Result<(), TunnelError> {
         let slot = self.keys.sending;
         if self.leads != Some(slot) {
@@ -281,7 +282,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Ends the devices of all other slots.
+    /// Ends the devices of all slots except `kept`.
     async fn take_down(&mut self, kept: &[u32]) -> Result<(), TunnelError> {
         for slot in [0, 1] {
             if !kept.contains(&slot) {

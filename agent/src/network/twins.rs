@@ -1,5 +1,5 @@
-//! Gives the Docker Engine a local network for each of the swarm's networks that a container here uses, and removes it once the
-//! swarm's network is gone and no container uses it. Its options and the errors for clashes: `io/docker/networks.rs`.
+//! Gives the Docker Engine a local network for each of the swarm's networks that a container here uses. Removes the local network once
+//! the swarm's network is gone and no container uses it. Options, and the errors for clashes: `io/docker/networks.rs`.
 //!
 //! A twin stands for an overlay network; a part is a network that another driver makes, such as macvlan.
 
@@ -12,10 +12,10 @@ use crate::io::docker::networks::{DRIVER, TwinError};
 use crate::io::docker::{Engine, EngineError};
 
 impl Network {
-    /// Makes the Engine's local twin of an overlay network exist; answers its Engine network id.
+    /// Makes the Engine's local twin of an overlay network, unless it exists. Returns the twin's Engine network id.
     ///
     /// # Errors
-    /// Engine down, or another network of the node overlaps it (the text names that network); see
+    /// When the Engine is down, or another network of the node overlaps this one (the text names that network). See
     /// [`NetworkError::will_pass`].
     pub async fn ensure_twin(&self, network: &NetworkItem) -> Result<String, NetworkError> {
         let _turn = self.twin_turn.lock().await;
@@ -33,13 +33,13 @@ impl Network {
         let mut leaving = false;
         for twin in self.engine.twins().await? {
             if twin.network_id != network.network_id {
-                // Its name and subnet are free in the swarm as soon as it is removed there.
+                // The swarm frees a removed network's name and subnet at once, so its twin may be in the way.
                 let removed = !is_known(&items, &twin.network_id);
                 leaving |= removed && !self.engine.remove_network(&twin.engine_id, &twin.name).await?;
                 continue;
             }
             if !known.contains_key(&twin.engine_id) {
-                // Docker tells a network's options once, and the driver has lost them.
+                // The driver has lost the network's options, and Docker sends them only once.
                 self.driver.adopt(&twin.made_of).await?;
             }
             return Ok(twin.engine_id);
@@ -78,7 +78,7 @@ impl Network {
         Ok(self.remove_unused_parts().await?)
     }
 
-    /// As for twins, of networks that another driver has made.
+    /// Removes networks of other drivers that are no longer among the items and that no container uses.
     async fn remove_unused_parts(&self) -> Result<(), EngineError> {
         let items = self.desired.borrow().items.clone();
         for (engine_id, network_id) in self.driver.parts().await {
@@ -89,7 +89,7 @@ impl Network {
         Ok(())
     }
 
-    /// The node leaves its swarm: all twins go, and none is made any more.
+    /// Removes all twins when the node leaves its swarm, and keeps new twins from being made.
     pub(super) async fn take_twins_away(&self) -> Result<(), TwinError> {
         self.leaves.store(true, Ordering::Release);
         let _turn = self.twin_turn.lock().await;
@@ -104,7 +104,7 @@ fn is_known(items: &Items, network_id: &str) -> bool {
 /// Removes all twins, also those that containers still use. Goes on after an error.
 ///
 /// # Errors
-/// The last one.
+/// The last error that occurred.
 pub async fn take_away(engine: &Engine, driver: &Driver) -> Result<(), TwinError> {
     let mut result = Ok(());
     for twin in engine.twins().await? {

@@ -1,5 +1,5 @@
-//! Who talks to whom on this node, for `skep flows`. Decides that the programs tell of packets only while somebody reads, and how often
-//! readers hear of them. The names: `network/core/talk.rs`.
+//! Reports who talks to whom on this node, for `skep flows`. The programs report packets only while somebody reads. Also how often
+//! readers get a batch. The names: `network/core/talk.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,24 +15,24 @@ use crate::network::core::talk::Sums;
 use crate::network::keeper::Question;
 use crate::network::{Network, NetworkError};
 
-/// How often the programs' memory is emptied: it is small.
+/// How often the programs' ring buffer is emptied. The buffer is small.
 const READ: Duration = Duration::from_millis(100);
-/// Reads before readers are told.
+/// How many reads make one batch for the readers.
 const READS: u32 = 5;
-/// Batches that wait for a slow reader, which misses the oldest ones.
+/// How many batches wait for a slow reader. Beyond that, the reader misses the oldest batches.
 const PENDING: usize = 16;
 
 /// Flows of the last half second.
 pub type Batch = Arc<Vec<Flow>>;
 
-/// `None` while nobody reads.
+/// The channel to the readers; `None` while nobody reads.
 pub type Readers = Mutex<Option<broadcast::Sender<Batch>>>;
 
 impl Network {
-    /// Tells who talks to whom, for as long as the receiver lives.
+    /// Reports who talks to whom, for as long as the receiver lives.
     ///
     /// # Errors
-    /// When the network has stopped, or the kernel refuses the programs for it.
+    /// When the network has stopped, or the kernel refuses the programs that report packets.
     pub async fn flows(self: &Arc<Self>, clock: Clock) -> Result<broadcast::Receiver<Batch>, NetworkError> {
         let mut readers = self.readers.lock().await;
         if let Some(sender) = &*readers {
@@ -51,7 +51,7 @@ impl Network {
         answered.await.map_err(|_| NetworkError::Stopped)?
     }
 
-    /// Until the last reader has gone, or the network stops.
+    /// Sends batches until the last reader has gone or the network stops.
     async fn tell(self: Arc<Self>, mut watch: Watch, sender: broadcast::Sender<Batch>, clock: Clock) {
         let mut sums = Sums::default();
         let mut tick = interval(READ);
@@ -66,7 +66,7 @@ impl Network {
             }
             if sender.receiver_count() == 0 {
                 let mut readers = self.readers.lock().await;
-                // One may have come just now.
+                // A new reader may have subscribed before the lock was taken.
                 if sender.receiver_count() == 0 {
                     *readers = None;
                     return;
@@ -76,7 +76,7 @@ impl Network {
                 let items = self.desired.borrow().items.clone();
                 let locals = self.driver.locals().borrow().clone();
                 let flows = sums.flows(&items, &locals, clock.now());
-                // Without a reader, the next round ends this.
+                // If there is no reader, the next round ends the loop.
                 drop(sender.send(Arc::new(flows)));
             }
             if watch.is_over() {

@@ -1,5 +1,5 @@
-//! Keeps the DNS server for clients outside of the swarm as the swarm's zones want it: on which addresses of this node it answers, and what
-//! `skep status` says where it cannot. Which names there are: `core/zones.rs`; the server: the crate `dns`.
+//! Runs the DNS server for clients outside of the swarm while the swarm has zones. Decides on which addresses of this node the server
+//! answers, and what `skep status` says where it cannot. Which names there are: `core/zones.rs`; the server: the crate `dns`.
 //!
 //! Without a zone there is no server.
 
@@ -31,9 +31,9 @@ pub struct Keeper {
     identity: watch::Receiver<Identity>,
     certificates: Arc<Certificates>,
     server: Option<Outside>,
-    /// Where it answers, or would.
+    /// The addresses on which the server answers, or would answer if there were a zone.
     addresses: BTreeSet<IpAddr>,
-    /// Kept, so that labels that did not change are not read again.
+    /// The gateway's routes, kept so that unchanged labels are not read again.
     routes: Option<Table>,
     /// The firewall's limits in force; empty: unknown.
     limits: String,
@@ -51,12 +51,12 @@ impl Keeper {
         }
     }
 
-    /// Somebody else removed the firewall's rules.
+    /// Notes that another program removed the firewall's rules, so that the next pass writes them again.
     pub fn forget_limits(&mut self) {
         self.limits.clear();
     }
 
-    /// Follows a change of anything.
+    /// Brings the server up to date after any change.
     pub async fn follow(
         &mut self,
         items: &Items,
@@ -76,7 +76,7 @@ impl Keeper {
             problems.extend(self.limit(&BTreeSet::new()).await.err());
             return;
         }
-        // Nobody is answered without them.
+        // The server does not run without the firewall's limits.
         if let Err(problem) = self.limit(&self.addresses.clone()).await {
             self.stop();
             problems.push(problem);
@@ -126,7 +126,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Where it answers, and what keeps it from answering elsewhere. Without a zone: what would.
+    /// Where the server answers, and what keeps it from answering elsewhere. Without a zone: what would keep it from answering.
     pub fn answering(&self) -> Answering {
         match &self.server {
             Some(server) => {
@@ -150,7 +150,7 @@ impl Keeper {
         }
     }
 
-    /// That the gateway's routers are for.
+    /// The host names that the gateway's routers serve.
     fn hosts(&mut self, items: &Items) -> BTreeSet<String> {
         let Some(gateway) = items.named.values().find(|named| named.is_gateway) else {
             self.routes = None;
@@ -187,7 +187,7 @@ impl Keeper {
     }
 }
 
-/// In words for users, with the process that has the port.
+/// A sentence for users about each port that cannot be used, with the process that has the port.
 fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
     let sentence = |busy: &Busy| {
         let Busy {
@@ -201,7 +201,7 @@ fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
             return format!("DNS cannot answer on {place}: {}", chain(source));
         }
         let owner = match port_owner::find(*address, *port, transport) {
-            // It holds the published ports.
+            // The agent itself holds the published ports.
             Some((_, pid)) if pid == std::process::id() => "a service that publishes it".to_string(),
             Some((name, pid)) => format!("{name} (pid {pid})"),
             None => "a service that publishes it, or by a process that could not be found".to_string(),

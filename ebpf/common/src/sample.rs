@@ -1,5 +1,5 @@
-//! What the programs tell about a packet while somebody watches (`skep flows`). Which packets: `ebpf/programs/src/pace.rs`. The names
-//! behind the addresses: `agent/src/network/core/talk.rs`.
+//! The layout of the programs' report about one packet, for `skep flows`. Which packets are reported: `ebpf/programs/src/pace.rs`. The
+//! names behind the addresses: `agent/src/network/core/talk.rs`.
 
 use crate::Address;
 

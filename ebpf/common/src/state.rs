@@ -1,7 +1,7 @@
 //! When a TCP or UDP flow counts as established or closed, and after how long an idle flow is forgotten.
 //!
-//! Anybody can send a packet in the name of a client from outside, so such a packet counts only if it has a number that a stranger
-//! does not know. A task's packets always count: its node has checked the sender.
+//! Anybody can forge a packet from an outside client. So such a packet counts only if it has a number that a stranger does not know. A
+//! task's packets always count, because the task's node has checked the sender.
 
 use crate::{DOUBTED, FIN, FLOW_ELSEWHERE, FlowValue, NUMBERED, RST, SEEN, WARY};
 

@@ -1,7 +1,6 @@
-//! The data plane of one node as its agent uses it: open it, update its tables, read its counters (only reasons for which
-//! packets were dropped), remove it. `places` attaches and upgrades the programs, `publish` writes published ports, `flows`
-//! counts and expires flows, `liveness` marks dead nodes and holders of ingress addresses, `sockets` serves the node's own
-//! processes, `watch` tells who talks to whom.
+//! The data plane of one node as its agent uses it: open it, update its tables, read its packet counters, remove it. `places` attaches
+//! and upgrades the programs, `publish` writes published ports, `flows` counts and expires flows, `liveness` marks dead nodes and
+//! holders of ingress addresses, `sockets` serves the node's own processes, and `watch` reports who talks to whom.
 
 mod flows;
 mod foreign;

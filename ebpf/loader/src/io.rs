@@ -1,4 +1,4 @@
-//! Access to the kernel, one file for each part of its interface. This file itself has the text of an error with all its causes.
+//! Access to the kernel, one file for each part of its interface. This file itself only formats an error with all its causes.
 
 pub mod allowed;
 pub mod attach;

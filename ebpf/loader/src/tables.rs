@@ -2,7 +2,8 @@
 //! reports that it gets back. Also the warnings if a node's own processes cannot reach published ports. The maps in the
 //! kernel have another layout: `ebpf/common/src/tables.rs`.
 //!
-//! [`crate::Datapath::sync`] makes the kernel's maps equal to a [`Tables`] value. Order inside the vectors has no meaning.
+//! [`crate::Datapath::sync`] makes the kernel's maps equal to a [`Tables`] value. The order inside the vectors does not change the
+//! result.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};

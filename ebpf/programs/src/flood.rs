@@ -1,10 +1,10 @@
 //! How a SYN flood is recognised, when it is over, and how long a client that finished a handshake is let in at once. Where a
 //! client's first SYN is dropped during a flood: `bin/datapath/flood.rs`.
 //!
-//! An attacker sends each SYN only once, with a false source address. A real client that gets no answer sends its SYN again after
-//! a second (RFC 6298, 2.1). So during a flood, a first SYN is dropped and a second one let in. This costs a look at this table
-//! instead of a task's answer, which costs the node twenty times as much. A client that finished a handshake lately, such as a
-//! load balancer, need not wait.
+//! An attacker sends each SYN only once, with a false source address. A real client that gets no answer sends its SYN again after a
+//! second (RFC 6298, 2.1). So during a flood, a first SYN is dropped and a second one let in. This costs one look-up in a table,
+//! whereas a task's answer costs the node twenty times as much. A client that finished a handshake lately, such as a load balancer,
+//! need not wait.
 
 /// Handshakes that no client has finished, by the second. Written by every CPU without a lock: a count that is lost is one of
 /// thousands.

@@ -2,9 +2,9 @@
 //! for each place where packets come in: `bin/datapath/`.
 //!
 //! In reading order: [`packet`] is access to a packet, [`family`] is what IPv4 and IPv6 do differently, [`parse`] reads headers,
-//! [`checksum`] and [`translate`] change them, [`answer`] and [`neighbour`] build replies, [`suspect`] finds invalid packets,
-//! [`mesh`] chooses a task, [`flood`] tells real clients from a SYN flood, [`pace`] says which packets are told of. [`sockets`] is about the node's own sockets, before
-//! there is a packet.
+//! [`checksum`] and [`translate`] change them, [`answer`] and [`neighbour`] build replies, [`suspect`] finds invalid packets, [`mesh`]
+//! chooses a task, [`flood`] tells real clients from a SYN flood, [`pace`] chooses the packets for `skep flows`. [`sockets`] is about
+//! the node's own sockets, before there is a packet.
 #![no_std]
 
 pub mod answer;

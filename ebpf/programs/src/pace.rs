@@ -1,5 +1,5 @@
-//! Decides about which packets the programs tell while somebody watches (`skep flows`): about all if there are few, else about some,
-//! each of which stands for many. Those that are dropped have a share of their own.
+//! Decides which packets the programs report while `skep flows` runs: all if there are few, or else a sample in which each packet
+//! stands for many. Dropped packets have a share of their own.
 
 /// So many packets are told of in each piece of time,
 const FIRST: u32 = 64;

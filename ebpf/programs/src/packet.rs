@@ -1,5 +1,5 @@
-//! The functions by which all packet code reads and changes a packet. Those for the kernel's packets are in
-//! `bin/datapath/skb.rs`, those for packets in tests are here.
+//! The functions by which all packet code reads and changes a packet. They are implemented in `bin/datapath/skb.rs` for the kernel's
+//! packets, and here for packets in tests.
 
 use skep_ebpf_common::Address;
 

@@ -1,5 +1,5 @@
-//! When `skep status` warns that this node's table of connections gets tight, and in which words. Which connections give way in a
-//! full table: `ebpf/loader/src/core/room.rs`.
+//! When `skep status` warns that this node's table of connections is nearly full, and the texts of the warning. Which connections are
+//! ended in a full table: `ebpf/loader/src/core/room.rs`.
 //!
 //! The texts have no numbers that change, because the managers store each new message of a node.
 
@@ -9,10 +9,10 @@ use skep_ebpf_loader::FlowReport;
 
 use crate::network::core::problems::Problem;
 
-/// The warning begins at the first percentage and ends below the second.
+/// The warning begins when the table is `TIGHT` percent full, and ends below `RELAXED` percent.
 const TIGHT: u64 = 80;
 const RELAXED: u64 = 70;
-/// For so long the warning says that connections were ended.
+/// How long the warning still says that connections were ended.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
 const REMEDY: &str = "skep net flows shows the numbers, and skep flows who connects. Keep strangers out with skep.ingress.allow, \

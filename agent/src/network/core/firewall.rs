@@ -21,13 +21,13 @@ pub const TABLE: &str = "skep";
 pub struct FirewallInputs<'a> {
     /// Published ports that this node answers.
     pub ports: &'a BTreeSet<Port>,
-    /// Ports that name their ingress address.
+    /// Published ports that answer only on one ingress address.
     pub dedicated: Vec<Dedicated>,
     /// Plugged-in endpoints, for `docker run -p`.
     pub locals: Vec<&'a Local>,
-    /// Stands for "a published port of this node".
+    /// The address that stands for "a published port of this node".
     pub mesh_address: Ipv4Addr,
-    /// The node's own connections to published ports have it as their source.
+    /// The source address of the node's own connections to published ports.
     pub node_address: Ipv4Addr,
     /// UDP port of the VXLAN device.
     pub data_path_port: u16,
@@ -35,7 +35,7 @@ pub struct FirewallInputs<'a> {
     pub limits: String,
 }
 
-/// A port that only one ingress address answers on, and what stands for that in the node's own traffic.
+/// A port that answers only on one ingress address, and the address that stands for that one in the node's own traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dedicated {
     pub address: Ipv4Addr,
@@ -71,19 +71,19 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
 /// The script for `nft -f`: replaces the table in one transaction.
 ///
 /// - Containers reach the outside under the node's address, in both directions through the kernel's stack.
-/// - Connections of containers on other networks of the node to a published port on any of its addresses become mesh flows
-///   by way of `skep0`: they come in through bridges that carry no program of ours. (Outside clients never get here: the
-///   uplink's program takes their packets first. The node's own processes do not either: the programs on their sockets
-///   make them dial the mesh address; only their source may have to change, if it is the loopback's.)
-/// - A container that calls a port of another network's container (`docker run -p`) does so under the node's address, too: its own
-///   means nothing there.
+/// - When a container on a bridge connects to a published port on any address of the node, the connection is sent into the mesh
+///   through `skep0`, because bridges carry no program of ours. Outside clients never get here: the uplink's program takes their
+///   packets first. The node's own processes already dial the mesh address, because of the programs on their sockets. Only a loopback
+///   source address has to be changed for them.
+/// - A container that calls a port of another network's container (`docker run -p`) also gets the node's address as its source. Its
+///   own address means nothing in the other network.
 /// - Nothing is published on the resolver's address: a service on port 53 would get the questions of all containers.
-/// - No container reaches what listens on the node's loopback.
-/// - Nobody outside an overlay opens a connection into it, but by a published port.
-/// - VXLAN packets between nodes are not tracked, which would take longer than their way through the tunnel's device.
-/// - No container of another bridge reaches this node's VXLAN device under a node's address.
-/// - No container reaches another node's VXLAN device: its packets would come from this node's own address, which is all that
-///   nodes know each other by.
+/// - No container reaches the node's loopback.
+/// - Connections into an overlay can be opened from outside only through a published port.
+/// - VXLAN packets between nodes are not tracked, because tracking would take longer than the VXLAN device itself.
+/// - No container on a bridge reaches this node's VXLAN device with a node's address as its source.
+/// - No container reaches another node's VXLAN device. Its packets would have this node's address as their source, and nodes recognise
+///   each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs);
     let stand_ins = format!("{}/{STAND_INS_PREFIX}", Ipv4Addr::from(STAND_INS));
@@ -139,7 +139,7 @@ table inet {TABLE} {{
     )
 }
 
-/// Ports of single ingress addresses, wherever these are held; nothing else answers there.
+/// Rules for the ports of dedicated ingress addresses, whichever node holds them. No other port answers on these addresses.
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {
@@ -160,7 +160,7 @@ fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     rules
 }
 
-/// Published ports of the swarm on this node's addresses.
+/// Rules for the swarm's published ports on this node's addresses.
 fn mesh_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut rules = String::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
@@ -180,7 +180,7 @@ fn mesh_rules(inputs: &FirewallInputs<'_>) -> String {
     rules
 }
 
-/// `docker run -p` of containers on overlays.
+/// Rules for `docker run -p` of containers on overlays.
 fn port_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut rules = String::new();
     for local in &inputs.locals {
@@ -217,7 +217,7 @@ fn port_rule(local: &Local, record: &PortRecord) -> String {
 /// A chain of iptables that our packets must pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Chain {
-    /// Docker's, for the rules of others. Its nftables backend (Engine 29) has no such chain.
+    /// Docker's chain for the rules of other programs. Docker's nftables backend (Engine 29) has no such chain.
     DockerUser,
     Forward,
     Input,
@@ -232,7 +232,7 @@ impl Chain {
         }
     }
 
-    /// Arguments of `iptables` for our rules in it, without the command and chain.
+    /// The arguments of `iptables` for each of our rules in this chain, without the command and the chain's name.
     pub fn rules(self) -> Vec<Vec<String>> {
         match self {
             Chain::DockerUser | Chain::Forward => accept_rules().to_vec(),
@@ -241,15 +241,15 @@ impl Chain {
     }
 }
 
-/// Whether something in the chain may stop what containers ask their node, by the output of `iptables -S INPUT`: ufw does.
+/// Whether the chain INPUT may block containers' requests to their node, as ufw does. `input`: the output of `iptables -S INPUT`.
 pub fn may_stop_questions(input: &str) -> bool {
     let mut others = input.lines().filter(|line| !is_own_rule(line));
     !others.all(|line| line.trim().is_empty() || line == "-P INPUT ACCEPT")
 }
 
-/// Says by the output of `iptables -S FORWARD` which chain needs the rules that let our packets pass: Docker's if it is in use,
-/// else FORWARD itself if something in it may stop them, such as the policy of ufw, or one that Docker set before it was switched
-/// to nftables.
+/// Which chain needs the rules that let our packets pass. `forward`: the output of `iptables -S FORWARD`. That is DOCKER-USER if it is
+/// in use. Otherwise it is FORWARD, if something there may block packets: the policy of ufw, for example, or a policy that Docker set
+/// before it was switched to nftables.
 pub fn chain_for_rules(forward: &str) -> Option<Chain> {
     let jump = format!("-j {}", Chain::DockerUser.name());
     if forward.lines().any(|line| line.ends_with(&jump)) {
@@ -266,10 +266,10 @@ pub fn is_own_rule(line: &str) -> bool {
     line.replace('"', "").contains(&format!("--comment {COMMENT} "))
 }
 
-/// Marks our rules.
+/// The comment that marks our rules.
 const COMMENT: &str = "skep";
 
-/// Containers reach their node's DNS and metrics.
+/// The rule that lets containers reach their node's DNS and metrics.
 fn resolver_rule() -> Vec<String> {
     let (any, resolver) = (format!("{NAME_PREFIX}+"), RESOLVER.to_string());
     let words = [
@@ -287,7 +287,7 @@ fn resolver_rule() -> Vec<String> {
     words.map(str::to_string).to_vec()
 }
 
-/// The rules that let our packets pass: out of containers always, into them only as answers and translated connections.
+/// The rules that let our packets pass: all packets from containers, and to containers only replies and translated connections.
 fn accept_rules() -> [Vec<String>; 2] {
     let any = format!("{}+", NAME_PREFIX);
     let comment = ["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 /// Where containers find the node's DNS: the same link-local address everywhere.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
-/// Stands for "a published port of this node" in the node's own traffic.
+/// The address that stands for "a published port of this node" in the node's own traffic.
 pub const MESH_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// VNI of mesh packets on their first hop: below 16, where no network of the swarm is.
 pub const MESH_VNI: u32 = 1;

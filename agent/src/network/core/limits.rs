@@ -1,6 +1,6 @@
-//! Limits on who may connect to published ports (`skep.ingress.allow`), as this node enforces them beside the eBPF program on its
-//! uplinks: ports that its Docker Engine publishes (`mode=host`), and the firewall's rules for all packets that reach the node's stack,
-//! such as those from a VPN. Who may connect: `control/src/core/allow.rs`.
+//! Enforces `skep.ingress.allow` beyond the swarm's ports on the uplinks. Makes the data plane's entries for ports that the node's
+//! Docker Engine publishes (`mode=host`). Also makes the firewall's rules for all packets that reach the node's stack, such as those
+//! from a VPN. Who may connect: `control/src/core/allow.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,19 +13,19 @@ use skep_ebpf_loader::{IngressEntry, Protocol, PublishedEntry, PublishedTask, Ta
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME};
 use crate::network::core::ports::{Port, protocol_name, protocol_of};
 
-/// The networks in an item.
+/// The allowed networks of an item, as the data plane wants them.
 pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
 }
 
-/// Limited ports in host mode, as the data plane wants them: on the node's own addresses, and on each ingress address where only
-/// ports that name it are looked for.
+/// The data plane's entries for limited ports in host mode. Each port gets one entry for the node's own addresses. It also gets one
+/// for each dedicated ingress address, because the programs look up only that address's own entries there.
 pub fn host_entries(items: &Items, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskItem> = BTreeMap::new();
     for task in items.tasks.values() {
         for port in host_ports(task) {
             let known = tasks.entry(port).or_insert(task);
-            // One task follows another on the port.
+            // When a new task follows an old one on the port, the new task's limit counts.
             if known.is_leaving() {
                 *known = task;
             }
@@ -76,11 +76,11 @@ enum Place {
     V6,
 }
 
-/// The firewall's chains for the packets that reach the node's stack; empty if no port is limited. What runs on this node may connect:
-/// its processes, containers, and whatever is on its bridges. So may other nodes.
+/// The firewall's chains for the packets that reach the node's stack; empty if no port is limited. This node's processes, its
+/// containers, whatever is on its bridges, and other nodes may always connect.
 ///
-/// Packets from uplinks are checked here, too. The program there leaves to the stack what it cannot read, such as long chains of IPv6
-/// headers or stacked VLAN tags, and the stack would deliver that to a port in host mode, or translate it into the mesh.
+/// Packets from uplinks are checked here, too. The uplink's program passes packets that it cannot read, such as those with long chains
+/// of IPv6 headers or stacked VLAN tags. The stack would deliver them to a port in host mode, or translate them into the mesh.
 pub fn chain(tables: &Tables) -> String {
     let v4 = tables.published.iter().map(|entry| (Place::V4, entry));
     let v6 = tables.published_v6.iter().map(|entry| (Place::V6, entry));
@@ -119,7 +119,8 @@ pub fn chain(tables: &Tables) -> String {
     let uplinks = set(uplinks).unwrap_or("{ 0 }".to_string());
     let nodes = tables.nodes.iter().map(|node| node.underlay);
     let nodes = accept_v4(&format!("iif {uplinks} ip saddr"), nodes);
-    // The reset is a client's answer to that of the program on the uplinks: it tells the task that the connection is over.
+    // Resets are accepted. The uplink's program resets a client that is no longer allowed, and the client's own reset then tells the
+    // task that the connection is over.
     format!(
         "{lists}\tchain skep_limits {{
 \t\ttype filter hook prerouting priority mangle; policy accept;
@@ -133,7 +134,7 @@ pub fn chain(tables: &Tables) -> String {
     )
 }
 
-/// As nft writes it; `None`: there is no empty set.
+/// A set in nft's syntax. `None` without elements, because nft has no empty sets.
 fn set(elements: impl Iterator<Item = String>) -> Option<String> {
     let elements: BTreeSet<String> = elements.collect();
     let elements: Vec<String> = elements.into_iter().collect();
@@ -150,7 +151,8 @@ fn accept_v4(field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
     })
 }
 
-/// Leads packets to the chain of their port's list. A UDP socket also takes broadcasts and multicasts to its port.
+/// The rule that leads packets to the chain of their port's list. It covers broadcasts and multicasts, because UDP sockets take these,
+/// too.
 fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> String {
     const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
     let destination = match place {
@@ -169,9 +171,10 @@ fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> S
     )
 }
 
-/// Accepts these clients and drops all others.
+/// The chain that accepts these clients and drops all others.
 fn list_chain(list: usize, allowed: &[IpNet]) -> String {
-    /// The kernel takes longer for each set than for the one before, so short lists get a rule for each network.
+    /// Lists up to this length get one rule for each network instead of a set, because each further set takes the kernel longer to
+    /// add.
     const SHORT: usize = 32;
     // Older versions of nft refuse networks that overlap.
     let allowed = IpNet::aggregate(&allowed.to_vec());

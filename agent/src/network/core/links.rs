@@ -1,5 +1,5 @@
 //! The MTU of containers (with the option `com.docker.network.driver.mtu`), the interfaces and addresses on which published ports
-//! answer, and the names of Skep's own interfaces. Making them: `network/io/links.rs`. MTU of encrypted networks:
+//! answer, and the names of Skep's own interfaces. Making the interfaces: `network/io/links.rs`. MTU of encrypted networks:
 //! `network/core/tunnel.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,19 +8,19 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use skep_ebpf_loader::UplinkEntry;
 
-/// Group number of the host sides of containers' veths ("sk"), for nftables.
+/// The interface group ("sk") of the host sides of containers' veths. The nftables rules match on it.
 pub const ENDPOINT_GROUP: u32 = 0x736b;
-/// First letters of all our interfaces, for iptables.
+/// All our interfaces' names begin with this. The iptables rules match on it.
 pub const NAME_PREFIX: &str = "skep";
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
 /// The flow-based VXLAN device.
 pub const VXLAN_NAME: &str = "skep-vx";
-/// The same for encrypted networks.
+/// The flow-based VXLAN device of encrypted networks.
 pub const TUNNEL_NAME: &str = "skep-vxe";
-/// The node's own veth pair: its stack's end,
+/// The end of the node's own veth pair that the node's stack uses.
 pub const HOST_NAME: &str = "skep0";
-/// and the end that the data plane's program sits on.
+/// The end of the node's own veth pair that carries the data plane's program.
 pub const HOST_PEER_NAME: &str = "skep1";
 
 /// One interface, its addresses included.
@@ -36,16 +36,16 @@ pub struct Link {
     pub mac: Vec<u8>,
     /// Set for VXLAN devices.
     pub vxlan: Option<Vxlan>,
-    /// The node's own: addresses of the swarm that it holds for the moment are left out.
+    /// The node's own addresses. Ingress addresses that it holds for the moment are left out.
     pub addresses: Vec<IpAddr>,
-    /// Of the same addresses.
+    /// `addresses` with their prefix lengths.
     pub subnets: Vec<IpNet>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Vxlan {
     pub port: u16,
-    /// Flow-based, that is: `external`.
+    /// Whether the device is flow-based (`external`).
     pub external: bool,
 }
 
@@ -64,13 +64,13 @@ impl Snapshot {
         self.links.iter().find(|link| link.name == name)
     }
 
-    /// Where the data path's address lives.
+    /// The interface that has this address.
     pub fn by_address(&self, address: IpAddr) -> Option<&Link> {
         self.links.iter().find(|link| link.addresses.contains(&address))
     }
 }
 
-/// Whether the node's own interfaces stand as they should.
+/// Whether the node's own interfaces are up, with these indexes, this MTU and the resolver's address.
 pub fn stand(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Addr) -> bool {
     let is_right = |name: &str, index: u32| {
         snapshot
@@ -86,9 +86,9 @@ pub fn stand(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Add
         && host.is_some_and(|host| host.addresses.contains(&IpAddr::V4(resolver)))
 }
 
-/// Interfaces that outside clients come in through (those with the data path's address or a default route), each with
-/// the addresses on which published ports answer: replies from an address leave by the interface that has it.
-/// Addresses on the loopback (announced by a router, say) go with the first of them.
+/// The interfaces that outside clients come in through: those with the data path's address or a default route. Each comes with the
+/// addresses on which published ports answer, and replies from an address leave by the interface that has it. Addresses on the
+/// loopback (announced to a router, for example) count as those of the first uplink.
 pub fn uplinks(snapshot: &Snapshot, data_path_address: IpAddr) -> Vec<UplinkEntry> {
     let theirs = snapshot.links.iter().filter(|link| {
         !link.name.starts_with(NAME_PREFIX)
@@ -132,8 +132,8 @@ fn is_reachable(address: &IpAddr) -> bool {
     }
 }
 
-/// Largest IP packet a container may send, in bytes: the underlay's less the outer headers (IP, UDP 8, VXLAN 8,
-/// inner Ethernet 14: RFC 7348).
+/// Largest IP packet that a container may send, in bytes: the underlay's MTU minus the outer headers (IP, UDP 8, VXLAN 8, inner
+/// Ethernet 14: RFC 7348).
 pub const fn overlay_mtu(underlay_mtu: u32, underlay: IpAddr) -> u32 {
     let overhead = match underlay {
         IpAddr::V4(_) => 50,
@@ -142,8 +142,8 @@ pub const fn overlay_mtu(underlay_mtu: u32, underlay: IpAddr) -> u32 {
     underlay_mtu.saturating_sub(overhead)
 }
 
-/// `mtu`, or what a network's own option leaves of it: it counts the outer headers, whatever the underlay is
-/// (moby daemon/libnetwork/drivers/overlay, `maxMTU`). 0 and nothing are no wish.
+/// `mtu`, lowered by the network's MTU option. The option includes 50 bytes of outer headers, whatever the underlay is (moby
+/// daemon/libnetwork/drivers/overlay, `maxMTU`). An option of 0 is ignored.
 pub fn network_mtu(mtu: u32, option: Option<&str>) -> u32 {
     let wish = option.and_then(|text| text.parse::<u32>().ok());
     wish.filter(|&wish| wish != 0)

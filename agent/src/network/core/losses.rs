@@ -1,5 +1,5 @@
-//! Reads from the kernel's messages whether somebody took away what lets Skep's packets pass: its nftables table, or rules for its
-//! interfaces in other tables. `nft flush ruleset` and `firewall-cmd --reload` do so. What the node does then: `network/lookout.rs`.
+//! Reads from the kernel's messages whether another program removed Skep's nftables table, or rules for Skep's interfaces in other
+//! tables. `nft flush ruleset` and `firewall-cmd --reload` do that. What the node does then: `network/lookout.rs`.
 //!
 //! Constants: Linux include/uapi/linux/netfilter/nf_tables.h; messages as in netlink(7), each with a `nfgenmsg` of four bytes.
 
@@ -14,12 +14,12 @@ const DELETED_RULE: u16 = NFTABLES | 8;
 /// The end of a transaction.
 const NEW_GENERATION: u16 = NFTABLES | 15;
 const HEADER: usize = 16;
-/// Behind it: `nfgenmsg` and the header of the first attribute, which is the table's name.
+/// Offset of the table's name in a message: after the header, `nfgenmsg` and the header of the first attribute.
 const NAME: usize = HEADER + 4 + 4;
-/// Knows nothing of Skep's interfaces when it starts.
+/// The table of firewalld, which knows nothing of Skep's interfaces after a start.
 const FIREWALLD: &str = "firewalld";
 
-/// Within the transaction that is being told.
+/// What the current transaction has removed so far.
 #[derive(Debug, Default)]
 pub struct Losses {
     table: bool,
@@ -27,7 +27,7 @@ pub struct Losses {
 }
 
 impl Losses {
-    /// Reads a datagram; answers whether a transaction ended that took something away.
+    /// Reads a datagram. Returns whether a transaction ended that removed something of Skep's.
     pub fn read(&mut self, mut datagram: &[u8]) -> bool {
         let mut is_told = false;
         while let Some((message, rest)) = split(datagram) {
@@ -48,7 +48,7 @@ impl Losses {
     }
 }
 
-/// The first message and what is behind it.
+/// Splits a datagram into its first message and the rest.
 fn split(datagram: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
     let message = datagram.get(..length).filter(|_| length >= HEADER)?;
@@ -65,7 +65,8 @@ fn is_of(message: &[u8], table: &str) -> bool {
     rest.is_some_and(|rest| rest.first() == Some(&0))
 }
 
-/// A rule in a table of others that names our interfaces. Our own rules go and come with each change of our tables.
+/// Whether the message is about a rule that names our interfaces in another program's table. Our own tables do not count, because each
+/// change replaces all their rules.
 fn is_for_us(message: &[u8]) -> bool {
     let ours = NAME_PREFIX.as_bytes();
     !name(message).starts_with(ours) && name(message).windows(ours.len()).any(|part| part == ours)

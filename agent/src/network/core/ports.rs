@@ -20,7 +20,7 @@ impl fmt::Display for Port {
     }
 }
 
-/// As nftables and Docker write it.
+/// The protocol's name as nftables and Docker write it.
 pub const fn protocol_name(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Tcp => "tcp",
@@ -28,7 +28,7 @@ pub const fn protocol_name(protocol: Protocol) -> &'static str {
     }
 }
 
-/// The transport of a stored port, if the data plane carries it.
+/// The protocol of a stored port; `None` if the data plane does not carry that protocol.
 pub fn protocol_of(number: i32) -> Option<Protocol> {
     match ModelProtocol::try_from(number) {
         Ok(ModelProtocol::Tcp) => Some(Protocol::Tcp),
@@ -37,7 +37,7 @@ pub fn protocol_of(number: i32) -> Option<Protocol> {
     }
 }
 
-/// Every port that every node answers on its own addresses. Those that name an ingress address are nobody else's there alone.
+/// The ports that every node answers on its own addresses. Ports that name an ingress address are left out: they answer only there.
 pub fn published_ports(items: &Items) -> BTreeSet<Port> {
     let services = items.published.values();
     let ports = services
@@ -57,7 +57,7 @@ pub fn published_ports(items: &Items) -> BTreeSet<Port> {
         .collect()
 }
 
-/// Port numbers as nft and people write them: `80`, `5000-5099`.
+/// Joins port numbers into ranges, as nft and people write them: `80`, `5000-5099`.
 pub fn ranges(numbers: impl IntoIterator<Item = u16>) -> Vec<String> {
     let numbers: BTreeSet<u16> = numbers.into_iter().collect();
     let numbers: Vec<u16> = numbers.into_iter().collect();
@@ -68,7 +68,7 @@ pub fn ranges(numbers: impl IntoIterator<Item = u16>) -> Vec<String> {
     numbers.chunk_by(|one, next| one + 1 == *next).map(text).collect()
 }
 
-/// Sorts ports by what is wrong with them, so that thousands of ports make one short message for each cause.
+/// Groups ports by what is wrong with them, so that thousands of ports make one short message for each cause.
 pub fn by_cause<C: Ord>(ports: impl IntoIterator<Item = (u16, C)>) -> impl Iterator<Item = (String, C)> {
     const NAMED: usize = 10;
     let mut causes: BTreeMap<C, Vec<u16>> = BTreeMap::new();

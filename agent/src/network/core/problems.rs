@@ -1,12 +1,12 @@
-//! What does not work in this node's network, and what mends it. `skep status` and `skep doctor` show it as `network-problem`.
+//! Faults of this node's network, and their remedies. `skep status` and `skep doctor` show them, most as `network-problem`.
 
 use crate::core::finding::{Finding, Severity};
 
-/// Where nobody but the agent can do anything, or its log has more than the text.
+/// The remedy where only the agent can do anything, or where its log says more than the problem's text.
 const RETRY: &str = "the agent tries again by itself; see journalctl -u skep";
 
 pub const PORT: &str = "stop what has the port (ss -tulnp names it), or publish another one";
-/// dockerd keeps strangers out of what it forwards for; without its rules, Skep does not make a router of the host by itself.
+/// Skep switches forwarding on only where dockerd's rules keep strangers out. Elsewhere that would make the host an open router.
 pub const FORWARDING: &str = "sysctl -w net.ipv4.ip_forward=1, and write net.ipv4.ip_forward=1 into /etc/sysctl.d/99-skep.conf for the next boot";
 pub const ADDRESS: &str = "give an interface of this host that address again, or run docker swarm leave --force and join with the new one";
 
@@ -29,7 +29,7 @@ impl Problem {
         }
     }
 
-    /// Something that works for now.
+    /// A problem that breaks nothing yet.
     pub fn warning(id: &'static str, text: String, remedy: &str) -> Problem {
         Problem {
             id,
@@ -52,7 +52,7 @@ impl From<String> for Problem {
     }
 }
 
-/// Those of one pass over the network.
+/// The problems found in one pass over the network.
 #[derive(Debug, Default)]
 pub struct Problems(Vec<Problem>);
 
@@ -65,7 +65,7 @@ impl Problems {
         self.0.extend(problems.into_iter().map(Into::into));
     }
 
-    /// Each once.
+    /// The problems in order, without duplicates.
     pub fn sorted(mut self) -> Vec<Problem> {
         self.0.sort();
         self.0.dedup();

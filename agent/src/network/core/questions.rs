@@ -1,21 +1,22 @@
-//! The firewall's limit for clients outside that ask the swarm's DNS zones by UDP. It stands in a table of its own, which is there while
-//! there is a zone. Running `nft`: `network/io/nft.rs`. The server itself limits connections: a firewall would count forged SYNs, too.
+//! The firewall's rate limit for outside clients that query the swarm's DNS zones by UDP. The rules have a table of their own, which
+//! exists while there is a zone. Running `nft`: `network/io/nft.rs`. The DNS server limits TCP connections itself, because a firewall
+//! would count forged SYNs, too.
 //!
-//! Questions by UDP are not tracked: a flood of them would fill the kernel's table of connections, which everything else on the node needs.
+//! UDP queries are not tracked: a flood would fill the kernel's table of connections, which everything else on the node needs.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// In family inet.
+/// Name of the table, in family inet.
 pub const TABLE: &str = "skep_dns";
 
-/// Senders that are limited together.
+/// A rate limit that a group of senders shares.
 struct Limit {
-    /// Part of the name of the set that counts for them.
+    /// Part of the name of the nft set that counts the queries.
     name: &'static str,
-    /// What keeps the part of an address that they have in common.
+    /// The nft expression that reduces a sender's address to that of its group.
     mask: &'static str,
-    /// Questions by UDP in a second. The server itself answers half as many.
+    /// UDP queries per second. The server itself answers half as many.
     rate: u32,
 }
 
@@ -28,21 +29,21 @@ const SUBNET: Limit = Limit {
     mask: " and ffff:ffff:ffff:ffff::",
     ..ADDRESS
 };
-/// Whoever has a /48 has 65,536 subnets.
+/// The limit for a whole /48, because its owner has 65,536 subnets.
 const SITE: Limit = Limit {
     name: "site",
     mask: " and ffff:ffff:ffff::",
     rate: 10_000,
 };
 
-/// A family of addresses: its word in nft, the type of a set, and its limits. The narrow limit is first, so that one client cannot use up
-/// the limit of its site.
+/// For each address family: its word in nft, the type of a set, and its limits. The narrow limit is first, so that one client cannot
+/// use up the limit of its site.
 const FAMILIES: [(&str, &str, &[Limit]); 2] = [
     ("ip", "ipv4_addr", &[ADDRESS]),
     ("ip6", "ipv6_addr", &[SUBNET, SITE]),
 ];
 
-/// The script for `nft -f`: replaces the table, or removes it if nobody answers anywhere.
+/// The script for `nft -f`: replaces the table, or removes it if the server answers on no address.
 pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     let gone = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
     if addresses.is_empty() {

@@ -1,6 +1,6 @@
-//! Keeps track of what this node's tests of the network to other nodes found: whom it tests, how long a node may be silent before the
-//! network is blamed, and which faults are reported. How often one way is tested: `reach/check.rs`. The texts: `reach/words.rs`.
-//! With whom a node tests: `control/src/core/reach.rs`.
+//! Keeps track of this node's tests of the network to other nodes. Decides how long a node may be silent before the network is blamed,
+//! and which faults are reported. A *way* is the path to one other node, plain or encrypted. How often a way is tested:
+//! `reach/check.rs`. The texts: `reach/words.rs`. Which nodes test each other: `control/src/core/reach.rs`.
 
 pub mod check;
 pub mod dials;
@@ -20,47 +20,47 @@ use self::frame::{Test, Way, Word};
 use self::words::{Fault, Kind};
 use crate::network::core::tunnel::encrypted_mtu;
 
-/// Nodes of earlier versions do not answer tests.
+/// The level that a node must know to answer tests.
 const LEVEL: u32 = 2;
-/// The probes miss a node after 5 s. For so much longer it may be silent while it is new,
+/// How much longer a new node may be silent after the probes have missed it, which takes 5 s.
 const SILENCE_OF_NEW: Duration = Duration::from_secs(2);
-/// and later: its agent may restart, and the managers notice after 15 s that its host is gone.
+/// How much longer any other node may be silent. Its agent may be restarting, and the managers notice a dead host after 15 s.
 const SILENCE: Duration = Duration::from_secs(15);
-/// Until two nodes have each other's keys of encrypted networks.
+/// How long two nodes may take to get each other's keys for encrypted networks.
 const KEYS: Duration = Duration::from_secs(5);
-/// So long a node is new.
+/// How long a node counts as new.
 const NEW: Duration = Duration::from_secs(60);
-/// How often a way that works is tested: to the two nodes next to this one, so that a port that is closed later is noticed within a
-/// minute, and to all others. They are tested at once when something seems broken.
+/// How often a working way is tested: `OFTEN` to this node's two neighbours, so that a port that is closed later is noticed within a
+/// minute, and `SELDOM` to all other nodes. All ways are tested at once when one seems broken.
 const OFTEN: Duration = Duration::from_secs(15);
 const SELDOM: Duration = Duration::from_secs(600);
 
-/// What this node knows of the ways to its partners. Times are since any fixed moment.
+/// What this node knows of the ways to the nodes that it tests, its partners. All times count from one arbitrary moment.
 #[derive(Debug)]
 pub struct Reach {
     own: u32,
     partners: BTreeMap<u32, Partner>,
-    /// Nodes whose network was up before: one of them that comes back takes its time. Absent at first, unless this node is new.
+    /// Nodes whose network was up before. They do not count as new when they come back. `None` at first, unless this node is new.
     known: Option<BTreeSet<u32>>,
     numbers: u64,
-    /// Something seems broken, so all ways are tested, or were.
+    /// Whether a way seems broken. When that begins, all ways are tested once.
     is_alarmed: bool,
 }
 
 #[derive(Debug)]
 struct Partner {
     address: Ipv4Addr,
-    /// Largest packet of a container between the two.
+    /// Largest packet that a container may send between this node and the partner.
     mtu: u32,
-    /// When it came up for the first time; `None`: this node does not know.
+    /// When the partner first came up; `None` if this node does not know.
     since: Option<Duration>,
     trouble: Trouble,
-    /// Since when it is silent, and what was wrong before.
+    /// Since when the partner is silent. `before` is the fault that its plain way had until then.
     silent_since: Option<Duration>,
     before: Option<Broken>,
-    /// `None`: it does not know tests.
+    /// The check of the unencrypted way. `None` if the partner's version does not answer tests.
     plain: Option<Check>,
-    /// Its address inside the tunnel of encrypted networks, if there are any.
+    /// The partner's address inside the tunnel, and the check of that way. `None` without encrypted networks.
     tunnel: Option<(Ipv4Addr, Check)>,
 }
 
@@ -69,15 +69,15 @@ struct Partner {
 pub struct Packet {
     pub to: Ipv4Addr,
     pub test: Test,
-    /// Bytes of the inner packet; 0: as few as it takes.
+    /// Size of the inner packet in bytes; 0: as small as possible.
     pub size: u32,
 }
 
-/// What this node knows of the tunnel of encrypted networks, by node index: its addresses there, the one to send to last.
+/// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
 pub type Ways = BTreeMap<u32, Vec<Ipv4Addr>>;
 
 impl Reach {
-    /// `is_new`: this node has just joined. `numbers`: any number, another one at each start.
+    /// `is_new`: this node has just joined. `numbers`: where the numbers of tests begin; it should differ at each start.
     pub fn new(own: u32, is_new: bool, numbers: u64) -> Self {
         Self {
             own,
@@ -88,9 +88,9 @@ impl Reach {
         }
     }
 
-    /// Takes over who is in the swarm. `mtu`: the largest packet of a container of this node.
+    /// Updates the partners from the swarm's nodes. `mtu`: the largest packet of a container of this node.
     pub fn set(&mut self, items: &Items, ways: &Ways, mtu: u32, now: Duration) {
-        // What a node says of its MTU comes with its running network.
+        // A node reports its MTU only once its network runs.
         let is_up = |peer: &&PeerItem| peer.index != self.own && peer.ready && peer.mtu != 0;
         let up: BTreeMap<u32, &PeerItem> = items
             .peers
@@ -141,7 +141,7 @@ impl Reach {
         }
     }
 
-    /// Takes over what the probes found.
+    /// Records what the probes found.
     pub fn hear_probes(&mut self, troubles: &BTreeMap<u32, Trouble>, now: Duration) {
         for (index, partner) in &mut self.partners {
             partner.trouble = troubles.get(index).cloned().unwrap_or_default();
@@ -151,7 +151,7 @@ impl Reach {
                     partner.before = partner.plain.as_ref().and_then(Check::broken);
                 }
                 (None, Some(since)) => {
-                    // What was found meanwhile may only have been an agent that was away.
+                    // Faults found during a short silence are discarded: the partner's agent may only have been away.
                     if now < since + partner.patience(now) {
                         let before = partner.before;
                         partner.plain.iter_mut().for_each(|check| check.forget(before));
@@ -193,7 +193,7 @@ impl Reach {
         packets
     }
 
-    /// Tests all ways when the first one seems broken: whoever has closed a port has most often closed it to all.
+    /// Tests all ways when the first one seems broken, because a closed port is usually closed to all nodes.
     fn alarm(&mut self, now: Duration) {
         let mut checks = self
             .partners
@@ -209,7 +209,7 @@ impl Reach {
         self.is_alarmed = is_alarmed;
     }
 
-    /// Takes in a packet for this node, with what to answer.
+    /// Records a test packet for this node, and returns the answers to send.
     pub fn hear(&mut self, test: &Test, now: Duration) -> Vec<Packet> {
         let Some(partner) = self.partners.get_mut(&test.sender) else {
             return Vec::new();
@@ -249,7 +249,7 @@ impl Reach {
         due.min()
     }
 
-    /// What is wrong now.
+    /// The faults that are known now.
     pub fn faults(&self, now: Duration) -> BTreeSet<Fault> {
         let mut faults = BTreeSet::new();
         let mut plain = self
@@ -263,7 +263,7 @@ impl Reach {
         faults
     }
 
-    /// Whether every way was tested to its end.
+    /// Whether every plain way has been tested to the end.
     pub fn is_complete(&self) -> bool {
         let mut plain = self
             .partners
@@ -272,7 +272,7 @@ impl Reach {
         plain.all(Check::is_done)
     }
 
-    /// The partner that has the address, if it should answer.
+    /// The index of the partner with this address, unless that partner is silent.
     pub fn answering(&self, address: IpAddr) -> Option<u32> {
         let mut partners = self.partners.iter();
         let found = partners.find(|(_, partner)| IpAddr::V4(partner.address) == address);
@@ -310,8 +310,8 @@ impl Partner {
         if is_new { SILENCE_OF_NEW } else { SILENCE }
     }
 
-    /// `is_mute`: some nodes do not hear this one. Others from which nothing comes may not know yet that they have to test: they do not
-    /// hear it either.
+    /// `is_mute`: some nodes do not hear this node. Then a partner that sends nothing probably does not hear this node either, and
+    /// does not know yet that it has to test.
     fn faults(&self, own: u32, index: u32, is_mute: bool, now: Duration, faults: &mut BTreeSet<Fault>) {
         let fault = |kind, is_here| match is_here {
             true => Fault::Way {
@@ -335,7 +335,7 @@ impl Partner {
         let mut tunnel = self.tunnel.as_ref().and_then(|(_, check)| check.broken());
         if let (Some(silence), Some(since)) = (self.trouble.silence, self.silent_since) {
             if now < since + self.patience(now) {
-                // Its agent may just be away: then nothing of it answers.
+                // The partner's agent may just be away, and then no test is answered.
                 (plain, tunnel) = (self.before, None);
             } else {
                 faults.insert(fault(Kind::Probes, silence == Silence::Unheard));

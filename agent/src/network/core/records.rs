@@ -1,8 +1,8 @@
 //! Whether a container may join an overlay with its address, and the errors if not: "is not assigned to this node", "is in use by
 //! another container". Also its routes, gateway and MAC address. Waiting times, MTU and `docker run -p`: `network/driver.rs`.
 //!
-//! Docker sends a network's options only once, and not again after a restart of either side, so the driver keeps them. An
-//! endpoint is kept while it exists: its veth outlives the agent.
+//! The driver stores each network's options, because Docker sends them only once, and not again after a restart of either side. The
+//! driver also stores each endpoint, because its veth outlives the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -20,7 +20,7 @@ pub const TWIN_NETWORK: &str = "com.docker.skep.network";
 /// Driver option of a twin network: its VNI.
 pub const TWIN_VNI: &str = "com.docker.skep.vni";
 
-/// Why the driver does not do what Docker asks. The user reads it as the error of `docker run` or of a task.
+/// Why the driver refuses a request of Docker. The user reads this as the error of `docker run` or of a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
@@ -45,24 +45,24 @@ pub enum Refusal {
     InUse { address: Ipv4Addr, network: String },
 }
 
-/// Everything the driver must not forget.
+/// Everything that the driver must still know after a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverRecords {
     /// By Engine network id.
     pub twins: BTreeMap<String, TwinRecord>,
-    /// Networks of the swarm that another driver of this node has made: by Engine id, the swarm's id.
+    /// The swarm's networks that another driver has made on this node: the swarm's id by Engine id.
     #[serde(default)]
     pub parts: BTreeMap<String, String>,
     /// By Engine endpoint id.
     pub endpoints: BTreeMap<String, EndpointRecord>,
-    /// Number given to a container last.
+    /// The last number that was given to a container.
     pub last_container: u32,
 }
 
 /// A local twin of an overlay network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinRecord {
-    /// Id in the swarm.
+    /// The network's id in the swarm.
     pub network_id: String,
     pub vni: u32,
     /// CIDR text.
@@ -75,7 +75,7 @@ pub struct TwinRecord {
     /// The network's MTU option as the user wrote it.
     #[serde(default)]
     pub mtu: Option<String>,
-    /// The first IPv6 subnet's.
+    /// The gateway of the first IPv6 subnet.
     #[serde(default)]
     pub gateway_v6: Option<Ipv6Addr>,
 }
@@ -87,10 +87,10 @@ pub struct EndpointRecord {
     pub address: Ipv4Addr,
     #[serde(default)]
     pub address_v6: Option<Ipv6Addr>,
-    /// The container answers IPv6 clients of published ports by way of this network.
+    /// Whether the container answers IPv6 clients of published ports through this network.
     #[serde(default)]
     pub outward_v6: bool,
-    /// The container has its default route by another driver's network.
+    /// Whether the container's default route leads through another driver's network.
     #[serde(default)]
     pub leaves_elsewhere: bool,
     /// Set between Join and Leave.
@@ -103,18 +103,19 @@ pub struct EndpointRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRecord {
     pub sandbox_key: String,
-    /// Shared by all endpoints of the container.
+    /// The container's number, which all its endpoints share.
     pub container: u32,
-    /// Name of the veth's host side,
+    /// Name of the veth's host side.
     pub host_name: String,
-    /// and its index once it exists.
+    /// Index of the veth's host side, once the veth exists.
     pub ifindex: Option<u32>,
-    /// Prefix length of the route to the resolver that this endpoint brought the container.
+    /// Prefix length of the route to the resolver that the container got with this endpoint.
     pub resolver_prefix: Option<u8>,
 }
 
-/// Two equal routes in one container are an error to Docker. So each endpoint's is wider than those of the others: the
-/// narrowest counts, and when its endpoint goes, the next one does. None includes another address that is in use.
+/// Prefix lengths for a container's routes to the resolver. Docker refuses two equal routes in one container, so each endpoint gets a
+/// wider route than the others. The narrowest route is used, and when its endpoint goes, the next one takes over. No route includes
+/// another address that is in use.
 const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
 
 /// A port of this node that leads to one container.
@@ -130,7 +131,7 @@ pub struct PortRecord {
 /// A plugged-in endpoint, as the data plane and DNS want it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Local {
-    /// Id in the swarm.
+    /// The network's id in the swarm.
     pub network_id: String,
     pub vni: u32,
     pub address: Ipv4Addr,
@@ -153,14 +154,14 @@ impl Local {
 /// What to do in the kernel for a Join, and what to answer then.
 #[derive(Debug, PartialEq, Eq)]
 pub struct JoinPlan {
-    /// Id in the swarm.
+    /// The network's id in the swarm.
     pub network_id: String,
     pub host_name: String,
-    /// The side that Docker moves into the container.
+    /// Name of the veth's side that Docker moves into the container.
     pub container_name: String,
     pub address: Ipv4Addr,
     pub has_v6: bool,
-    /// The container is on no other network of ours.
+    /// Whether the container is on none of our other networks.
     pub is_first: bool,
     /// The network's MTU option.
     pub mtu: Option<String>,
@@ -171,7 +172,7 @@ impl DriverRecords {
     /// Notes a network that Docker has made.
     ///
     /// # Errors
-    /// When it is no twin of an overlay.
+    /// When the network is no twin of an overlay.
     pub fn create_network(&mut self, request: &wire::CreateNetwork) -> Result<(), Refusal> {
         let options = request.generic();
         let (Some(network_id), Some(vni)) = (options.get(TWIN_NETWORK), options.get(TWIN_VNI)) else {
@@ -217,7 +218,7 @@ impl DriverRecords {
     /// Grants an endpoint with an address that the swarm has assigned to this node.
     ///
     /// # Errors
-    /// Unknown network, address not ours, or taken by an endpoint that is plugged in.
+    /// When the network is unknown, the address is not assigned to this node, or a plugged-in endpoint has the address.
     pub fn create_endpoint(
         &mut self,
         items: &Items,
@@ -258,7 +259,7 @@ impl DriverRecords {
             let network = twin.network_id.clone();
             return Err(Refusal::InUse { address, network });
         }
-        // Left behind by a container that Docker never took its leave of.
+        // Removes a stale endpoint with this address, left by a container for which Docker never sent a Leave.
         self.endpoints
             .retain(|_, other| other.twin != request.network_id || other.address != address);
         let record = EndpointRecord {
@@ -284,13 +285,13 @@ impl DriverRecords {
         })
     }
 
-    /// Forgets an endpoint; answers the veth that may still be there.
+    /// Forgets an endpoint. Returns the name of its veth, which may still exist.
     pub fn delete_endpoint(&mut self, endpoint_id: &str) -> Option<String> {
         let record = self.endpoints.remove(endpoint_id)?;
         record.joined.map(|joined| joined.host_name)
     }
 
-    /// Settles names and numbers of a Join. The caller makes the veth and then calls [`Self::plugged`].
+    /// Chooses the names and numbers for a Join. The caller makes the veth and then calls [`Self::plugged`].
     ///
     /// # Errors
     /// Unknown network or endpoint.
@@ -342,7 +343,7 @@ impl DriverRecords {
         })
     }
 
-    /// The veth of a Join exists.
+    /// Records that the veth of a Join exists.
     pub fn plugged(&mut self, endpoint_id: &str, ifindex: u32) {
         let record = self.endpoints.get_mut(endpoint_id);
         if let Some(joined) = record.and_then(|endpoint| endpoint.joined.as_mut()) {
@@ -350,7 +351,7 @@ impl DriverRecords {
         }
     }
 
-    /// Unplugs an endpoint; answers where it was plugged in, with the veth to remove.
+    /// Unplugs an endpoint. Returns the record of its Join, which names the veth to remove.
     pub fn leave(&mut self, endpoint_id: &str) -> Option<JoinRecord> {
         let record = self.endpoints.get_mut(endpoint_id)?;
         record.ports.clear();
@@ -366,8 +367,8 @@ impl DriverRecords {
         joined.any(|joined| joined.sandbox_key == sandbox_key)
     }
 
-    /// Unplugs endpoints whose veth is gone (the container died without a word, or the machine was booted). Answers
-    /// whether there was one.
+    /// Unplugs endpoints whose veth is gone, because the container died without a Leave or the machine was rebooted. Returns whether
+    /// there was such an endpoint.
     pub fn prune(&mut self, exists: impl Fn(&str, u32) -> bool) -> bool {
         let mut changed = false;
         for endpoint in self.endpoints.values_mut() {
@@ -420,7 +421,7 @@ impl DriverRecords {
             .ok_or_else(|| Refusal::UnknownNetwork(network_id.to_string()))
     }
 
-    /// A number that no container has: not 0.
+    /// A number that no container has, and never 0.
     fn next_container(&mut self) -> u32 {
         let used: BTreeSet<u32> = self
             .endpoints
@@ -438,8 +439,9 @@ impl DriverRecords {
     }
 }
 
-/// All subnets of a network are neighbours, and the first one's gateway is everybody's. Docker takes the default route of IPv6 from
-/// the network that has IPv4's, which need not be the one that IPv6 clients come in by: hence a route of our own.
+/// The answer to a Join. All subnets of a network are directly reachable, and all use the first subnet's gateway. We add an IPv6
+/// default route of our own. Docker would take that route from the network with the IPv4 default route, and IPv6 clients may come in
+/// through another network.
 fn answer(
     container_name: &str,
     twin: &TwinRecord,
@@ -499,7 +501,8 @@ fn is_ingress(items: &Items, network_id: &str) -> bool {
         .is_some_and(|network| network.ingress)
 }
 
-/// Whether the task with this address is on a network where the node's Engine gives the addresses: its gateway counts, as in Swarm.
+/// Whether the task with this address is also on a network where the node's Engine gives the addresses. That network's gateway then
+/// has the default route, as in Swarm.
 fn leaves_elsewhere(items: &Items, network_id: &str, address: Ipv4Addr) -> bool {
     let is_here = |attachment: &NetworkAttachment| {
         attachment.network_id == network_id && v4(&attachment.addresses) == Some(address)

@@ -1,6 +1,6 @@
 //! Shortens what `nft` and `iptables` print when they refuse something: `nft` prints a few lines for every word that it did not expect.
 
-/// The first reason, and where nft found it.
+/// The first reason in the output, and the line in which nft found the error.
 pub fn reason(printed: &str) -> String {
     let lines: Vec<&str> = printed.lines().map(str::trim).collect();
     // iptables begins with warnings about rules of its other variant.
@@ -14,7 +14,7 @@ pub fn reason(printed: &str) -> String {
     let reason = lines[first]
         .split_once("Error: ")
         .map_or("", |(_, reason)| reason);
-    // Under the refused line stands a row of ^.
+    // nft prints a row of ^ under the line that it refuses.
     let is_mark = |line: &&str| !line.is_empty() && line.chars().all(|c| "^~ ".contains(c));
     let place = lines[first..]
         .windows(2)

@@ -1,5 +1,5 @@
-//! Firewall rules as a node may need them one day: one script for each table, with every kind of rule that Skep writes. `skep doctor`
-//! and `docker swarm init` have `nft` check them, because another version of it may refuse what this one takes.
+//! Sample firewall rules: one script for each table, with every kind of rule that Skep writes. `skep doctor` and `docker swarm init`
+//! have `nft` check them, because one version of `nft` may refuse what another accepts.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,12 +14,12 @@ use crate::network::core::ports::Port;
 use crate::network::core::records::{Local, PortRecord};
 use crate::network::core::{limits, questions, sandbox, source_ports};
 
-/// Addresses of documentation.
+/// Addresses that are reserved for documentation (RFC 5737).
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const INGRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
-/// Every host has the loopback's interface.
+/// The loopback's index: the only interface that every host has.
 const LOOPBACK: u32 = 1;
-/// Stands for whatever the rules translate to.
+/// Used for every address that the rules translate to.
 const STAND_IN: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 
 /// Scripts for `nft -f`.
@@ -53,7 +53,7 @@ fn host() -> String {
     })
 }
 
-/// Published by `docker run -p`, on all addresses and on one.
+/// A container with two ports of `docker run -p`: one on all addresses, and one on a single address.
 fn container() -> Local {
     let port = |protocol: Protocol, host_ip| PortRecord {
         protocol: protocol.number(),
@@ -85,7 +85,7 @@ fn limited() -> Tables {
         ..PortConfig::default()
     };
     let networks: [IpAddr; 2] = [NODE.into(), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 2])];
-    // Enough for a set.
+    // So many networks that the rules use a set.
     let many = (0..40).map(|number| IpAddr::from([198, 51, 100, 2 * number]));
     let task = TaskItem {
         ports: vec![port],

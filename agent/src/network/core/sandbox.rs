@@ -7,15 +7,15 @@ use skep_dns::INSIDE_MARK;
 
 use crate::core::names::DOCKER_RESOLVER;
 
-/// Source ports of what is led to the node's DNS. No other socket gets them unless it asks for one
+/// Source ports of the queries that are redirected to the node's DNS. No other socket gets such a port unless it asks for it
 /// (net.ipv4.ip_local_port_range ends at 60999), so the answers can be told from all other packets.
 const LED_PORTS: &str = "61000-65535";
 
-/// Leads what the container asks Docker's resolver, which knows nothing of the swarm, to the node's DNS at `resolver`. That
-/// one asks Docker's in turn, by marked packets.
+/// The script that redirects the container's queries from Docker's resolver, which knows nothing of the swarm, to the node's DNS at
+/// `resolver`. The node's DNS can still ask Docker's resolver, because it marks its packets.
 ///
-/// The questions come from the loopback, so the namespace has to route such packets (`route_localnet`). The first chain keeps
-/// others from the container's loopback all the same.
+/// The queries come from the loopback, so the namespace has to route such packets (`route_localnet`). The first chain still keeps
+/// other hosts away from the container's loopback.
 pub fn names_table(resolver: Ipv4Addr) -> String {
     let ask = |protocol: &str| {
         format!(
@@ -46,14 +46,14 @@ pub fn names_table(resolver: Ipv4Addr) -> String {
     )
 }
 
-/// From now on Docker's resolver answers itself.
+/// The script that removes the redirection, so that Docker's resolver answers again.
 pub fn no_names_table() -> &'static str {
     "table ip skep_names\ndelete table ip skep_names\n"
 }
 
-/// Leaves the container's connections out of connection tracking: following them costs more than most of their way, and a full
-/// table (nf_conntrack_max) would end them. Those to Docker's resolver are translated, on the loopback or on their way to
-/// ours, so the kernel has to follow them.
+/// The script that leaves the container's connections out of connection tracking. Tracking costs more than most of a packet's path,
+/// and a full table (nf_conntrack_max) would end connections. Queries to Docker's resolver stay tracked, because they are translated,
+/// either on the loopback or on their way to the node's DNS.
 pub fn untracked(resolver: Ipv4Addr) -> String {
     let led = |protocol: &str| format!("ip saddr {resolver} {protocol} dport {LED_PORTS} accept");
     format!(

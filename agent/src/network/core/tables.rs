@@ -1,9 +1,9 @@
 //! Which tasks get connections to a service's VIP or published port, also with `skep.ingress.mode`: not those that have ended or
 //! are not reachable. Also the problems of networks and ports that this node cannot serve, such as "has no subnet".
 //!
-//! Invariants: a VIP is in the tables even if it has no backends, so that connections to it are refused at once; a backend is
-//! a task that runs, is not draining, and whose node answers, or at least its kernel if the service has no other; a backend on
-//! this node is plugged in.
+//! Invariants: A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task
+//! that runs, does not drain, and whose node answers. If a service has no such task, it is enough that the node's kernel answers. A
+//! backend on this node is plugged in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -31,20 +31,20 @@ use crate::network::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
     pub items: &'a Items,
-    /// By node index: `false` while probes miss it. Nodes that are absent count as alive.
+    /// By node index: `false` while the probes miss the node. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
     /// Nodes that the probes miss, but whose kernel answers: only their agent is away.
     pub silent: &'a BTreeSet<u32>,
     /// By Engine endpoint id.
     pub locals: &'a BTreeMap<String, Local>,
     pub uplinks: &'a [UplinkEntry],
-    /// Ports that another process of this node holds: not ours to answer here.
+    /// Ports that another process of this node holds. The data plane does not answer them here.
     pub held: &'a BTreeSet<Port>,
-    /// By node: hashes of its tasks that it says have ended, whatever the items say.
+    /// By node index: hashes of the tasks that the node reports as ended, even if the items still list them.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
-    /// Where ingress addresses belong on this node.
+    /// The interfaces of the ingress addresses on this node.
     pub homes: &'a Homes,
-    /// By node: its addresses inside the tunnel of encrypted networks, the one to send to last.
+    /// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
     pub ways: &'a BTreeMap<u32, Vec<Ipv4Addr>>,
     pub self_index: u32,
     /// Largest IP packet a container may send, in bytes.
@@ -79,7 +79,7 @@ impl Inputs<'_> {
     /// back on nodes whose agent is away.
     fn chooser(&self) -> impl Fn(&EndpointItem) -> bool {
         let is_first = |endpoint: &EndpointItem| !endpoint.draining && self.is_reachable(endpoint);
-        // Nobody asks for these while no node is silent.
+        // `served` is needed only while a node is silent, and stays empty otherwise.
         let endpoints = self.items.endpoints.values();
         let first = endpoints.filter(|endpoint| !self.silent.is_empty() && is_first(endpoint));
         let served: BTreeSet<(&str, &str)> = first
@@ -96,7 +96,7 @@ impl Inputs<'_> {
     }
 }
 
-/// The tables, and what of the items could not be put into them.
+/// The tables, and the problems of items that could not be put into them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Built {
     pub tables: Tables,
@@ -126,7 +126,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.ingress_address);
     let in_mesh: BTreeSet<_> = built.tables.published.iter().map(key).collect();
     for entry in limits::host_entries(inputs.items, &built.tables.ingress) {
-        // A service that publishes it in the other mode from now on has the port.
+        // While a port changes between the modes host and ingress, the entry for the mesh wins.
         if in_mesh.contains(&key(&entry)) {
             continue;
         }
@@ -138,7 +138,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     built
 }
 
-/// The items as names should see them: endpoints that nobody can reach now count as withdrawn.
+/// The items as DNS and the gateway should see them: endpoints that get no new connections now are marked as draining.
 pub fn visible(inputs: &Inputs<'_>) -> Items {
     let mut items = inputs.items.clone();
     let is_chosen = inputs.chooser();
@@ -158,8 +158,8 @@ pub fn visible(inputs: &Inputs<'_>) -> Items {
     items
 }
 
-/// First 8 bytes, big-endian, of SHA-256 (FIPS 180-4) of the task's id. Every node must agree on it for ever: it
-/// decides the rows of published ports.
+/// The first 8 bytes, big-endian, of the SHA-256 (FIPS 180-4) of the task's id. All nodes of all versions must agree on this hash,
+/// because it decides the rows of published ports.
 pub fn task_hash(task_id: &str) -> u64 {
     let digest = digest::digest(&digest::SHA256, task_id.as_bytes());
     digest
@@ -169,7 +169,7 @@ pub fn task_hash(task_id: &str) -> u64 {
         .fold(0, |hash, &byte| (hash << 8) | u64::from(byte))
 }
 
-/// Overlay networks by id: the others are not the data plane's.
+/// The overlay networks by id. The data plane does not handle other networks.
 pub fn networks(items: &Items) -> BTreeMap<&str, &NetworkItem> {
     let networks = items.networks.values().filter(|network| !network.is_node_local());
     networks
@@ -177,7 +177,7 @@ pub fn networks(items: &Items) -> BTreeMap<&str, &NetworkItem> {
         .collect()
 }
 
-/// One for each address family that the network has.
+/// One entry for each address family that the network has.
 fn network_entries(network: &NetworkItem, mtu: u32) -> Result<Vec<NetworkEntry>, String> {
     let (v6, v4): (Vec<&IpamConfig>, _) = network.ipam.iter().partition(|ipam| ipam.is_ipv6());
     if v4.is_empty() {
@@ -189,7 +189,7 @@ fn network_entries(network: &NetworkItem, mtu: u32) -> Result<Vec<NetworkEntry>,
         .collect()
 }
 
-/// `subnets`: those of one family, the first one's gateway is everybody's.
+/// `subnets`: the network's subnets of one family. All of them use the first subnet's gateway.
 fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Result<NetworkEntry, String> {
     let invalid = |what: &str, text: &str| format!("network {}: {what} {text:?} is not valid", network.name);
     let ipam = subnets.first().ok_or_else(|| invalid("subnet", ""))?;
@@ -210,7 +210,7 @@ fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Re
     })
 }
 
-/// Largest packet of a container on the network; `mtu`: where nothing is encrypted.
+/// Largest packet of a container on the network. `mtu`: that size on an unencrypted network.
 pub fn mtu_of(network: &NetworkItem, mtu: u32) -> u32 {
     if network.encrypted {
         encrypted_mtu(mtu)
@@ -221,7 +221,7 @@ pub fn mtu_of(network: &NetworkItem, mtu: u32) -> u32 {
 
 fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
     let entries = inputs.items.peers.values().filter_map(|peer| {
-        // Links of the underlay may differ: the smaller end counts.
+        // The two nodes' links may have different MTUs, and the smaller one counts.
         let mtu = match peer.mtu {
             0 => inputs.mtu,
             theirs => inputs.mtu.min(theirs),
@@ -238,8 +238,8 @@ fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
 }
 
 fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<EndpointEntry> {
-    // Local ones come from the driver: a task's network is complete before its process starts, and before any manager
-    // knows that it runs.
+    // Local endpoints come from the driver, not from the items: a task's network must work before its process starts, and before any
+    // manager knows that it runs.
     let mut entries: BTreeMap<(u32, IpAddr), EndpointEntry> = BTreeMap::new();
     for local in inputs.locals.values() {
         let plugged = LocalEndpoint {
@@ -309,7 +309,7 @@ fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>
     backends
 }
 
-/// The ports of one service, which share their tasks and their list of clients.
+/// Adds the ports of one service. They share their tasks and their list of clients.
 fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
     let name = &published.service_name;
     let Ok(rows_log2) = u8::try_from(published.rows.rows_log2) else {
@@ -398,7 +398,7 @@ fn flags(item: &PublishedItem) -> u32 {
     of_mode | if item.by_client { published::BY_CLIENT } else { 0 }
 }
 
-/// The port on which the node's metrics answer at the resolver's address. If they listen on another address, the port is not theirs there.
+/// The port of the node's metrics at the resolver's address. `None` if they are off or listen on another address.
 fn metrics_port(items: &Items) -> Option<u16> {
     let listen: SocketAddr = items.swarm.as_ref()?.metrics.as_ref()?.listen.parse().ok()?;
     (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())

@@ -1,5 +1,5 @@
-//! Who talks to whom, in words: adds up the packets that the programs told of, and finds the services, tasks and nodes behind their
-//! addresses (`skep flows`). Who counts as whom if an address is unknown in its network is decided here.
+//! Adds up the packets that the programs report for `skep flows`, and finds the services, tasks and nodes behind their addresses. Also
+//! decides whom an address belongs to if it is unknown in its network.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -11,16 +11,16 @@ use skep_ebpf_loader::Seen;
 use crate::network::core::ports::protocol_of;
 use crate::network::core::records::Local;
 
-/// Connections that one batch tells of; packets of others are left out.
+/// How many connections one batch reports. Packets of further connections are left out.
 const MOST: usize = 8192;
 
-/// Packets of the last moment by what they have in common.
+/// The packets and bytes since the last batch, by connection.
 #[derive(Debug, Default)]
 pub struct Sums(BTreeMap<Seen, (u64, u64)>);
 
 impl Sums {
     pub fn add(&mut self, mut seen: Seen) {
-        // Containers ask for each other's MAC addresses (ARP) before they talk.
+        // Skips the ARP requests that containers send before they talk.
         if seen.ends.is_none() && seen.dropped.is_none() {
             return;
         }
@@ -37,7 +37,7 @@ impl Sums {
         self.0.is_empty()
     }
 
-    /// With names. Afterwards there are none.
+    /// Returns the sums as flows with names, and empties them.
     pub fn flows(&mut self, items: &Items, locals: &BTreeMap<String, Local>, at: Timestamp) -> Vec<Flow> {
         let names = Names::new(items, locals);
         let own = items.swarm.as_ref().map_or(0, |swarm| swarm.self_index);
@@ -53,7 +53,7 @@ impl Sums {
     }
 }
 
-/// Whoever has an address in a network.
+/// The owner of an address in a network.
 #[derive(Clone, Debug, Default)]
 struct Who {
     service: String,
@@ -64,7 +64,7 @@ struct Who {
 struct Names<'a> {
     /// By VNI.
     networks: BTreeMap<u32, &'a NetworkItem>,
-    /// By id of the network.
+    /// By network id and address.
     known: BTreeMap<(&'a str, IpAddr), Who>,
     /// By protocol and published port.
     published: BTreeMap<(u8, u16), &'a str>,
@@ -118,7 +118,7 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Those that start are no endpoints yet.
+    /// Adds this node's tasks, because tasks that are still starting are no endpoints yet.
     fn add_own_tasks(&mut self, items: &'a Items) {
         let Some(swarm) = &items.swarm else { return };
         for task in items.tasks.values() {
@@ -171,10 +171,10 @@ impl<'a> Names<'a> {
             Some((source, destination)) => {
                 let from = self.sender(network, source, seen.entry);
                 let to = self.receiver(network, seen, destination, from.task.is_empty());
-                // A refusal is told as the call that it answers.
+                // A refusal is reported as the connection attempt that it answers.
                 if seen.refuses { (to, from) } else { (from, to) }
             }
-            // Nobody read the packet's headers, but its interface says who sent it.
+            // The packet's headers were not read, but its interface shows who sent it.
             None => {
                 let from = own.map(|own| self.end(network, (own, 0).into()));
                 (from.unwrap_or_default(), FlowEnd::default())
@@ -197,7 +197,7 @@ impl<'a> Names<'a> {
 
     fn sender(&self, network: Option<&NetworkItem>, source: SocketAddr, entry: u32) -> FlowEnd {
         let mut from = self.end(network, source);
-        // A node's own processes reach published ports with an address that means the node itself.
+        // A node's own processes reach published ports with a link-local address, which stands for the node itself.
         if from.node.is_empty() && matches!(source.ip(), IpAddr::V4(address) if address.is_link_local()) {
             from.node = self.node(entry);
         }
@@ -240,7 +240,8 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Who has an address in one of the other networks: a packet that is dropped may be for somebody with whom the sender shares none.
+    /// The owner of an address in any network, if there is exactly one. A dropped packet may be for a container that shares no network
+    /// with the sender.
     fn elsewhere(&self, address: IpAddr) -> Option<&Who> {
         let networks = self.networks.values();
         let mut found = networks.filter_map(|one| self.known.get(&(one.network_id.as_str(), address)));

@@ -1,8 +1,8 @@
-//! Rules of encrypted networks: how long a WireGuard key pair is used, and how long the old one is kept. Also the UDP ports,
-//! which nodes are peers, and the MTU. The task that applies them: `network/tunnel.rs`.
+//! Rules of encrypted networks: how long a WireGuard key pair is used, and how long the old pair is kept. Also the UDP ports, which
+//! nodes are peers, and the MTU. The task that applies these rules: `network/tunnel.rs`.
 //!
-//! A key pair has a device of its own (its slot), so that a new one can be known everywhere before it is used: no packet waits,
-//! and none is lost.
+//! Each key pair has a device of its own (its *slot*). So all nodes can learn a new key before it is used, and no packet waits or is
+//! lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,16 +13,16 @@ use skep_ebpf_loader::TUNNEL_ADDRESSES;
 use skep_tunnel::device::Peer;
 use skep_tunnel::key::{Bytes, PrivateKey};
 
-/// UDP port of the first slot's device; the second's is the next.
+/// UDP port of the first slot's device. The second slot uses the next port.
 const FIRST_PORT: u16 = 7947;
-/// Bits of a tunnel address that are the node's index; the one above them is the slot.
+/// How many low bits of a tunnel address hold the node's index. The next bit is the slot.
 const INDEX_BITS: u32 = 27;
-/// Seconds after which a key pair is replaced, as often as Swarm does it.
+/// Seconds after which a key pair is replaced, as in Swarm.
 const LIFE_S: u64 = 12 * 3600;
 /// Seconds that the old key pair is kept for packets on their way.
 const LAST_S: u64 = 10;
 
-/// A node's address inside the tunnel. Every node has an index that no other ever had.
+/// A node's address inside the tunnel. The address is unique, because node indexes are never reused.
 pub fn address(index: u32, slot: u32) -> Ipv4Addr {
     let index = index & ((1 << INDEX_BITS) - 1);
     Ipv4Addr::from(TUNNEL_ADDRESSES | (slot & 1) << INDEX_BITS | index)
@@ -32,8 +32,8 @@ pub fn port(slot: u32) -> u16 {
     FIRST_PORT + (slot & 1) as u16
 }
 
-/// Largest packet of a WireGuard device: the underlay's less the headers (IPv4 20, UDP 8, WireGuard 32), rounded down to what
-/// packets are padded to. `overlay_mtu`: of containers on a network that is not encrypted.
+/// Largest packet of a WireGuard device: the underlay's MTU minus the headers (IPv4 20, UDP 8, WireGuard 32), rounded down to
+/// WireGuard's padding of 16 bytes. `overlay_mtu`: the MTU of containers on an unencrypted network.
 pub const fn device_mtu(overlay_mtu: u32) -> u32 {
     (overlay_mtu + VXLAN).saturating_sub(60) & !15
 }
@@ -65,7 +65,7 @@ fn keys(peer: &PeerItem) -> impl Iterator<Item = (u32, Bytes)> {
     keys.filter_map(|key| Some((key.slot, key.public_key.as_slice().try_into().ok()?)))
 }
 
-/// Whom a device of this node knows. A key that two nodes claim is nobody's.
+/// The peers of this node's devices, by public key. A key that two nodes claim is left out.
 pub fn peers(items: &Items) -> BTreeMap<Bytes, Peer> {
     let mut peers = BTreeMap::new();
     let mut twice = BTreeSet::new();
@@ -87,8 +87,8 @@ pub fn peers(items: &Items) -> BTreeMap<Bytes, Peer> {
     peers
 }
 
-/// By node index: the addresses that its packets come from, the one that packets go to last: that of the newest key with which there
-/// is a session, so that a new key is used only once it works.
+/// Each node's addresses inside the tunnel, by node index. Packets may come from any of them, and are sent to the last. That is the
+/// address of the newest key with a session, so a new key is used only once it works.
 pub fn ways(
     items: &Items,
     known: &BTreeMap<Bytes, Peer>,
@@ -103,7 +103,7 @@ pub fn ways(
     nodes(items).filter_map(of_node).collect()
 }
 
-/// Whether every node that lives has a session: one that has none does not know this node's key yet.
+/// Whether there is a session with every living node. A node without a session does not know this node's key yet.
 pub fn reached(items: &Items, sessions: &BTreeSet<Bytes>, is_alive: impl Fn(u32) -> bool) -> bool {
     nodes(items)
         .filter(|node| is_alive(node.index))
@@ -113,11 +113,11 @@ pub fn reached(items: &Items, sessions: &BTreeSet<Bytes>, is_alive: impl Fn(u32)
 /// This node's own key pairs: one, or two while the second takes over.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
-    /// The newest last.
+    /// The newest pair is last.
     pub pairs: Vec<Pair>,
-    /// Slot by which this node sends.
+    /// The slot through which this node sends.
     pub sending: u32,
-    /// Unix time in seconds at which the newest took over.
+    /// Unix time in seconds at which the newest pair took over.
     since_s: u64,
 }
 
@@ -159,7 +159,7 @@ impl Keys {
             .is_none_or(|pair| now_s.abs_diff(pair.made_s) >= LIFE_S)
     }
 
-    /// Begins to replace the key pair; `false`: one is being replaced already.
+    /// Begins to replace the key pair. Returns `false` if a replacement is already under way.
     pub fn renew(&mut self, key: &PrivateKey, now_s: u64) -> bool {
         let [old] = self.pairs.as_slice() else {
             return false;
@@ -173,8 +173,8 @@ impl Keys {
         true
     }
 
-    /// The next step of a replacement, if it may be done: `reached`: all others have a session with the newest key.
-    /// Answers whether something changed.
+    /// Takes the next step of a replacement, if that step is due. `reached`: all other nodes have a session with the newest key.
+    /// Returns whether something changed.
     pub fn advance(&mut self, reached: bool, now_s: u64) -> bool {
         let [_, new] = self.pairs.as_slice() else {
             return false;
@@ -186,7 +186,7 @@ impl Keys {
             }
             return reached;
         }
-        // They send by the newest key once they have a session with it.
+        // The other nodes send to the newest key once they have a session with it.
         let is_over = reached && now_s.abs_diff(self.since_s) >= LAST_S;
         if is_over {
             self.pairs.remove(0);
@@ -194,7 +194,7 @@ impl Keys {
         is_over
     }
 
-    /// Only the newest is left: no device has another, so nobody uses it.
+    /// Keeps only the newest pair. Call this while there is no device, so that nobody uses an older pair.
     pub fn settle(&mut self) {
         if let Some(newest) = self.pairs.pop() {
             self.sending = newest.slot;
@@ -202,7 +202,7 @@ impl Keys {
         }
     }
 
-    /// What the other nodes are told.
+    /// The public keys, as the other nodes are told them.
     pub fn public(&self) -> Vec<TunnelKey> {
         let key = |pair: &Pair| TunnelKey {
             slot: pair.slot,

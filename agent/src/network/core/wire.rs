@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 /// Options of `network create` arrive under this key of [`CreateNetwork::options`].
 pub const GENERIC_OPTIONS: &str = "com.docker.network.generic";
-/// True for networks without a way out.
+/// This option is true for networks without a way out.
 pub const INTERNAL_OPTION: &str = "com.docker.network.internal";
 /// Published ports of a container in [`ProgramConnectivity::options`].
 pub const PORT_MAP_OPTION: &str = "com.docker.network.portmap";
@@ -34,7 +34,7 @@ pub struct CreateNetwork {
 }
 
 impl CreateNetwork {
-    /// What was given with `--opt`.
+    /// The options that were given with `--opt`.
     pub fn generic(&self) -> BTreeMap<String, String> {
         let generic = self
             .options
@@ -94,7 +94,8 @@ pub struct CreateEndpoint {
     pub interface: Option<Interface>,
 }
 
-/// In a question: what Docker has settled. In an answer: what the driver adds; repeating a settled field is an error.
+/// In a request: the fields that Docker has set. In an answer: the fields that the driver adds. An answer must not repeat a field of
+/// the request.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Interface {
@@ -128,10 +129,10 @@ pub struct Join {
 #[serde(rename_all = "PascalCase")]
 pub struct Joined {
     pub interface_name: InterfaceName,
-    /// Without it Docker adds docker_gwbridge, whose default route kept client addresses would leave by.
+    /// Without a gateway, Docker adds docker_gwbridge, and replies to clients' own addresses would leave by its default route.
     pub gateway: String,
     pub static_routes: Vec<StaticRoute>,
-    /// No docker_gwbridge either when there is no gateway.
+    /// Keeps Docker from adding docker_gwbridge even if there is no gateway.
     pub disable_gateway_service: bool,
 }
 
@@ -169,16 +170,16 @@ pub struct PortBinding {
     pub proto: u8,
     /// Port in the container.
     pub port: u16,
-    /// Address of the node to listen on; empty or 0.0.0.0 is every one.
+    /// Address of the node to listen on; empty or 0.0.0.0 for all addresses.
     #[serde(default, rename = "HostIP")]
     pub host_ip: String,
-    /// 0 = any free one.
+    /// 0: any free port.
     #[serde(default)]
     pub host_port: u16,
 }
 
 impl ProgramConnectivity {
-    /// The published ports; `Err` holds what cannot be read.
+    /// The published ports, or an error if the option cannot be read.
     pub fn port_map(&self) -> Result<Vec<PortBinding>, serde_json::Error> {
         match self
             .options

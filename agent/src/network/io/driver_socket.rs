@@ -19,7 +19,7 @@ use tokio::net::UnixListener;
 
 use crate::network::driver::Driver;
 
-/// The driver's name in the Engine, and what the Engine looks for.
+/// The file name of the socket. The Engine finds the driver by this name.
 const NAME: &str = "skep.sock";
 
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub struct SocketError {
 /// Binds `<plugin_dir>/skep.sock` and serves `driver` on it for as long as the process lives. The file of a dead
 /// process is replaced.
 ///
-/// Call it within a tokio runtime.
+/// Must be called within a tokio runtime.
 ///
 /// # Errors
 /// When the socket cannot be made.
@@ -53,11 +53,11 @@ pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), SocketError> {
     Ok(())
 }
 
-/// Takes the socket's file away: for one that nobody serves, the Engine waits a quarter of a minute whenever it lists drivers.
-/// An Engine that needs the driver meanwhile looks for it as long as that.
+/// Removes the socket's file. If nobody serves an existing socket, the Engine waits 15 s whenever it lists drivers. Without the file,
+/// only a call that needs this driver looks for it, also for 15 s.
 ///
 /// # Errors
-/// When the file stays.
+/// When the file cannot be removed.
 pub fn withdraw(plugin_dir: &Path) -> Result<(), SocketError> {
     let path = plugin_dir.join(NAME);
     match fs::remove_file(&path) {

@@ -1,8 +1,8 @@
-//! Has firewalld trust Skep's interfaces, as dockerd does with its bridges. Until then firewalld rejects what containers send to the
-//! outside, and what they ask their node. How long firewalld may take, and the errors "firewalld did not" and "firewalld refused to".
-//! How often this is checked: `network/lookout.rs`.
+//! Makes firewalld trust Skep's interfaces, as dockerd does for its bridges. Until then, firewalld rejects containers' packets to the
+//! outside and to their node. Also how long firewalld may take, and the errors "firewalld did not" and "firewalld refused to". How
+//! often this is checked: `network/lookout.rs`.
 //!
-//! What is set here ends with a reload of firewalld or a reboot, so it never outlives Skep.
+//! A reload of firewalld or a reboot undoes these settings, so they are never permanent.
 
 use std::io;
 use std::path::Path;
@@ -15,12 +15,12 @@ use tokio::time::timeout;
 
 use crate::network::core::links::NAME_PREFIX;
 
-/// It answers nobody while it reloads its rules.
+/// This deadline is long because firewalld answers nobody while it reloads its rules.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Every host has both where firewalld runs.
+/// Both paths exist on every host where firewalld runs.
 const NEEDS: [&str; 2] = ["/etc/firewalld", "/run/dbus/system_bus_socket"];
 const SERVICE: &str = "org.fedoraproject.FirewallD1";
-/// It lets everything in and through, and always exists.
+/// This zone lets all packets in and through, and always exists.
 const ZONE: &str = "trusted";
 
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +50,7 @@ pub async fn ensure() -> Result<(), FirewalldError> {
         return Ok(());
     }
     match trust().await {
-        // It was stopped meanwhile.
+        // firewalld was stopped meanwhile.
         Err(_) if !runs().await? => Ok(()),
         result => result,
     }
@@ -63,7 +63,7 @@ async fn trust() -> Result<(), FirewalldError> {
     Ok(())
 }
 
-/// Takes them out again.
+/// Takes Skep's interfaces out of the trusted zone.
 ///
 /// # Errors
 /// When firewalld refuses.
@@ -86,7 +86,7 @@ async fn runs() -> Result<bool, FirewalldError> {
     ask("say whether it runs", bus, &["NameHasOwner", "s", SERVICE]).await
 }
 
-/// The zone of our interfaces; empty: they have none.
+/// The zone of our interfaces; empty if they have none.
 async fn zone() -> Result<String, FirewalldError> {
     let question = ["getZoneOfInterface", "s", &interfaces()];
     ask("name a zone", ZONES, &question).await
@@ -97,12 +97,12 @@ async fn change(operation: &'static str, method: &str) -> Result<(), FirewalldEr
     Ok(())
 }
 
-/// All that begin so.
+/// The pattern that matches all our interfaces.
 fn interfaces() -> String {
     format!("{NAME_PREFIX}+")
 }
 
-/// Service, object and interface.
+/// The D-Bus service, object and interface for zones.
 const ZONES: [&str; 3] = [
     SERVICE,
     "/org/fedoraproject/FirewallD1",
@@ -122,7 +122,7 @@ async fn ask<T: DeserializeOwned>(
 ) -> Result<T, FirewalldError> {
     let mut busctl = Command::new("busctl");
     busctl.args(["--json=short", "--auto-start=no", "call"]);
-    // It tells systemd of its errors, as if they were the agent's.
+    // Otherwise busctl would report its errors to systemd as if they were the agent's.
     busctl.env_remove("NOTIFY_SOCKET");
     let output = busctl.args(object).args(question).kill_on_drop(true).output();
     let output = timeout(DEADLINE, output)

@@ -1,10 +1,9 @@
 //! Sockets that reserve the published ports on this node. They show whether another process has one of these ports, and keep
 //! outgoing connections from using one as their source port. The text that users see: `network/keeper.rs`.
 //!
-//! The replies to a connection from such a source port would go to the service. The sockets do not listen. Packets from outside
-//! never reach them, because the uplink's program takes those first. Connections of the node's own sockets get another
-//! destination before there is a packet. The data plane refuses bind(2) on these ports to other processes, also while there is no
-//! agent; these sockets carry a mark that it lets through.
+//! Replies to such a connection would go to the service. The sockets do not listen, and no packet reaches them: the uplink's program
+//! takes packets from outside first, and the node's own connections are redirected before their first packet. The data plane refuses
+//! bind(2) on these ports to other processes, even while there is no agent. It lets these sockets bind because they carry a mark.
 //!
 //! The sockets take at most half of the files that the agent may open. Further ports are only tried once, and work without a socket.
 
@@ -19,7 +18,7 @@ use crate::network::core::ports::Port;
 
 const DNS_PORT: u16 = 53;
 
-/// The ports this process holds. Dropping it lets go of all.
+/// The ports that this process holds. Dropping the value releases them all.
 #[derive(Debug)]
 pub struct Guards {
     sockets: BTreeMap<Port, Vec<Socket>>,
@@ -36,7 +35,7 @@ impl Default for Guards {
     }
 }
 
-/// How many files this process may open. Outside of its systemd unit it often starts with 1024.
+/// Raises the limit on open files as far as allowed, and returns it. Outside of its systemd unit, the agent often starts with 1024.
 fn raise_file_limit() -> u64 {
     const USUAL: u64 = 1024;
     getrlimit(Resource::RLIMIT_NOFILE).map_or(USUAL, |(soft, hard)| {
@@ -45,8 +44,8 @@ fn raise_file_limit() -> u64 {
 }
 
 impl Guards {
-    /// Holds exactly `ports` on this node, whose addresses are `own`; answers those that could not be had, with the reason (typically: another process has
-    /// it). They are tried again with each call.
+    /// Holds exactly `ports` on this node, whose addresses are `own`. Returns the ports that could not be bound, with the reason:
+    /// usually another process has them. Each call tries these ports again.
     pub fn hold(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
@@ -76,8 +75,8 @@ impl Guards {
     }
 }
 
-/// One socket for all addresses, but for the port of the node's own DNS: it is taken on the resolver's address, and
-/// often on a stub resolver's on the loopback.
+/// Binds one socket for all addresses. Port 53 gets one socket for each own address instead, because the node's DNS has that port on
+/// the resolver's address, and a stub resolver often has it on the loopback.
 fn bind_all(port: Port, own: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);

@@ -1,8 +1,8 @@
 //! Lets Skep's packets pass iptables, by rules in Docker's chain DOCKER-USER or in FORWARD: how long the command may take, and its
 //! errors. The rules, and which chain gets them: `network/core/firewall.rs`. How often they are checked: `network/lookout.rs`.
 //!
-//! An accept in a table of our own does not save a packet from a policy DROP of FORWARD: a packet has to survive every base
-//! chain of a hook (nft(8)).
+//! An accept in our own table does not save a packet from a policy DROP of FORWARD, because a packet has to pass every base chain of a
+//! hook (nft(8)).
 
 use std::io;
 use std::process::Output;
@@ -32,9 +32,9 @@ pub enum IptablesError {
     },
 }
 
-/// Puts the rules in front of the chain that needs them, if there is one, and takes them out of FORWARD if that is not the one. Also has
-/// INPUT let containers ask their node, if it may stop them.
-/// Answers whether DOCKER-USER is in use: then dockerd cares for forwarding, and for a policy that keeps strangers out.
+/// Inserts our rules at the top of the chain that needs them, if any does, and removes them from FORWARD otherwise. Also lets
+/// containers' requests to their node pass INPUT, if that chain may block them. Returns whether DOCKER-USER is in use: dockerd then
+/// looks after forwarding, and after a policy that keeps strangers out.
 ///
 /// # Errors
 /// When iptables refuses.

@@ -1,5 +1,5 @@
-//! The file `tunnel.json` with this node's WireGuard keys. Other nodes recognise this node by them, even if it starts while no
-//! manager can be reached. When they are replaced: `network/core/tunnel.rs`.
+//! The file `tunnel.json` with this node's WireGuard keys. Because the keys are stored, other nodes recognise this node even if it
+//! starts while no manager can be reached. When the keys are replaced: `network/core/tunnel.rs`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -29,7 +29,7 @@ impl KeyFile {
         }
     }
 
-    /// `None`: there are none yet, or what is there are none; others learn new ones.
+    /// Reads the keys. `None` if the file is missing or holds no valid keys: the node then makes new keys, and other nodes learn them.
     ///
     /// # Errors
     /// When the file is there and cannot be read.
@@ -43,10 +43,10 @@ impl KeyFile {
         }
     }
 
-    /// Replaces them; they are on the disk when this returns, and nobody but root can read them.
+    /// Replaces the keys. They are on the disk when this returns, and only root can read them.
     ///
     /// # Errors
-    /// When they cannot be written; the old ones then stand.
+    /// When the keys cannot be written. The old keys then stay.
     pub fn save(&self, keys: &Keys) -> Result<(), KeyFileError> {
         let temporary = self.path.with_extension("json.new");
         let write = || {
@@ -66,7 +66,7 @@ impl KeyFile {
         write().map_err(|source| self.error("write", source))
     }
 
-    /// Forgets them: the node leaves its swarm.
+    /// Removes the keys when the node leaves its swarm.
     ///
     /// # Errors
     /// When the file cannot be removed.

@@ -33,9 +33,9 @@ use crate::network::io::sysctl::{self, SysctlError};
 /// Marks our routes (`RTPROT` numbers above 4 are free for administrators), and addresses of the swarm that this node
 /// holds for the moment (`IFA_PROTO`).
 pub const PROTOCOL: u8 = 0x53;
-/// Before the stream of changes is opened again.
+/// The pause before the stream of changes is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-/// Network id of the VXLAN device: with `external` each packet names its own.
+/// The VNI of the VXLAN device itself. It is unused: with `external`, each packet names its own VNI.
 const NO_VNI: u32 = 0;
 
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +66,7 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// There is an interface of that name.
+    /// Whether the error says that an interface of that name exists.
     pub fn is_taken(&self) -> bool {
         let Self::Change { source, .. } = self else {
             return false;
@@ -95,7 +95,7 @@ pub struct NodeLinks {
 }
 
 impl Links {
-    /// Call it within a tokio runtime.
+    /// Must be called within a tokio runtime.
     ///
     /// # Errors
     /// When the kernel gives no socket.
@@ -137,7 +137,7 @@ impl Links {
     /// All interfaces with their addresses, and where default routes lead.
     ///
     /// # Errors
-    /// When a list cannot be had.
+    /// When the kernel does not list them.
     pub async fn snapshot(&self) -> Result<Snapshot, LinkError> {
         let mut subnets = self.subnets().await?;
         let messages = self.interfaces().await?;
@@ -216,7 +216,7 @@ impl Links {
     /// The interface by which the kernel sends to an address.
     ///
     /// # Errors
-    /// When it has no route there.
+    /// When the kernel has no route to the address.
     pub async fn way_to(&self, address: Ipv4Addr) -> Result<Option<u32>, LinkError> {
         let question = RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(address, 32)
@@ -229,10 +229,10 @@ impl Links {
         Ok(route.and_then(|route| read_hops(&route).first().map(|(interface, _)| *interface)))
     }
 
-    /// Makes the node's own interfaces exist: the VXLAN device, the veth pair, the addresses and routes on it.
+    /// Makes the node's own interfaces, unless they exist: the VXLAN devices, and the veth pair with its addresses and routes.
     ///
     /// # Errors
-    /// Another VXLAN device on the port, or what the kernel refuses. What was made stays.
+    /// When another VXLAN device has the port, or the kernel refuses a change. What was made until then stays.
     pub async fn ensure_node_links(
         &self,
         inside: &Namespace,
@@ -279,7 +279,7 @@ impl Links {
                 .await
                 .map_err(change("add address", &resolver))?;
         }
-        // What the node's own processes send there carries its address, without translation.
+        // These routes give the packets of the node's own processes the node's address as their source, without translation.
         let stand_ins = Ipv4Addr::from(STAND_INS);
         for (destination, prefix) in [(mesh, 32), (stand_ins, STAND_INS_PREFIX)] {
             self.route_to(destination, prefix, host.index, Some(node)).await?;
@@ -294,8 +294,8 @@ impl Links {
     }
 
     async fn ensure_vxlan(&self, snapshot: &Snapshot, port: u16) -> Result<(), LinkError> {
-        // The kernel allows several devices on one port if their ids differ, and a flow-based one beside others takes
-        // or loses packets depending on the order.
+        // The kernel allows several VXLAN devices on one port if their VNIs differ. But a flow-based device beside others then takes
+        // or loses packets, depending on their order.
         let rival = snapshot
             .links
             .iter()
@@ -320,11 +320,11 @@ impl Links {
         self.add("make", VXLAN_NAME, device.build()).await
     }
 
-    /// Makes the veth of an endpoint: the host side with the gateway's MAC, up, routed and grouped; the container side
-    /// down, for Docker to move.
+    /// Makes the veth of an endpoint, and returns the index of its host side. That side is up, and has the gateway's MAC address, a
+    /// route and our interface group. The container side is down, for Docker to move.
     ///
     /// # Errors
-    /// What the kernel refuses; a half-made pair is removed by the next try or by [`Links::remove`].
+    /// When the kernel refuses a change. The next try or [`Links::remove`] removes a half-made pair.
     pub async fn plug(
         &self,
         host_name: &str,
@@ -360,7 +360,7 @@ impl Links {
     /// Removes what [`Links::ensure_node_links`] made.
     ///
     /// # Errors
-    /// The first interface that could not be removed; the others are.
+    /// The error of the first interface that could not be removed. The other interfaces are still removed.
     pub async fn remove_node_links(&self) -> Result<(), LinkError> {
         let vxlan = self.remove(VXLAN_NAME).await;
         let tunnel = self.remove(TUNNEL_NAME).await;
@@ -369,7 +369,7 @@ impl Links {
     }
 
     async fn named(&self, name: &str) -> Result<Option<Link>, LinkError> {
-        // A dump rather than a question by name: "no such device" is then no error to tell from others.
+        // Lists all interfaces instead of asking by name, so that "no such device" need not be told from other errors.
         let messages = self.interfaces().await?;
         Ok(messages.iter().map(read_link).find(|link| link.name == name))
     }
@@ -383,7 +383,7 @@ impl Links {
             return Ok(());
         };
         match self.handle.link().del(link.index).execute().await {
-            // It went between the two questions.
+            // The interface vanished after the look-up.
             Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -libc::ENODEV => Ok(()),
             result => result.map_err(change("remove", &name)),
         }

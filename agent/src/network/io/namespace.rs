@@ -25,15 +25,15 @@ pub struct NamespaceError {
 pub struct Namespace {
     path: PathBuf,
     file: File,
-    /// Nothing is in it yet.
+    /// Whether the namespace was just made, and so is still empty.
     pub is_new: bool,
 }
 
 impl Namespace {
-    /// The one that is mounted at `path`, or a new one.
+    /// Opens the namespace that is mounted at `path`, or makes a new one there.
     ///
     /// # Errors
-    /// When the kernel gives none, or it cannot be mounted.
+    /// When the namespace cannot be made, mounted or opened.
     pub fn open(path: &Path) -> Result<Self, NamespaceError> {
         let failed = |operation| {
             move |source| NamespaceError {
@@ -54,12 +54,12 @@ impl Namespace {
         })
     }
 
-    /// Names it to netlink, as long as it is not dropped.
+    /// The descriptor that names the namespace to netlink. It is valid until `self` is dropped.
     pub fn fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }
 
-    /// Does something on a thread inside the namespace, where tokio's sockets can be made, too.
+    /// Runs `work` on a thread inside the namespace. `work` may make tokio sockets.
     ///
     /// # Errors
     /// When the thread cannot enter.
@@ -71,10 +71,10 @@ impl Namespace {
         })
     }
 
-    /// Lets go of it for good: it ends with the last process that has something in it.
+    /// Unmounts the namespace. The namespace ends with the last process that has something in it.
     ///
     /// # Errors
-    /// When it cannot be unmounted.
+    /// When the namespace cannot be unmounted.
     pub fn remove(&self) -> Result<(), NamespaceError> {
         let unmounted = umount2(&self.path, MntFlags::MNT_DETACH).map_err(io::Error::from);
         let removed = unmounted.and_then(|()| fs::remove_file(&self.path));
@@ -98,7 +98,7 @@ pub fn is_there(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Does something on a thread inside a container's namespace.
+/// Runs `work` on a thread inside a container's namespace.
 ///
 /// # Errors
 /// When the thread cannot enter.
@@ -112,10 +112,10 @@ pub fn inside<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T
         })
 }
 
-/// Does something on a thread in a new namespace, which ends with what was opened there.
+/// Runs `work` on a thread in a new namespace. The namespace ends when everything that was opened there is closed.
 ///
 /// # Errors
-/// When the kernel gives none.
+/// When the kernel makes no namespace.
 pub fn in_new<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let runtime = Handle::current();
     on_thread(|| {
@@ -138,7 +138,7 @@ fn make(path: &Path) -> io::Result<()> {
     File::create(path)?;
     on_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        // Packets come in by any of the tunnel's devices and leave by one.
+        // No reverse-path filter: packets come in through any of the tunnel's devices, but leave through only one.
         for scope in ["all", "default"] {
             fs::write(format!("/proc/sys/net/ipv4/conf/{scope}/rp_filter"), "0")?;
         }
@@ -154,7 +154,8 @@ fn make(path: &Path) -> io::Result<()> {
     })
 }
 
-/// Runs `work` on a thread of its own, which ends in whatever namespace it went to. The runtime's other tasks go on meanwhile.
+/// Runs `work` on a thread of its own, so that no thread of the runtime changes its namespace. The runtime's other tasks go on
+/// meanwhile.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let run = || thread::scope(|scope| scope.spawn(work).join());
     let ended = match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {

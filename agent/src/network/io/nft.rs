@@ -64,7 +64,7 @@ pub async fn exists() -> Result<bool, NftError> {
 /// Replaces or removes the table with the limits for DNS questions from outside.
 ///
 /// # Errors
-/// As for the other one.
+/// When nft is not there or refuses; the old table is then still in force.
 pub async fn apply_questions(script: &str) -> Result<(), NftError> {
     run("replace table skep_dns", &["-f", "-"], script).await
 }
@@ -88,7 +88,7 @@ pub async fn untrack(namespace: &str) -> Result<(), NftError> {
     apply_inside(Path::new(namespace), "leave a container untracked", &script).await
 }
 
-/// Tries whether nft and the kernel take all kinds of rules that Skep writes. Nothing is changed.
+/// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.
 ///
 /// # Errors
 /// When nft is not there or refuses one of them.

@@ -1,4 +1,4 @@
-//! Hears from the kernel when others take away what lets Skep's packets pass, for example by `nft flush ruleset` or a restart of a
+//! Listens to the kernel for the removal of rules that let Skep's packets pass, for example by `nft flush ruleset` or a restart of a
 //! firewall. What the node does then: `network/lookout.rs`.
 
 use std::io;
@@ -16,7 +16,7 @@ use crate::network::io::readable::readable;
 
 /// NFNLGRP_NFTABLES, as a bit.
 const GROUP: u32 = 1 << 6;
-/// The kernel's datagrams are smaller (NLMSG_GOODSIZE).
+/// Size of the receive buffer. The kernel's datagrams are smaller (NLMSG_GOODSIZE).
 const DATAGRAM: usize = 64 << 10;
 
 pub struct NftEvents(AsyncFd<OwnedFd>);
@@ -32,10 +32,10 @@ impl NftEvents {
         Ok(Self(readable(socket)?))
     }
 
-    /// Waits until something is gone, or may be: the kernel leaves out what nobody took in time.
+    /// Waits until Skep's rules were removed, or may have been: the kernel drops messages that are not read in time.
     ///
     /// # Errors
-    /// When the socket is of no more use.
+    /// When the socket fails.
     pub async fn loss(&self) -> io::Result<()> {
         let mut losses = Losses::default();
         let mut datagram = vec![0; DATAGRAM];

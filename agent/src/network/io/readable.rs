@@ -1,4 +1,4 @@
-//! Has tokio say when a socket of another crate can be read.
+//! Registers a socket of another crate with tokio, so that a task can wait until it is readable.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -7,9 +7,9 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// # Errors
-/// When tokio cannot watch it.
+/// When tokio cannot watch the socket.
 pub fn readable<S: AsRawFd + Into<OwnedFd>>(socket: S) -> io::Result<AsyncFd<S>> {
-    // SAFETY: it owns its descriptor, which stays the same.
+    // SAFETY: the socket owns its descriptor, and the descriptor never changes.
     #[expect(unsafe_code, reason = "asked for by tokio, which cannot see that")]
     let socket = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?;
     Ok(socket)

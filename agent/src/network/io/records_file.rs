@@ -1,8 +1,8 @@
 //! The two files `driver.json`, one on disk and one in memory: which networks and containers Skep's network driver knows after a
 //! restart. What happens if the disk is full or a file is damaged. Their content: `network/core/records.rs`.
 //!
-//! The file in memory can be written even when the disk is full or broken, so containers can still join and leave networks, and
-//! a new agent knows them. After a boot it is gone, but so are the containers; the file on disk still knows the networks.
+//! The file in memory can be written even when the disk is full or broken. So containers can still join and leave networks, and a new
+//! agent knows them. After a reboot, that file is gone, but so are the containers. The file on disk still has the networks.
 
 use std::fs;
 use std::io;
@@ -23,17 +23,17 @@ pub enum RecordsFileError {
     Format(#[source] serde_json::Error),
 }
 
-/// Where the records are.
+/// The paths of the two files.
 #[derive(Debug)]
 pub struct RecordsFile {
     memory: PathBuf,
     disk: PathBuf,
-    /// The disk did not take what the memory has.
+    /// Whether the last write reached the file in memory, but not the disk.
     is_behind: bool,
 }
 
 impl RecordsFile {
-    /// `driver.json` in the agent's directory in memory, and in `network` of the one on disk.
+    /// The files are `driver.json` in `run_dir`, which is in memory, and `network/driver.json` in `state_dir`.
     ///
     /// # Errors
     /// When the directory in memory cannot be made.
@@ -59,11 +59,11 @@ impl RecordsFile {
         memory.or(disk).unwrap_or_default()
     }
 
-    /// Replaces both files. `durable`: the disk has it when this returns (networks); endpoints do not outlive a boot anyway. A
-    /// disk that does not take it gets it later, see [`RecordsFile::is_behind`].
+    /// Replaces both files. With `durable`, the records are on the disk when this returns. Networks need that, but endpoints do not
+    /// outlive a reboot anyway. If the disk fails, it gets the records later: see [`RecordsFile::is_behind`].
     ///
     /// # Errors
-    /// When the memory does not take it; the old content then stands.
+    /// When the file in memory cannot be written. Its old content then stays.
     pub fn save(&mut self, records: &DriverRecords, durable: bool) -> Result<(), RecordsFileError> {
         let bytes = serde_json::to_vec(records).map_err(RecordsFileError::Format)?;
         checked::write(&self.memory, &bytes, false).map_err(|source| RecordsFileError::Io {

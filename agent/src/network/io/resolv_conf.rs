@@ -6,7 +6,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 const PATH: &str = "/etc/resolv.conf";
-/// The stub of systemd-resolved, as the only server in [`PATH`], stands for those in [`SYSTEMD_PATH`]. Docker reads them so, too.
+/// The stub of systemd-resolved. If it is the only server in [`PATH`], the servers in [`SYSTEMD_PATH`] are used, as Docker does.
 const STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 
@@ -17,7 +17,7 @@ pub struct ResolvConfError {
     source: io::Error,
 }
 
-/// Name servers of the node, in order. No file: none.
+/// The node's name servers, in order. Empty if there is no file.
 ///
 /// # Errors
 /// When a file is there and cannot be read.

@@ -12,8 +12,8 @@ use crate::network::io::namespace::{self, NamespaceError};
 use crate::network::io::nft::{self, NftError};
 use crate::network::io::sysctl::{self, SysctlError};
 
-/// Older Engines make the namespace only after their network drivers have answered, and then have work for tens of
-/// milliseconds before the container's process starts.
+/// How long to wait for a container's namespace. Older Engines make it only after their network drivers have answered, and then need
+/// tens of milliseconds more before the container's process starts.
 const MADE_WITHIN: Duration = Duration::from_secs(30);
 const GLANCE: Duration = Duration::from_millis(5);
 
@@ -27,7 +27,7 @@ pub enum SandboxError {
     Nft(#[from] NftError),
 }
 
-/// Is the namespace there? One that cannot be looked at is not.
+/// Whether the namespace exists. A namespace that cannot be looked at counts as missing.
 pub fn is_there(namespace: &Path) -> bool {
     match namespace::is_there(namespace) {
         Ok(there) => there,
@@ -38,11 +38,11 @@ pub fn is_there(namespace: &Path) -> bool {
     }
 }
 
-/// Leads the container's questions for Docker's resolver to the node's DNS, as soon as the namespace is there. Returns once that
-/// is done, or when there is none yet.
+/// Redirects the container's queries from Docker's resolver to the node's DNS. If the namespace does not exist yet, this returns at
+/// once, and a background task waits for it.
 ///
 /// # Errors
-/// When the namespace refuses it.
+/// When the rules or the setting cannot be applied in the namespace.
 pub async fn lead_names(namespace: PathBuf) -> Result<(), SandboxError> {
     if is_there(&namespace) {
         return lead(&namespace).await;
@@ -66,7 +66,7 @@ pub async fn lead_names(namespace: PathBuf) -> Result<(), SandboxError> {
 async fn lead(namespace: &Path) -> Result<(), SandboxError> {
     let script = names_table(RESOLVER);
     nft::apply_inside(namespace, "lead a container's names", &script).await?;
-    // After the table, which keeps others out.
+    // Only after the table is in place, because the table keeps other hosts away from the loopback.
     route_localnet(namespace, true)
 }
 
@@ -75,10 +75,10 @@ fn route_localnet(namespace: &Path, allow: bool) -> Result<(), SandboxError> {
     Ok(())
 }
 
-/// Docker's resolver answers the container itself again.
+/// Removes the redirection, so that Docker's resolver answers the container again.
 ///
 /// # Errors
-/// When the namespace refuses it.
+/// When the rules or the setting cannot be applied in the namespace.
 pub async fn release_names(namespace: &Path) -> Result<(), SandboxError> {
     route_localnet(namespace, false)?;
     Ok(nft::apply_inside(namespace, "let go of a container's names", no_names_table()).await?)

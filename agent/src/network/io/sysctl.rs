@@ -17,13 +17,13 @@ pub enum SysctlError {
     Read { path: PathBuf, source: io::Error },
 }
 
-/// Settings of every interface whose packets come from or go to containers.
+/// Applies the settings for an interface whose packets come from or go to containers.
 ///
 /// # Errors
 /// When a setting cannot be written.
 pub fn container_facing(interface: &str) -> Result<(), SysctlError> {
-    // The kernel takes the larger of `all` and the interface's own value, and 2 (loose) is larger than 1 (strict): a
-    // container on two networks sends by either.
+    // Loose mode, because a container on two networks may send through either. The kernel takes the larger of `all` and the
+    // interface's own value, and 2 (loose) is larger than 1 (strict).
     write_ipv4(interface, "rp_filter", "2")?;
     write_ipv4(interface, "send_redirects", "0")?;
     write_ipv4(interface, "forwarding", "1")?;
@@ -36,8 +36,8 @@ pub fn container_facing(interface: &str) -> Result<(), SysctlError> {
     Ok(())
 }
 
-/// Lets 127.0.0.0/8 be the source of packets that leave by the interface, or no longer: some connections to the loopback are
-/// led elsewhere, and get another address only after routing.
+/// Sets whether packets from 127.0.0.0/8 may leave by the interface. Some connections to the loopback are redirected, and get another
+/// source address only after routing.
 ///
 /// # Errors
 /// When the setting cannot be written.
@@ -55,7 +55,7 @@ pub fn is_strict(interface: &str) -> Result<bool, SysctlError> {
         let value = fs::read_to_string(&path).map_err(|source| SysctlError::Read { path, source })?;
         Ok(value.trim().to_string())
     };
-    // The larger of both counts, and 2 is loose.
+    // The larger of the two values counts: 1 is strict, and 2 is loose.
     Ok(read("all")?.max(read(interface)?) == "1")
 }
 
@@ -69,8 +69,8 @@ pub fn is_forwarding() -> Result<bool, SysctlError> {
     Ok(value.trim() == "1")
 }
 
-/// Makes the node forward packets. Only to be called once dockerd has its rules in place: dockerd sets the FORWARD
-/// policy to DROP only where it finds forwarding off.
+/// Makes the node forward packets. Call this only once dockerd has its rules in place, because dockerd sets the FORWARD policy to DROP
+/// only if it finds forwarding off.
 ///
 /// # Errors
 /// When the setting cannot be written.

@@ -1,5 +1,5 @@
-//! Sockets for the packets by which nodes test the way of overlay networks: they leave as those of the tunnel do, and come in through
-//! its device. What is in them: `network/core/reach/frame.rs`.
+//! Sockets for the packets by which nodes test the path of overlay networks. These packets leave as VXLAN packets, and come in through
+//! the VXLAN device. Their content: `network/core/reach/frame.rs`.
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, UdpSocket};
@@ -31,13 +31,13 @@ pub enum TestSocketError {
 pub struct TestSocket {
     received: AsyncFd<Socket>,
     plain: UdpSocket,
-    /// In the namespace of encrypted networks.
+    /// The socket in the namespace of encrypted networks.
     tunnel: UdpSocket,
     port: u16,
 }
 
 impl TestSocket {
-    /// `address`: this node's own for packets between nodes; `port`: where they go.
+    /// `address`: this node's address for packets between nodes. `port`: the UDP port that tests are sent to.
     ///
     /// # Errors
     /// When the kernel gives no socket.
@@ -52,7 +52,7 @@ impl TestSocket {
     }
 
     /// # Errors
-    /// What the kernel says of this packet.
+    /// When the kernel refuses the packet.
     pub fn send(&self, way: Way, to: Ipv4Addr, bytes: &[u8]) -> io::Result<()> {
         let socket = match way {
             Way::Plain => &self.plain,
@@ -61,10 +61,10 @@ impl TestSocket {
         socket.send_to(bytes, (to, self.port)).map(|_| ())
     }
 
-    /// The next one that came, from its Ethernet header on; its length.
+    /// Receives the next test into `buffer`, from its Ethernet header on, and returns its length.
     ///
     /// # Errors
-    /// When the socket is of no more use.
+    /// When the socket fails.
     pub async fn receive(&self, buffer: &mut [u8]) -> Result<usize, TestSocketError> {
         let received = self
             .received
@@ -73,7 +73,7 @@ impl TestSocket {
     }
 }
 
-/// Of this EtherType alone: no other packet takes notice of the socket.
+/// A packet socket for the tests' EtherType only, so that it costs other packets nothing.
 fn packets() -> io::Result<AsyncFd<Socket>> {
     let protocol = Protocol::from(i32::from(ETHERTYPE_TEST.to_be()));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;

@@ -1,7 +1,7 @@
 //! Makes and ends WireGuard devices: the kernel's if it has WireGuard, else a process `skep tunnel` for each. How long a new
 //! device may take to start, and how long a process may be silent before it is replaced.
 //!
-//! Both kinds are in a namespace that has nothing else. The encrypted packets that they send leave by the node's namespace.
+//! Both kinds of device are in a namespace that has nothing else. Their encrypted packets leave through the node's namespace.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -22,22 +22,22 @@ use crate::network::io::links::{LinkError, Links};
 /// How long a new device may take until it answers, or until its name is free.
 const START: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
-/// A process that says nothing for so long is replaced.
+/// A process that does not answer for this long is replaced.
 const SILENCE: Duration = Duration::from_secs(30);
 
 pub struct Devices {
-    /// The namespace that they are in.
+    /// The links of the devices' namespace.
     inside: Links,
     way: Way,
 }
 
 enum Way {
     Kernel {
-        /// The node's own namespace.
+        /// The links of the node's own namespace.
         node: Links,
     },
     Processes {
-        /// When one answered last.
+        /// When a process last answered.
         heard: Instant,
         died: Arc<Notify>,
     },
@@ -45,7 +45,7 @@ enum Way {
 
 impl Devices {
     /// # Errors
-    /// When the namespace cannot be entered, or does not say what the kernel has.
+    /// When the namespace cannot be entered, or the check for the kernel's WireGuard fails.
     pub fn open(setup: &Setup) -> Result<Self, TunnelError> {
         let (inside, in_kernel) = setup.namespace.run(|| (Links::open(), kernel::is_there()))?;
         let way = if in_kernel.map_err(TunnelError::Kernel)? {
@@ -69,7 +69,7 @@ impl Devices {
         &self.inside
     }
 
-    /// Waits until one has ended by itself.
+    /// Waits until a device's process has ended by itself.
     pub async fn ended(&self) {
         match &self.way {
             Way::Kernel { .. } => std::future::pending().await,
@@ -77,10 +77,10 @@ impl Devices {
         }
     }
 
-    /// What the slot's device is; `None`: there is none.
+    /// The state of the slot's device; `None` if there is no device.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// When the device does not answer.
     pub async fn get(&mut self, setup: &Setup, slot: u32) -> Result<Option<Seen>, TunnelError> {
         match &mut self.way {
             Way::Kernel { .. } => match setup.namespace.run(|| kernel::get(&name(slot)))? {
@@ -99,7 +99,7 @@ impl Devices {
     }
 
     /// # Errors
-    /// When it cannot be told, or refuses.
+    /// When the device cannot be reached, or refuses the change.
     pub async fn set(&self, setup: &Setup, slot: u32, change: &Change) -> Result<(), TunnelError> {
         match &self.way {
             Way::Kernel { .. } => {
@@ -113,10 +113,10 @@ impl Devices {
         }
     }
 
-    /// Makes a slot's device, in place of a process that was one.
+    /// Makes a slot's device, and first ends any process that served this slot.
     ///
     /// # Errors
-    /// What the kernel refuses, or a process that does not start.
+    /// When the kernel refuses, or the process does not start.
     pub async fn make(&mut self, setup: &Setup, slot: u32) -> Result<Seen, TunnelError> {
         end(&setup.run_dir, slot).await?;
         let deadline = Instant::now() + START;
@@ -139,7 +139,7 @@ impl Devices {
     /// Ends a slot's device, if there is one.
     ///
     /// # Errors
-    /// When it stays.
+    /// When the device cannot be ended.
     pub async fn end(&self, setup: &Setup, slot: u32) -> Result<(), TunnelError> {
         match &self.way {
             Way::Kernel { .. } => Ok(self.inside.remove(&name(slot)).await?),
@@ -148,7 +148,8 @@ impl Devices {
     }
 }
 
-/// The kernel has not buried the device before yet: waits a little, or gives up with the error.
+/// Waits a little if the kernel has not yet freed the previous device's name. Returns any other error, and any error after the
+/// deadline.
 async fn wait_for_name<E>(error: E, is_taken: impl Fn(&E) -> bool, deadline: Instant) -> Result<(), E> {
     if !is_taken(&error) || Instant::now() > deadline {
         return Err(error);
@@ -169,7 +170,7 @@ async fn start(setup: &Setup, slot: u32, deadline: Instant, died: Arc<Notify>) -
             }
         }
     };
-    // This very program, also when its file was replaced meanwhile.
+    // The running program itself, even if its file was replaced meanwhile.
     let mut command = Command::new("/proc/self/exe");
     command
         .arg("tunnel")
@@ -181,7 +182,7 @@ async fn start(setup: &Setup, slot: u32, deadline: Instant, died: Arc<Notify>) -
         .stdout(Stdio::null())
         .process_group(0);
     let mut child = command.spawn().map_err(TunnelError::Start)?;
-    // It has the device: with the process the device shall end.
+    // `command` holds the device open, and the device must end with the process.
     drop(command);
     tokio::spawn(async move {
         let ended = child.wait().await;
@@ -197,7 +198,7 @@ async fn start(setup: &Setup, slot: u32, deadline: Instant, died: Arc<Notify>) -
     }
 }
 
-/// Nobody listens there.
+/// Whether the error says that nobody listens on the socket.
 fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
 }
@@ -217,10 +218,10 @@ async fn end(run_dir: &Path, slot: u32) -> Result<(), TunnelError> {
         .map_err(TunnelError::Ask)
 }
 
-/// Ends all processes: the node leaves its swarm, or its namespace is another one. Devices of the kernel end with theirs.
+/// Ends all processes, when the node leaves its swarm or has a new namespace. Kernel devices end with their namespace.
 ///
 /// # Errors
-/// When one cannot be ended.
+/// When a process cannot be ended.
 pub async fn end_all(run_dir: &Path) -> Result<(), TunnelError> {
     end(run_dir, 0).await?;
     end(run_dir, 1).await

@@ -1,5 +1,6 @@
-//! Chooses the certificate for DNS over TLS: one of the gateway's if it covers the name that the client asks for, or else one of the zones.
-//! Without such a one it is the node's own, by the swarm's authority (`docker swarm ca`): a client can check at least that.
+//! Chooses the certificate for DNS over TLS. That is one of the gateway's, if it covers the name that the client asks for, or a zone's
+//! name if the client names none. Otherwise it is the node's own certificate, which a client can check against the swarm's authority
+//! (`docker swarm ca`).
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -16,7 +17,7 @@ use skep_dns::zones::SERVER;
 use crate::certificates::core::certificate;
 use crate::certificates::core::names::{Names, covers};
 
-/// As clients of DNS over TLS may name it (RFC 7858, 3.1).
+/// The ALPN name that clients of DNS over TLS may send (RFC 7858, 3.1).
 const PROTOCOL: &[u8] = b"dot";
 
 #[derive(Debug, Default)]
@@ -24,16 +25,16 @@ pub struct Certificates(RwLock<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The node's own, and the text that it was read from.
+    /// The node's own certificate, and the PEM text that it was read from.
     own: Option<(String, Arc<CertifiedKey>)>,
     items: Vec<CertificateItem>,
     gateway: Vec<(Names, Arc<CertifiedKey>)>,
-    /// Names by which the server may be asked for although the client does not say one.
+    /// The names to look for if the client sends no server name.
     usual: Vec<String>,
 }
 
 impl Certificates {
-    /// Reads what has changed. The error says which certificate cannot be used.
+    /// Reads the certificates that have changed. Returns a text if the node's own certificate cannot be used.
     pub fn follow(&self, identity: &Identity, items: &Items) -> Option<String> {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let known = &mut *known;
@@ -45,7 +46,7 @@ impl Certificates {
             known.items = items.certificates.values().cloned().collect();
             let read = known.items.iter().filter_map(|item| {
                 let names = certificate::read(&item.pem).ok()?.names;
-                // The gateway tells what is wrong with others.
+                // Invalid certificates are skipped here, and the gateway reports them.
                 Some((names, key(&item.pem, &item.pem).ok()?))
             });
             known.gateway = read.collect();
@@ -68,7 +69,7 @@ impl Certificates {
         }
     }
 
-    /// For all connections: each takes the certificate that is the best one then.
+    /// One TLS configuration for all connections. Each handshake gets the best certificate at that moment.
     pub fn config(self: &Arc<Self>) -> anyhow::Result<Arc<ServerConfig>> {
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder

@@ -1,7 +1,7 @@
-//! Decides when the table of established flows is full, and which flows then give way. Removing them: `datapath/flows.rs`.
+//! Decides when the table of established flows is full, and which flows are then evicted. Removing them: `datapath/flows.rs`.
 //!
-//! Flows to published ports give way to all others, as long as they have more than half of the table. Flows between containers give
-//! way only to other flows between containers. Among either kind, these go first:
+//! Flows to published ports are evicted before all others, as long as they have more than half of the table. Flows between containers
+//! are evicted only for other flows between containers. Within either kind, flows go in this order:
 //!
 //! 1. UDP flows from outside beyond an eighth of the table, because anybody can forge them by the million.
 //! 2. What one client has beyond half of the table. A proxy in front of the swarm is one client, so the share is large.
@@ -9,7 +9,7 @@
 //! 4. Flows of the clients that have most, down to a number that any client may have.
 //! 5. The rest.
 //!
-//! Each time, the flow that was silent longest goes first.
+//! Within each step, the flow that was silent longest goes first.
 
 use std::cmp::Reverse;
 

@@ -1,5 +1,5 @@
-//! Writes published ports with their tasks and rows, each new list beside the old one, so that clients notice nothing. A port that is
-//! not as it should be is reported. Which task a client gets: `core/rows.rs`. What stands where: `core/slots.rs`.
+//! Writes published ports with their tasks and rows. Each new list is written beside the old one, so that clients notice nothing.
+//! Reports ports that could not be written as wanted. Which task a client gets: `core/rows.rs`. Places in the arrays: `core/slots.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

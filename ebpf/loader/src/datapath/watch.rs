@@ -1,5 +1,5 @@
-//! Tells who talks to whom on this node while somebody watches: puts the programs for it into their places, reads what they say, and
-//! takes them away again. Which packets they tell about: `ebpf/programs/src/bin/datapath/watch.rs`.
+//! Reports who talks to whom on this node while `skep flows` runs: loads the programs that report packets, reads their reports, and
+//! removes the programs again. Which packets are reported: `ebpf/programs/src/bin/datapath/watch.rs`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};

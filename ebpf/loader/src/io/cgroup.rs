@@ -1,5 +1,5 @@
-//! Attaches the programs for sockets of the node's own processes to the root cgroup. The links are pinned, so they outlive
-//! the agent. Its errors say why this failed, such as a missing cgroup2 file system.
+//! Attaches the programs for sockets of the node's own processes to the root cgroup. The links are pinned, so they outlive the agent.
+//! The errors here say why attaching failed, such as a missing cgroup2 file system.
 //!
 //! Each program recognises the sockets of its own node by the cookie of the node's network namespace.
 

@@ -1,5 +1,5 @@
-//! Loads the embedded eBPF programs into the kernel, with their maps and constants. Those for IPv6 are loaded separately,
-//! once a network or published port has it.
+//! Loads the embedded eBPF programs into the kernel, with their maps and constants. The programs for IPv6 are loaded separately, once
+//! a network or published port has IPv6.
 
 use std::collections::BTreeMap;
 use std::path::Path;

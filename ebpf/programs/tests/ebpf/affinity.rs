@@ -1,5 +1,5 @@
-//! Tests ports whose clients each stay with one task: on all ports and through all nodes, and that open connections go on when that is
-//! switched on and off.
+//! Tests ports with affinity: a client reaches one task on all ports and through all nodes, and open connections go on when the
+//! affinity is switched on and off.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

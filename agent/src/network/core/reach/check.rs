@@ -1,33 +1,33 @@
 //! Tests one way between two nodes: how many packets are sent before it counts as broken, in which direction it is broken, and when
 //! it is tested again.
 //!
-//! First a small packet goes to the other node, which answers; then one as large as a container may send.
+//! A run first sends a small packet, which the other node answers. Then it sends a packet as large as a container may send.
 
 use std::time::Duration;
 
 use super::frame::Word;
 
-/// So many packets are sent before the network is blamed,
+/// How many unanswered packets are sent before the network is blamed.
 const ASKS: u32 = 5;
-/// with this pause between them.
+/// The pause between two packets of a run.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A broken way is tested again after this time, one that works later ([`Check::rest`]).
+/// A broken way is tested again after this time. A working way waits longer ([`Check::rest`]).
 const AGAIN: Duration = Duration::from_secs(10);
-/// A way that worked may be silent because the other node no longer hears this one, or because its packets do not arrive. So many
-/// more packets are sent until the other node has tested the way, too: then it is known which.
+/// How many more packets are sent when a way that worked falls silent. Either direction may be broken. The extra packets give the
+/// other node time to test the way, too, which shows the direction.
 const DOUBT: u32 = 18;
-/// The other node tests a way that is broken at least once in this time: if nothing came, its packets do not arrive.
+/// The other node tests a broken way at least once in this time. If nothing came, its packets do not arrive.
 const RECENT: Duration = Duration::from_secs(20);
-/// A node that repeats itself so often does not hear the answers.
+/// A node that repeats a question this often does not hear the answers.
 const REPEATS: u32 = 3;
 
 /// What does not arrive where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Broken {
-    /// Nothing comes from the other node. Whether it hears this one is not known.
+    /// Nothing comes from the other node. It is not known whether that node hears this one.
     NotHere,
     NotThere,
-    /// Small packets pass.
+    /// Small packets pass, but large ones from the other node do not arrive.
     LargeNotHere,
     LargeNotThere,
 }
@@ -35,21 +35,21 @@ pub enum Broken {
 #[derive(Debug)]
 pub struct Check {
     due: Duration,
-    /// Between two tests of a way that works.
+    /// The time between two tests of a working way.
     rest: Duration,
     /// When this run began.
     begun: Duration,
-    /// The way was in use before this node began to test it.
+    /// Whether the way was in use before this node began to test it.
     is_old: bool,
-    /// Names this run: only its answers count.
+    /// The number of this run. Only answers with this number count.
     number: u64,
     asked: u32,
-    /// Small packets pass in this run,
+    /// Whether small packets have passed in this run.
     passes: bool,
-    /// and a large one has arrived at the other node.
+    /// Whether a large packet of this run has arrived at the other node.
     large_came: bool,
     heard: Option<Duration>,
-    /// The last run that the other node began, and how often it has asked.
+    /// The number of the other node's last run, and how often that node has asked in it.
     theirs: (u64, u32),
     is_done: bool,
     broken: Option<Broken>,
@@ -74,24 +74,24 @@ impl Check {
         }
     }
 
-    /// Tests anew.
+    /// Begins a new run at once.
     pub fn begin(&mut self, now: Duration) {
         self.end(now);
     }
 
-    /// Tests anew, unless a test is under way.
+    /// Begins a new run at once, unless a run is under way.
     pub fn hasten(&mut self, now: Duration) {
         if self.asked == 0 {
             self.due = self.due.min(now);
         }
     }
 
-    /// What was found last does not count, but what was known `before`.
+    /// Discards the last result, and goes back to the result `before`.
     pub fn forget(&mut self, before: Option<Broken>) {
         self.broken = before;
     }
 
-    /// Takes over how often the way is tested while it works.
+    /// Sets how often the way is tested while it works.
     pub fn rests(&mut self, rest: Duration, now: Duration) {
         if rest < self.rest && self.asked == 0 {
             self.due = self.due.min(now + rest);
@@ -99,7 +99,7 @@ impl Check {
         self.rest = rest;
     }
 
-    /// Whether it is broken, or a question was not answered for long.
+    /// Whether the way is broken, or many questions in a row got no answer.
     pub fn is_suspect(&self) -> bool {
         self.broken.is_some() || self.asked >= ASKS
     }
@@ -113,7 +113,7 @@ impl Check {
         self.due
     }
 
-    /// Whether it has been tested to the end.
+    /// Whether a run has come to a result.
     pub fn is_done(&self) -> bool {
         self.is_done
     }
@@ -122,7 +122,7 @@ impl Check {
         self.broken
     }
 
-    /// What to ask now, and the number to send with it. `number` was not used before.
+    /// What to ask now, and the number to send with it. The caller passes a `number` that was never used before.
     pub fn poll(&mut self, now: Duration, number: u64) -> Option<(Word, u64)> {
         if now < self.due {
             return None;
@@ -146,7 +146,7 @@ impl Check {
         self.broken.is_none() && (self.is_done || self.is_old)
     }
 
-    /// Whether anything comes from the other node. What came before the way broke says nothing.
+    /// Whether packets come from the other node. Packets from before the way broke do not count.
     fn hears(&self, now: Duration) -> bool {
         let since = if self.has_worked() {
             self.begun
@@ -170,7 +170,7 @@ impl Check {
         }
     }
 
-    /// Something came from the other node.
+    /// Records a packet from the other node.
     pub fn hear(&mut self, word: Word, number: u64, now: Duration) {
         self.heard = Some(now);
         let is_answer = number == self.number && self.asked > 0;

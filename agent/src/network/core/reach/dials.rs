@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A manager that restarts refuses connections for a moment.
+/// How many failures in a row make a fault. One is not enough: a manager that restarts refuses connections for a moment.
 const FAILURES: u32 = 2;
 const SOON: Duration = Duration::from_secs(3);
 const AGAIN: Duration = Duration::from_secs(30);
 const LATER: Duration = Duration::from_secs(600);
 
-/// By `host:port` of each manager.
+/// The connection attempts to each manager, by its `host:port`.
 #[derive(Debug, Default)]
 pub struct Dials(BTreeMap<String, Dial>);
 
@@ -32,7 +32,7 @@ impl Dials {
         }
     }
 
-    /// Whom to dial now.
+    /// The managers to dial now.
     pub fn poll(&mut self, now: Duration) -> Vec<String> {
         let due = self.0.iter_mut().filter(|(_, dial)| dial.due <= now);
         due.map(|(address, dial)| {
@@ -42,7 +42,7 @@ impl Dials {
         .collect()
     }
 
-    /// `error`: why there was no connection; empty: there was.
+    /// Records the result of an attempt. `error`: why it failed; empty if it succeeded.
     pub fn hear(&mut self, address: &str, error: String, now: Duration) {
         let Some(dial) = self.0.get_mut(address) else {
             return;
@@ -61,7 +61,7 @@ impl Dials {
         self.0.values().map(|dial| dial.due).min()
     }
 
-    /// The managers that were not reached again and again, each with the last error.
+    /// The managers that could not be reached several times in a row, each with the last error.
     pub fn failed(&self) -> impl Iterator<Item = (&str, &str)> {
         let failed = self.0.iter().filter(|(_, dial)| dial.failures >= FAILURES);
         failed.map(|(address, dial)| (address.as_str(), dial.error.as_str()))

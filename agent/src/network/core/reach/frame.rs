@@ -1,8 +1,8 @@
 //! The bytes of the packets by which nodes test the way of overlay networks.
 //!
-//! Such a packet is what VXLAN makes of a container's: a VXLAN header, an Ethernet header, and in place of an IP packet the test, signed
-//! with the probes' key. Its EtherType leads it through the receiver's firewall and tunnel to the agent there: the programs take no
-//! shorter way for it.
+//! A test looks like a container's packet in VXLAN: a VXLAN header, an Ethernet header, and the test in place of an IP packet. The
+//! test is signed with the probes' key. Because of its EtherType, the programs take no shortcut: the packet passes the receiver's
+//! firewall and VXLAN device, and then reaches its agent.
 
 use ring::hmac;
 use skep_ebpf_loader::ETHERTYPE_TEST;
@@ -14,7 +14,7 @@ const ETHERNET: usize = 14;
 const MAGIC: [u8; 4] = *b"skpt";
 const SEALED: usize = 4 + 1 + 1 + 4 + 4 + 8;
 const TAG: usize = 32;
-/// Local addresses that nobody has: the receiver's agent gets the packet by its EtherType.
+/// Locally administered MAC addresses that no interface has. The receiver's agent gets the packet by its EtherType.
 const MACS: [u8; 12] = [2, b's', b'k', 0, 0, 2, 2, b's', b'k', 0, 0, 1];
 
 /// What is asked or answered.
@@ -22,11 +22,11 @@ const MACS: [u8; 12] = [2, b's', b'k', 0, 0, 2, 2, b's', b'k', 0, 0, 1];
 pub enum Word {
     Ask,
     Answer,
-    /// As large as a container's packets can be.
+    /// A question as large as a container's packets can be.
     AskLarge,
-    /// A small answer to it,
+    /// The small answer to `AskLarge`.
     LargeCame,
-    /// and one of the same size.
+    /// The large answer to `AskLarge`.
     AnswerLarge,
 }
 
@@ -44,11 +44,11 @@ impl Word {
     }
 }
 
-/// How it travels.
+/// How a test packet travels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     Plain,
-    /// Inside WireGuard, as packets of encrypted networks.
+    /// Inside WireGuard, like the packets of encrypted networks.
     Tunnel,
 }
 
@@ -56,15 +56,15 @@ pub enum Way {
 pub struct Test {
     pub word: Word,
     pub way: Way,
-    /// Indexes of nodes.
+    /// `sender` and `receiver` are node indexes.
     pub sender: u32,
     pub receiver: u32,
-    /// The asker's; an answer repeats it.
+    /// Chosen by the node that asks. An answer repeats the number.
     pub number: u64,
 }
 
 impl Test {
-    /// What to send in a UDP packet. `size`: bytes after the inner Ethernet header, if more than it takes.
+    /// The signed test as the payload of a UDP packet, padded to `size` bytes after the inner Ethernet header.
     pub fn seal(&self, key: &hmac::Key, size: u32) -> Vec<u8> {
         let mut bytes = vec![8, 0, 0, 0];
         bytes.extend((VNI << 8).to_be_bytes());
@@ -83,7 +83,7 @@ impl Test {
         bytes
     }
 
-    /// Reads what came out of the tunnel, from its Ethernet header on. `None`: it is no test for node `own`.
+    /// Reads a frame that came out of the VXLAN device, from its Ethernet header on. `None` if it is no test for node `own`.
     pub fn open(key: &hmac::Key, own: u32, frame: &[u8]) -> Option<Test> {
         let (sealed, rest) = frame.get(ETHERNET..)?.split_at_checked(SEALED)?;
         hmac::verify(key, sealed, rest.get(..TAG)?).ok()?;

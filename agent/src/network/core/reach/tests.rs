@@ -1,4 +1,4 @@
-//! Tests of whole nodes against a network that loses what it is told to lose.
+//! Tests of whole nodes on a simulated network that drops chosen packets.
 
 use skep_control::model::{ManagerId, SwarmItem};
 

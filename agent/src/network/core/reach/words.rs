@@ -1,8 +1,8 @@
 //! The texts of network faults between nodes, each with its remedy: `docker node inspect`, `docker info` and `skep status` show them.
 //! `docs/network.md` explains each.
 //!
-//! Faults of one kind are one sentence, however many nodes they concern. Both ends find a fault, and the one that receives nothing tells
-//! it to the managers: there it can be mended.
+//! All faults of one kind make one sentence, however many nodes they concern. Both ends find a fault, but only the node that receives
+//! nothing reports it to the managers, because the fault can be mended there.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use skep_probe::DEFAULT_PORT as PROBE_PORT;
 use crate::core::finding::Finding;
 use crate::doctor::VXLAN_PORT;
 
-/// So many nodes are named.
+/// How many nodes a text names.
 const NAMED: usize = 3;
 
 /// What does not pass between two nodes.
@@ -21,15 +21,15 @@ const NAMED: usize = 3;
 pub enum Kind {
     /// Packets of the probes.
     Probes,
-    /// Of overlay networks.
+    /// Packets of overlay networks.
     Overlay,
-    /// Only the largest of them.
+    /// Only the largest packets of overlay networks.
     Large,
-    /// Of encrypted networks.
+    /// Packets of encrypted networks.
     Tunnel,
 }
 
-/// Nodes by index.
+/// A fault of the network between nodes. Nodes are named by their index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     Way {
@@ -45,7 +45,7 @@ pub enum Fault {
         node: u32,
         address: IpAddr,
     },
-    /// `address`: `host:port`.
+    /// A manager cannot be reached at `address` (`host:port`).
     Manager {
         node: u32,
         address: String,
@@ -54,7 +54,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The other node, if containers on the two do not reach each other.
+    /// The other node, if this fault keeps containers on the two nodes from reaching each other.
     pub fn cuts(&self, own: u32) -> Option<u32> {
         match self {
             Self::Way { kind, from, to } if *kind != Kind::Tunnel => {
@@ -64,7 +64,7 @@ impl Fault {
         }
     }
 
-    /// The other node, if it is the one that does not receive. It says so itself.
+    /// The other node, if that is the one that receives nothing. That node reports the fault itself.
     pub fn receiver(&self, own: u32) -> Option<u32> {
         match self {
             Self::Way { kind, from, to } if *kind != Kind::Tunnel && *from == own => Some(*to),
@@ -73,7 +73,7 @@ impl Fault {
     }
 }
 
-/// Who is who.
+/// Finds the names and addresses of nodes for the texts.
 #[derive(Debug, Clone, Copy)]
 pub struct Hosts<'a> {
     pub items: &'a Items,
@@ -90,7 +90,7 @@ pub fn data_path_port(items: &Items) -> u16 {
 }
 
 impl Hosts<'_> {
-    /// All faults in words.
+    /// The texts of all faults.
     pub fn findings(&self, faults: &BTreeSet<Fault>) -> Vec<Finding> {
         let mut findings = Vec::new();
         for kind in [Kind::Probes, Kind::Overlay, Kind::Large, Kind::Tunnel] {
@@ -180,7 +180,7 @@ impl Hosts<'_> {
         Some(Finding::error(id, text, remedy))
     }
 
-    /// How to open a port of `to` for `from`.
+    /// The remedy: how to open a port on the nodes `to` for the nodes `from`.
     fn open(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
         let addresses: Vec<String> = from.iter().map(|node| self.address(*node)).collect();
         let hosts: Vec<&str> = to.iter().map(|node| self.host(*node)).collect();
@@ -217,7 +217,7 @@ impl Hosts<'_> {
     }
 }
 
-/// The first few, and how many more.
+/// The first few names, and how many more there are.
 fn listed(names: &[impl AsRef<str>]) -> String {
     let named: Vec<&str> = names.iter().take(NAMED).map(AsRef::as_ref).collect();
     match (named.split_last(), names.len().saturating_sub(NAMED)) {

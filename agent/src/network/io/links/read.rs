@@ -13,7 +13,8 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use super::PROTOCOL;
 use crate::network::core::links::{Link, Vxlan};
 
-/// For point-to-point links ADDRESS is the peer's; LOCAL is always ours, but IPv6 may leave it out.
+/// The address and prefix in a message. On point-to-point links, ADDRESS is the peer's. LOCAL is always ours, but IPv6 may leave it
+/// out.
 pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
     let local = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(address) => Some(*address),
@@ -26,7 +27,7 @@ pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
     IpNet::new(local.or(plain)?, message.header.prefix_len).ok()
 }
 
-/// Whether we put it there, because this node holds it for the moment.
+/// Whether the address is an ingress address that Skep added because this node holds it.
 pub fn is_of_the_swarm(message: &AddressMessage) -> bool {
     let ours = AddressAttribute::Protocol(AddressProtocol::Other(PROTOCOL));
     message.attributes.contains(&ours)

@@ -19,7 +19,8 @@ use crate::network::io::namespace::Namespace;
 const PREFIX: u8 = 4;
 
 impl Links {
-    /// Makes the VXLAN device of encrypted networks exist in the node's namespace. `inside`: the tunnel's.
+    /// Makes the VXLAN device of encrypted networks, unless it exists, and moves it to the node's namespace. `inside`: the links of
+    /// the tunnel's namespace.
     pub(super) async fn ensure_tunnel(&self, inside: &Links, port: u16) -> Result<(), LinkError> {
         if self.named(TUNNEL_NAME).await?.is_some() {
             return Ok(());
@@ -32,26 +33,26 @@ impl Links {
         inside.add("make", TUNNEL_NAME, device.build()).await?;
         let made = inside.named(TUNNEL_NAME).await?;
         let made = made.ok_or_else(|| LinkError::Vanished(TUNNEL_NAME.to_string()))?;
-        // A device's socket stays where it was made.
+        // The device's socket stays in the namespace where the device was made.
         let node = File::open("/proc/thread-self/ns/net").map_err(LinkError::Open)?;
         let change = LinkUnspec::new_with_index(made.index).setns_by_fd(node.as_raw_fd());
         inside.set("move", TUNNEL_NAME, change.build()).await
     }
 
-    /// Makes a WireGuard device of the kernel `inside`. Its own packets go the ways of the node's namespace, where it was made: the
-    /// request comes from there.
+    /// Makes a kernel WireGuard device in the namespace `inside`. Its encrypted packets use the routes of the node's namespace,
+    /// because the request to make the device comes from there.
     ///
     /// # Errors
-    /// What the kernel refuses.
+    /// When the kernel refuses.
     pub async fn make_wireguard(&self, name: &str, inside: &Namespace) -> Result<(), LinkError> {
         let device = LinkWireguard::new(name).setns_by_fd(inside.fd());
         self.add("make", name, device.build()).await
     }
 
-    /// Inside: gives a WireGuard device its address and size.
+    /// Gives a WireGuard device its address and MTU. Call this on the links of the tunnel's namespace.
     ///
     /// # Errors
-    /// What the kernel refuses.
+    /// When the kernel refuses.
     pub async fn set_up_wireguard(&self, name: &str, address: Ipv4Addr, mtu: u32) -> Result<(), LinkError> {
         let link = self.named(name).await?;
         let index = link.ok_or_else(|| LinkError::Vanished(name.to_string()))?.index;
@@ -61,10 +62,10 @@ impl Links {
         self.set("set up", name, up).await
     }
 
-    /// Inside: packets to all nodes leave by this device from now on.
+    /// Routes the packets to all nodes through this device. Call this on the links of the tunnel's namespace.
     ///
     /// # Errors
-    /// What the kernel refuses.
+    /// When the kernel refuses.
     pub async fn lead_through(&self, name: &str, address: Ipv4Addr) -> Result<(), LinkError> {
         let link = self.named(name).await?;
         let index = link.ok_or_else(|| LinkError::Vanished(name.to_string()))?.index;

@@ -1,4 +1,4 @@
-//! Tests who gives way in a full flow table.
+//! Tests which flows are evicted from a full flow table.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::Range;

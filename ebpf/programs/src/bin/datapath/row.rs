@@ -1,5 +1,6 @@
-//! Finds the row of a packet to a published port: by its connection or by its client alone (`skep.ingress.affinity`), in the port's
-//! table or computed from its tasks. Which ports have a table: `ebpf/loader/src/core/slots.rs`.
+//! Finds the row of a packet to a published port. The row's number is a hash of the connection, or of the client alone
+//! (`skep.ingress.affinity`). The row is read from the port's table, or computed from its tasks. Which ports have a table:
+//! `ebpf/loader/src/core/slots.rs`.
 
 use core::ffi::c_void;
 

@@ -1,9 +1,9 @@
 //! Programs on the sockets of a node's own processes. They redirect connections to published ports, show the process the
 //! address that it dialed, and refuse to bind such a port ("address in use"). The rules: `src/sockets.rs`.
 //!
-//! They run for every process of the machine, so they first check whether the socket is in this node's network namespace.
-//! If it dials a published port, the mesh address takes the place of the destination. From there, `from_host` takes the
-//! packets as it does those of bridged containers. Replies and getpeername(2) show what was dialed.
+//! The programs run for every process of the machine, so they first check whether the socket is in this node's network namespace. If
+//! the socket dials a published port, the mesh address replaces the destination. `from_host` then handles the packets like those of
+//! bridged containers. Replies and getpeername(2) show the address that was dialed.
 
 use core::ptr::{read_volatile, write_volatile};
 

@@ -1,5 +1,5 @@
-//! Logs what the programs decided about each packet, for whoever works on them (`cargo xtask demo --trace`). Only builds with the
-//! feature `trace` have this, and no agent has such a build: the tracer puts these programs where those for `skep flows` go.
+//! Logs what the programs decided about each packet, for their developers (`cargo xtask demo --trace`). This code is built only with
+//! the feature `trace`, never for an agent. The tracer loads these programs in place of those for `skep flows`.
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;

@@ -1,8 +1,9 @@
-//! Tells user space who sends packets to whom, and which are dropped, while somebody watches (`skep flows`). Decides which node tells
-//! of a packet that passes several. How many are told of: `src/pace.rs`.
+//! Reports to user space who sends packets to whom, and which packets are dropped, while `skep flows` runs. Decides which node reports
+//! a packet that passes several nodes. How many packets are reported: `src/pace.rs`.
 //!
-//! These programs are loaded and put into their places only then. Until that, the jump to them leads nowhere and costs nothing. While
-//! somebody watches, every packet comes here. One that is not told of makes no call of the kernel: that would cost more than all else.
+//! These programs are loaded only while somebody watches. At other times, the tail call to them leads nowhere and costs nothing. While
+//! somebody watches, every packet comes here. A packet that is not reported causes no call of a kernel helper, because such a call
+//! would cost more than all the rest.
 
 use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;

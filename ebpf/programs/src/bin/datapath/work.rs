@@ -1,4 +1,4 @@
-//! What a program knows about the packet in hand, in memory of its own because the kernel's stack is too small for it.
+//! What a program knows about the current packet. This is kept in a map, because a program's stack is too small for it.
 
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use skep_ebpf_common::ranking::Ranking;
