@@ -1,8 +1,8 @@
-//! Tells a server of the user's (`skep alert set`) what is wrong in the swarm. What counts as wrong: `core/faults.rs`; when it is worth
-//! an alert: `alerts/core/memory.rs`; the message: `alerts/core/message.rs`.
+//! Sends alerts about faults in the swarm to the user's server (`skep alert set`). What counts as wrong: `core/faults.rs`; when it is
+//! worth an alert: `alerts/core/memory.rs`; the message: `alerts/core/message.rs`.
 //!
-//! Only the manager that leads does this. What it has sent is stored with the address (`alerts/core/webhook.rs`), so the next leader sends
-//! nothing twice, unless this one dies between the message and the note of it.
+//! Only the leader sends alerts. It records them beside the server's address (`alerts/core/webhook.rs`), so the next leader does not
+//! repeat them. An alert is sent twice only if the leader dies after sending it and before recording it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,12 +1,12 @@
 //! Orders and renews the certificates of the gateway at an ACME server such as Let's Encrypt. What is ordered, and how failures are
 //! tried again: `certificates/core/`; the protocol: `certificates/io/acme.rs`.
 //!
-//! Only the manager that leads does this. Everything it has to remember is a secret or a config of the swarm
-//! (`certificates/core/stock.rs`), so the next leader goes on where it stopped.
+//! Only the leader orders certificates. It stores its progress in secrets and configs (`certificates/core/stock.rs`), so the next
+//! leader can continue an order.
 //!
-//! An order: the leader stores a key for the certificate, and places the order. It stores the answers to the server's challenges, which
-//! every gateway learns. When all gateways have them, the server may look at any. Then it gets the key's public half, and the leader
-//! stores the certificate, which every gateway learns, too.
+//! For an order, the leader first stores a key for the certificate and places the order. It then stores the answers to the server's
+//! challenges, and waits until all gateways have them, because the server may ask any gateway. Finally it sends the public key and
+//! stores the certificate, which all gateways then receive.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the parts of the agent share: what every agent has ([`Common`]), and how its membership in a swarm is ([`View`]).
+//! State that the parts of the agent share: what every agent has ([`Common`]), and the state of its swarm membership ([`View`]).
 
 use std::path::PathBuf;
 use std::sync::Arc;

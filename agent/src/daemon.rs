@@ -1,6 +1,6 @@
-//! What this node does for the Docker API: it reports its swarm state for `docker info`, and carries out `docker swarm init`,
-//! `join`, `leave` and `unlock`, each in a file of `daemon/`. Here: how long `init` and `join` wait until the node is ready, and
-//! how long requests wait for a manager that is starting.
+//! What this node does for the Docker API: it reports its swarm state for `docker info`, and carries out `docker swarm init`, `join`,
+//! `leave` and `unlock`, each in a file of `daemon/`. This file sets how long `init` and `join` wait until the node is ready, and how
+//! long requests wait for a manager that is starting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

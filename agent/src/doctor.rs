@@ -1,6 +1,6 @@
-//! `skep doctor`: looks for faults that stop or slow this node, and says how to mend each. Its options and exit codes, how long it
-//! waits before it says what it is doing, and which ports must be open. What counts as a fault: `doctor/core/`; what the running
-//! agent adds: `daemon/findings.rs`. Each finding's name is explained in `docs/troubleshooting.md`.
+//! `skep doctor`: looks for faults that stop or slow this node, and says how to mend each. Contains the command's options and exit
+//! codes, the delay before it shows its progress, and the ports that must be open. What counts as a fault: `doctor/core/`; what the
+//! running agent adds: `daemon/findings.rs`. Each finding's name is explained in `docs/troubleshooting.md`.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

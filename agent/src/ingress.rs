@@ -1,10 +1,10 @@
-//! Ingress addresses on this node. All decisions are in the submodules. Which interface has one: `ingress/core/home.rs`; what
+//! Ingress addresses on this node. All decisions are in the submodules. Which interface gets an address: `ingress/core/home.rs`; what
 //! happens when this node takes one over: `ingress/io/sink.rs`, then `ingress/io/caretaker.rs`. Which node holds one:
 //! `probe/src/core/lease.rs`.
 //!
-//! The leases of [`skep_probe`] decide who holds an address. What follows from it at once (the kernel's map of holders,
-//! ARP) happens on the probes' thread, in [`io::sink`]. What may take a while (the address on the interface, the hook,
-//! log lines) happens in a task of its own, [`io::caretaker`], which reads who holds what from a watch channel.
+//! The leases of [`skep_probe`] decide who holds an address. The immediate effects (the kernel's map of holders, ARP) happen on the
+//! probes' thread, in [`io::sink`]. Slower work (the address on the interface, the hook, log lines) happens in a separate task,
+//! [`io::caretaker`], which reads the holders from a watch channel.
 //!
 //! - [`core`]: pure functions: which interface an address belongs on, ARP packets and their schedule, ended tasks;
 //! - [`io`]: raw sockets, rtnetlink, the hook, the sink of the probes.

@@ -1,4 +1,4 @@
-//! Runs what only the manager that leads does for the swarm besides planning: orders of certificates, and alerts.
+//! Runs the leader's jobs other than planning: ordering certificates and sending alerts.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What this process logs, and that other processes of Skep which it starts log the same.
+//! Sets up logging for this process, and passes the same log filter on to the Skep processes that it starts.
 
 use std::sync::OnceLock;
 

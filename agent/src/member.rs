@@ -1,5 +1,5 @@
-//! Starts and stops everything that runs while this node is in a swarm. How long it waits before it tries again to start a
-//! network that does not come up, and the default `--data-path-port`.
+//! Starts and stops everything that runs while this node is in a swarm. Sets the delay between attempts to start the network, and the
+//! default `--data-path-port`.
 //!
 //! Each part is a task, and they talk by channels:
 //!

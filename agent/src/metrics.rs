@@ -7,8 +7,8 @@
 //! | `/metrics/cadvisor` | names that copied boards query: [`core::cadvisor`] |
 //! | `/targets` | where Prometheus finds the first two of all nodes; `/targets/cadvisor`: the third: [`core::readers`] |
 //!
-//! Nothing is counted for it while it is off. Whether it is on: `control/src/core/metrics.rs`. How soon a port that was taken is tried
-//! again is decided here.
+//! Nothing is counted while metrics are off. The setting: `control/src/core/metrics.rs`. This file sets how soon a port that is in use
+//! is tried again.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};

@@ -2,9 +2,9 @@
 //! step is tried again, and when its error is shown. The next step of a task: `core/plan.rs`; sending states to the managers:
 //! `session.rs`.
 //!
-//! Reads `watch<Desired>`, the network and Docker's events; writes `watch<Statuses>`. The loop owns what is observed. Slow
-//! Engine calls run beside it, at most one action per task, and send back a result. Events and results only name a container to
-//! inspect again; only the end of a container is taken from the event itself.
+//! Reads `watch<Desired>`, the network and Docker's events; writes `watch<Statuses>`. The loop owns what is observed. Slow Engine calls
+//! run beside it, at most one action per task, and send back a result. Events and results only trigger a new inspection of their
+//! container. The exception is a container's exit, which is taken from the event itself.
 //!
 //! A call about one container that fails or hangs concerns only that container's task. The Engine counts as lost only when its list
 //! of containers or its stream of events fails.

@@ -1,7 +1,7 @@
 //! How commands print. Names and error texts come from other nodes, images and servers, so all output loses its control characters
 //! here: an escape sequence could rewrite the screen or fill the clipboard.
 //!
-//! `println!` would also break a command whose reader has enough, as in `skep licences | head`.
+//! Also, `println!` would panic when the reader closes the pipe early, as in `skep licences | head`.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write, stderr, stdout};

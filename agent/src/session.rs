@@ -2,8 +2,8 @@
 //! (`Status.Message` in `docker node inspect`). How soon a report is sent again, and which problems keep new tasks away. How the
 //! state of a task is determined: `core/plan.rs`; which states are reported: `core/reports.rs`.
 //!
-//! Reads the session's events, `watch<Statuses>`, the network's applied index, the node's description and what keeps it from
-//! working; writes the ledger, `watch<Desired>` and the list of managers.
+//! Reads the session's events, `watch<Statuses>`, the network's applied index, and the node's description and problems; writes the
+//! ledger, `watch<Desired>` and the list of managers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

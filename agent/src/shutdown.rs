@@ -1,8 +1,8 @@
-//! `skep shutdown`: what happens when the host shuts down or reboots. Other nodes stop using this node's tasks, then Docker stops
-//! all containers as they ask for it. How long the other nodes have is decided here.
+//! `skep shutdown`: what happens when the host shuts down or reboots. Other nodes stop using this node's tasks, then Docker stops each
+//! container with its own stop signal and grace period. This file sets how long the node waits for the other nodes.
 //!
-//! With its option live-restore, Docker leaves containers alone when it stops. systemd would end them when the network is gone, with
-//! another signal than theirs, and wait 90 s for those that ignore it.
+//! With its option live-restore, Docker leaves containers alone when it stops. systemd would then end them after the network is gone,
+//! without their own stop signal, and wait 90 s for those that ignore it.
 
 use std::fs;
 use std::path::Path;

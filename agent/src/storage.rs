@@ -2,8 +2,8 @@
 //! error` in `skep status`), and gets no new tasks. How long it waits for a slow disk. When a disk counts as full:
 //! `core/room.rs`.
 //!
-//! It writes the ledger whenever that changes. Running containers matter more than the next start, so the node does what its
-//! managers say even if it cannot write that down.
+//! The ledger is written whenever it changes. If the write fails, the node still follows its managers, because running containers
+//! matter more than the state after the next restart.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Serves the live page (crate `ui/`) while this node is a manager and the page is on. Also makes the links that `skep ui` prints, and
-//! decides how long they may work. The settings: `control/src/core/ui.rs`.
+//! decides how long they are valid. The settings: `control/src/core/ui.rs`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

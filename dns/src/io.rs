@@ -1,6 +1,6 @@
-//! The sockets of the DNS server: `io/udp.rs` and `io/tcp.rs` take queries, `io/upstream.rs` forwards
-//! questions, `io/socket.rs` opens sockets to other name servers. `io/outside.rs` has those for clients outside
-//! of the swarm. `io/frames.rs` reads and writes the messages of a connection.
+//! The sockets of the DNS server: `io/udp.rs` and `io/tcp.rs` take queries, `io/upstream.rs` forwards questions, `io/socket.rs` opens
+//! sockets to other name servers. `io/outside.rs` has the sockets for clients outside of the swarm. `io/frames.rs` reads and writes the
+//! messages of a connection.
 
 pub mod frames;
 pub mod outside;

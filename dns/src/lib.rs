@@ -13,9 +13,9 @@
 //! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both
 //! read the table from a watch channel.
 //!
-//! Only hickory's message format is used. Its server starts one task per datagram, accepts connections
-//! without a limit and logs each query. Its resolver keeps only the records of an upstream's answer. Both
-//! are short enough to write here, with limits that are easy to see.
+//! Only hickory's message format is used. Its server starts one task per datagram, accepts connections without a limit and logs each
+//! query. Its resolver keeps only the records of an upstream's answer. Our own server and forwarder are short, with limits that are
+//! easy to see.
 
 pub mod core;
 mod counts;

@@ -1,8 +1,8 @@
-//! The DNS server for clients outside of the swarm: starts and stops it, and opens and closes its sockets as addresses come and go. How soon
-//! it tries again where another process has a port.
+//! The DNS server for clients outside of the swarm: starts and stops it, and opens and closes its sockets as addresses come and go.
+//! Sets how soon a port that is in use is tried again.
 //!
-//! It has a thread of its own. Whatever clients send, containers get their answers from the other server, which the threads of the agent
-//! run.
+//! This server has its own thread. Containers are answered by a separate server on the agent's threads, so outside clients cannot slow
+//! them down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

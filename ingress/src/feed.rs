@@ -1,7 +1,8 @@
-//! What a node's agent tells its gateway: the services with routes, their tasks, the certificates, and the settings. The agent
-//! sends all of it again whenever something changes. And what the gateway says to the agent ([`Word`]).
+//! What a node's agent tells its gateway: the services with routes, their tasks, the certificates, and the settings. The agent sends
+//! all of it again whenever something changes. [`Word`] is what the gateway sends back.
 //!
-//! After an upgrade, the new agent still speaks with processes of the old gateway, so what is sent may only be added to.
+//! After an upgrade, the new agent still speaks with processes of the old gateway, so fields may be added to these messages, but not
+//! changed or removed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! The parts that know tasks, the clock and sockets.
+//! The parts that use async tasks, the clock and sockets.
 
 pub mod accept;
 pub mod places;

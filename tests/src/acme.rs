@@ -1,6 +1,6 @@
 //! An ACME server for tests: Let's Encrypt's own `pebble`, with a DNS server that leads all names of the world to one address.
 //!
-//! It connects to that address to have names proven, as the real one does, and signs certificates that nobody trusts.
+//! Like the real server, `pebble` connects to that address to validate names. It signs certificates that nobody trusts.
 
 use std::fs::{self, File};
 use std::net::Ipv4Addr;

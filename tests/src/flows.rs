@@ -1,4 +1,4 @@
-//! Reads who talks to whom on a node (`skep flows`), and tells whether anybody does.
+//! Reads the flows on a node (`skep flows`), and checks whether anybody is watching them.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;

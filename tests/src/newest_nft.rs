@@ -1,5 +1,5 @@
-//! The newest `nft` that Debian has, with its libraries, in `target/nft`: newer versions have more words, and refuse rules that this
-//! machine's version takes.
+//! The newest `nft` that Debian has, with its libraries, in `target/nft`: newer versions reserve more words, and refuse rules that this
+//! machine's version accepts.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! Debian's Prometheus, which reads the metrics of a swarm every second and works by the rules for alerts.
+//! Debian's Prometheus, which reads the metrics of a swarm every second and evaluates the alert rules.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Removes what a test run leaves on the machine (processes, folders, cgroups, mount points): at its end, on Ctrl-C, or in
-//! the next run if this one was killed.
+//! Removes what a test run leaves on the machine (processes, folders, cgroups, mount points): at its end, on Ctrl-C, or in the next run
+//! if the run was killed.
 
 use std::collections::BTreeSet;
 use std::fs;

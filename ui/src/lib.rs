@@ -1,5 +1,5 @@
-//! The live page: an HTTPS server that managers run for browsers (`skep ui on`). It answers the files in `pages/`, and hands what they ask
-//! on to the API of its node.
+//! The live page: an HTTPS server that managers run for browsers (`skep ui on`). It serves the files in `pages/`, and passes the page's
+//! requests on to the API of its node.
 //!
 //! The crate knows nothing of the swarm: the agent says where to listen, by which certificate, and where the API is. In reading order:
 //! - [`token`]: the links that `skep ui` prints, and who may do what with them;

@@ -1,5 +1,5 @@
-//! Compiles the agent's dependencies while packages are installed and the eBPF programs are built, which keep one core busy at
-//! most. Saves a minute or two on a new machine.
+//! Compiles the agent's dependencies while packages are installed and the eBPF programs are built, because those two steps keep at most
+//! one core busy. Saves a minute or two on a new machine.
 
 use crate::step;
 

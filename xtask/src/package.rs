@@ -1,6 +1,7 @@
-//! `cargo xtask package`: makes the Debian package, and of the same files an archive with `install.sh` for other distributions. This
-//! file makes what stands in no file of the repository: man pages, completions, licence texts (`package/licences.rs`). The list of
-//! all files and the dependencies: `agent/Cargo.toml` (`package.metadata.deb`); what installing and removing does: `packaging/`.
+//! `cargo xtask package`: makes the Debian package, and, from the same files, an archive with `install.sh` for other distributions.
+//! This file generates the files that the repository does not contain: man pages, completions, licence texts (`package/licences.rs`).
+//! The list of all files and the dependencies: `agent/Cargo.toml` (`package.metadata.deb`); what installing and removing does:
+//! `packaging/`.
 
 mod licences;
 

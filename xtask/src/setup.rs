@@ -1,7 +1,7 @@
 //! `cargo xtask setup`: installs what a command needs and this machine does not have yet. Here is the list of all packages
 //! and tools for building, tests, demos and benchmarks.
 //!
-//! It looks for the needed thing itself, not for its package, so it does not matter how it was installed.
+//! It checks for the program or file itself, not for its package, so it does not matter how that was installed.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Prints each step of a command with the time it took. Runs programs and shows their last lines if they fail. Does steps side
-//! by side, each of whose lines says which it belongs to.
+//! Prints each step of a command with the time it took. Runs programs and shows their last lines if they fail. Can run steps side by
+//! side; each output line then names its step.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};

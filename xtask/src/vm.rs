@@ -3,8 +3,8 @@
 //!
 //! On Debian 12 that kernel is Linux 6.1, the oldest that Skep runs on, with WireGuard and without tcx.
 //!
-//! The guest's root folder is this machine's, read through virtiofs; what it writes stays in its memory. Without KVM it is
-//! slow: then it shows whether things work, but not how fast they are.
+//! The guest's root folder is this machine's, read through virtiofs; the guest's writes stay in its memory. Without KVM the guest is
+//! slow: the tests then show whether things work, but not how fast they are.
 
 mod kernel;
 mod machine;

@@ -1,4 +1,4 @@
-//! The ACME server: what is said to it ([`acme`]), and the HTTPS client for that ([`http`]).
+//! Talks to the ACME server: the protocol ([`acme`]) and the HTTPS client ([`http`]).
 
 pub mod acme;
 pub mod http;

@@ -1,5 +1,5 @@
-//! `skep backup`: writes the swarm to an encrypted file, shows the key, and removes old backups of a folder. What the file
-//! contains: `control/src/core/backup.rs`; the way back: `restore.rs`.
+//! `skep backup`: writes the swarm to an encrypted file, shows the key, and removes old backups of a folder. What the file contains:
+//! `control/src/core/backup.rs`; restoring it: `restore.rs`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};

@@ -1,4 +1,4 @@
-//! `skep flows`: who talks to whom, and which packets are dropped. Options, the table, and the lines of `--follow`. What is in them:
+//! `skep flows`: who talks to whom, and which packets are dropped. Options, the table, and the lines of `--follow`. The data of a flow:
 //! `control/src/model/flow.rs`.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! `skep forward`: opens ports of this machine, and joins each connection with one to a task. Which task it is, and how its port is
-//! reached: `control/src/api/forward.rs`.
+//! `skep forward`: listens on ports of this machine, and forwards each connection to a task. How the task is chosen and reached:
+//! `control/src/api/forward.rs`.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};

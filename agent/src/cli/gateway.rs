@@ -1,5 +1,6 @@
-//! `skep gateway`: options of `on` and `off`, and the service that is the gateway: its ports, its drain time, what its containers may
-//! not do. How long `on` waits for it. Its settings are labels of that service (`skep.gateway.*`).
+//! `skep gateway`: options of `on` and `off`, and the definition of the gateway's service: its ports, its drain time, and the
+//! restrictions on its containers. Also how long `on` waits for that service. The gateway's settings are labels of that service
+//! (`skep.gateway.*`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

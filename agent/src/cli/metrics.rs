@@ -1,5 +1,5 @@
-//! `skep metrics`: options of `on` and `off`, and the text that says where the metrics are. How long a command waits until this node
-//! follows. What is served: `metrics.rs`.
+//! `skep metrics`: options of `on` and `off`, and the text that says where the metrics are. How long a command waits until the change
+//! takes effect on this node. What is served: `metrics.rs`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `skep stats`: CPU, memory and traffic of all nodes' tasks, as `docker stats` shows them of one node. How often it looks is decided
+//! `skep stats`: CPU, memory and traffic of all nodes' tasks, as `docker stats` shows them for one node. The refresh interval is set
 //! here; the figures: `control/src/model/measure.rs`.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! `skep status`: on one screen whether the swarm works, what is wrong and how to mend it, and the facts that people look for. How
-//! many lines it may have, and the rows of `--all`. The values: `daemon/page.rs`.
+//! `skep status`: shows on one screen whether the swarm works, what is wrong and how to fix it, and the most important facts. Sets the
+//! number of lines and the rows of `--all`. The values come from `daemon/page.rs`.
 
 use std::path::{Path, PathBuf};
 

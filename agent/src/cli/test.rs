@@ -1,5 +1,6 @@
-//! `skep test network`: starts a container on every node, has them talk to each other in all ways, prints what does not work, and removes
-//! everything again. How long the whole may take. The program in the containers: `test/peer.rs`; what is printed: `test/shown.rs`.
+//! `skep test network`: starts a container on every node, tests every kind of connection between them, prints what does not work, and
+//! removes everything again. Sets the time limit of the test. The program in the containers: `test/peer.rs`; what is printed:
+//! `test/shown.rs`.
 
 pub mod peer;
 mod shown;

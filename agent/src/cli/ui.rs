@@ -1,4 +1,4 @@
-//! `skep ui`: prints a link to the live page, and switches the page on and off. What it says about certificates and SSH is here.
+//! `skep ui`: prints a link to the live page, and switches the page on and off. Contains the hints about certificates and SSH.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of the configuration file: mistakes in it, what beats what, and the example that the package installs.
+//! Tests of the configuration file: mistakes in it, which source overrides which, and the example that the package installs.
 
 use super::*;
 

@@ -47,7 +47,7 @@ pub enum AddressError {
 }
 
 impl AddressError {
-    /// What is no address at all is named by what it was to be.
+    /// Replaces the error for text that is no address with `kind`, which names the option.
     #[must_use]
     pub fn of(self, kind: AddressError) -> AddressError {
         if self == AddressError::NotAnAddress {
@@ -127,7 +127,7 @@ fn split(text: &str, port: u16) -> Result<(&str, u16), AddressError> {
     Ok((host.trim_matches(['[', ']']), port))
 }
 
-/// IPv4 where there is one, else global IPv6.
+/// The interface's IPv4 addresses or, if it has none, its global IPv6 addresses.
 fn usable(interface: &Interface) -> Vec<IpAddr> {
     let v4: Vec<IpAddr> = interface
         .addresses
@@ -161,7 +161,7 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, AddressError> {
     found.map(|(_, address)| address).ok_or(AddressError::None)
 }
 
-/// Docker leaves out its own networks' addresses; so do we, by name, and ours.
+/// Whether Docker or Skep made this interface, judged by its name. Docker also ignores the addresses of its own networks.
 fn made_by_us_or_docker(name: &str) -> bool {
     name == "lo"
         || ["docker", "br-", "veth", "skep"]

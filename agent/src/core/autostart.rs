@@ -1,5 +1,5 @@
-//! Which plain containers (`docker run --restart`) the agent starts, because Docker could not start them without Skep's network.
-//! When it looks for them: `member/autostart.rs`.
+//! Which plain containers (`docker run --restart`) the agent starts, because Docker could not start them without Skep's network. When
+//! the agent looks for them: `member/autostart.rs`.
 //!
 //! Docker tries only once to restart a container. All that it keeps of a failure is the text of the error.
 
@@ -37,7 +37,7 @@ mod tests {
                 error,
             })
         };
-        // As Docker 20.10 words them.
+        // These are the error texts of Docker 20.10.
         for error in [
             r#"failed to add endpoint: plugin "skep" not found"#,
             "failed to create endpoint a on network b: remote: the network of this node is not up: see `skep status`",

@@ -20,7 +20,7 @@ impl Backoff {
         }
     }
 
-    /// The next delay. `chance` is a fresh random number: half of the delay is fixed, half is spread.
+    /// The next delay. `chance` is a fresh random number: half of the delay is fixed, half is random.
     pub fn next(&mut self, chance: u32) -> Duration {
         let full = self.base.saturating_mul(1 << self.failures.min(16)).min(self.cap);
         self.failures = self.failures.saturating_add(1);
@@ -28,7 +28,7 @@ impl Backoff {
         full.mul_f64(0.5 + 0.5 * spread)
     }
 
-    /// After a success.
+    /// Starts again with the first delay. Call it after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

@@ -1,5 +1,6 @@
-//! Which address replaces this node's address when that is gone, for example with DHCP: only a new one of the same network card.
-//! Traffic of a private card must never leave through a public one, or through a VPN. What the node does then: `daemon/moved.rs`.
+//! Chooses the address that replaces this node's address when that is gone, for example with DHCP. Only a new address on the same
+//! network card qualifies: traffic of a private card must never leave through a public card or a VPN. What the node does then:
+//! `daemon/moved.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::network::core::links::{Link, Snapshot};
 
-/// A network card as it was when it had the address.
+/// A network card as it was when it had one of this node's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Card {
     pub name: String,
-    /// Empty if it has none, as that of a VPN.
+    /// Empty if the card has no hardware address, as with a VPN.
     pub mac: Vec<u8>,
-    /// Its other addresses: none of them is a new one.
+    /// The card's other addresses. They do not count as a replacement.
     pub beside: Vec<IpAddr>,
 }
 
@@ -27,7 +28,7 @@ pub enum Fate {
     Stays(Card),
     /// The same card has one new address in its place.
     Follows(IpAddr),
-    /// It is gone, and nothing says which one is next.
+    /// The address is gone, and there is no clear replacement.
     Gone,
 }
 
@@ -41,7 +42,8 @@ impl Card {
         }
     }
 
-    /// Names and hardware addresses alone may belong to another one: cards are renamed, and VLANs share the address of theirs.
+    /// Neither the name nor the hardware address alone identifies a card: cards are renamed, and a VLAN has the hardware address of its
+    /// card.
     pub fn is_same(&self, other: &Card) -> bool {
         (&self.name, &self.mac) == (&other.name, &other.mac)
     }
@@ -60,7 +62,7 @@ pub fn fate(address: IpAddr, known: &Cards, snapshot: &Snapshot) -> Fate {
         .filter(|link| link.up && card.is_same(&Card::of(link, address)));
     let mut next = links.flat_map(|link| &link.addresses).filter(|next| {
         let is_useful = match next {
-            // What a card gives itself while no DHCP server answers.
+            // A card gives itself a link-local address while no DHCP server answers.
             IpAddr::V4(v4) => !v4.is_link_local(),
             IpAddr::V6(v6) => !v6.is_unicast_link_local(),
         };
@@ -72,8 +74,9 @@ pub fn fate(address: IpAddr, known: &Cards, snapshot: &Snapshot) -> Fate {
     }
 }
 
-/// What to remember of this node's addresses, and whether one is gone that another one follows. The neighbours of `settled`
-/// addresses stay as they were: what came to the card since then may be the address that follows, for some have both for a while.
+/// Returns the cards to remember for this node's addresses, and whether an address is gone and has a replacement. For `settled`
+/// addresses, the card's list of other addresses is not updated: an address that was added later may be the replacement, because some
+/// hosts have both for a while.
 pub fn learn(
     own: &BTreeSet<IpAddr>,
     settled: &BTreeSet<IpAddr>,
@@ -149,7 +152,7 @@ mod tests {
             later(vec![private(&["10.9.0.1", "10.0.0.7", "fe80::1"]), public()]),
             Fate::Follows(ip("10.0.0.7"))
         );
-        // Nothing new came, or nothing that others could reach, or more than one.
+        // No new address, no reachable one, or more than one.
         assert_eq!(later(vec![private(&["10.9.0.1"]), public()]), Fate::Gone);
         assert_eq!(later(vec![private(&["169.254.7.7"]), public()]), Fate::Gone);
         assert_eq!(
@@ -176,7 +179,7 @@ mod tests {
         assert_eq!(later(vec![link(2, "private", &["203.0.113.5"])]), Fate::Gone);
         // A VLAN on the same card.
         assert_eq!(later(vec![link(1, "private.7", &["10.7.0.1"])]), Fate::Gone);
-        // Unless the address itself moved there.
+        // The address itself may move to another card.
         assert!(matches!(
             later(vec![link(4, "bond0", &["10.0.0.5"])]),
             Fate::Stays(_)

@@ -1,4 +1,4 @@
-//! How users read an error: with its causes, on one line, and without the words of libraries.
+//! Formats an error for users: with its causes, on one line, and without the wrapper messages of libraries.
 
 use bollard::errors::Error as BollardError;
 
@@ -16,7 +16,7 @@ pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     text
 }
 
-/// Errors by which libraries say that something inside them failed ("Error in the hyper legacy client"). Their cause says what.
+/// Whether this is a library's wrapper error, such as "Error in the hyper legacy client". Only its cause is informative.
 fn is_shell(error: &(dyn std::error::Error + 'static)) -> bool {
     error.is::<BollardError>()
         || error.is::<Box<BollardError>>()
@@ -26,7 +26,7 @@ fn is_shell(error: &(dyn std::error::Error + 'static)) -> bool {
         || error.is::<Box<instant_acme::Error>>()
 }
 
-/// An error of the system reads as in Docker, where scripts look for it: `address already in use`.
+/// Writes system errors in Docker's wording, because scripts search for it: `address already in use`.
 fn words(error: &(dyn std::error::Error + 'static)) -> String {
     let text = error.to_string();
     let code = error
@@ -39,7 +39,8 @@ fn words(error: &(dyn std::error::Error + 'static)) -> String {
     first.chain(letters).collect()
 }
 
-/// Older Engines repeat the options of a volume that they cannot mount. A task's error is shown in many places, the live page among them.
+/// Hides passwords in an error message. Older Engines repeat the options of a volume that they cannot mount. A task's error is shown in
+/// many places, the live page among them.
 pub fn without_passwords(message: &str) -> String {
     let Some((before, options)) = message.split_once(", data: ") else {
         return message.to_string();

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use skep_control::model::{Assignments, AssignmentsKind, Items, Managers, Moment, Roster, TaskItem};
 
-/// The set of items this node works by, at one index. Cheap to clone.
+/// The items that are assigned to this node, at one index. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Desired {
     /// This node's id; empty while it is in no swarm.
     pub node_id: String,
     pub items: Arc<Items>,
-    /// Raft index of the set; 0 before the first.
+    /// Raft index of the set; 0 before the first set.
     pub index: u64,
     /// A COMPLETE set arrived in this session. Before that, nothing is deleted because it is missing from `items`.
     pub complete: bool,
@@ -58,7 +58,7 @@ impl Desired {
         self.items.tasks.get(id)
     }
 
-    /// The managers, as this set tells of them; `None` before it does.
+    /// The managers that this set lists. `None` if it has no such list yet.
     pub fn managers(&self) -> Option<Managers> {
         let swarm = self
             .items
@@ -83,14 +83,14 @@ impl Desired {
         self.items.peers.get(node_id).map(|peer| peer.underlay.as_str())
     }
 
-    /// This node is reached by another address from now on, also before the managers hear of it.
+    /// Changes this node's address in the set, without waiting for the managers to confirm it.
     pub fn move_to(&mut self, address: String) {
         if let Some(own) = Arc::make_mut(&mut self.items).peers.get_mut(&self.node_id) {
             own.underlay = address;
         }
     }
 
-    /// The managers have this node's session and say so.
+    /// Whether the managers have confirmed this node's session.
     pub fn is_ready(&self) -> bool {
         let own = self.items.peers.get(&self.node_id);
         self.complete && own.is_some_and(|own| own.ready)

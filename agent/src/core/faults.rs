@@ -1,5 +1,5 @@
 //! What is wrong in the swarm, one fault for each object that has it: services, schedules, nodes, disks, certificates. `skep status`
-//! shows faults, and alerts are sent about them (`alerts/core/memory.rs`), so that both say the same. The limits are here.
+//! shows faults, and alerts are sent about them (`alerts/core/memory.rs`), so the two always agree. The thresholds are set here.
 
 use std::collections::BTreeMap;
 
@@ -15,23 +15,24 @@ use super::overview::{managers, members, silent};
 use crate::certificates::core::names::title;
 use crate::certificates::core::stock::{Known, Stock, stock};
 
-/// A disk is nearly full when it has less than this part left, and less than so many bytes.
+/// A disk is nearly full when its free space is below both its size divided by this number and [`DISK_BYTES`].
 const DISK_PART: u64 = 10;
 const DISK_BYTES: u64 = 5 << 30;
-/// Certificates are renewed when a third of their life is left. This part of it is left when something must be wrong.
+/// A certificate counts as a fault when its remaining life is below its whole life divided by this number. Renewal is due earlier, at a
+/// third.
 const CERTIFICATE_PART: i64 = 6;
-/// That is early enough for any certificate.
+/// A certificate with more seconds left than this never counts as a fault.
 const CERTIFICATE_S: i64 = 14 * DAY;
-/// How long before the level rises by itself users are told.
+/// Users are warned this many seconds before the level rises by itself.
 const LEVEL_NOTICE_S: i64 = 2 * DAY;
 const DAY: i64 = 24 * 3600;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub finding: Finding,
-    /// The name of a service or certificate, or the id of a node. No two faults have the same object and the same finding's id.
+    /// The name of a service or certificate, or the id of a node. Together with the finding's id, it identifies the fault.
     pub object: String,
-    /// Another number says that something is being done about it.
+    /// Changes while the swarm makes progress on the fault.
     pub step: u64,
 }
 
@@ -49,7 +50,7 @@ pub fn findings(faults: Vec<Fault>) -> impl Iterator<Item = Finding> {
     faults.into_iter().map(|fault| fault.finding)
 }
 
-/// Whether it is wrong when a task does not run: not so for jobs and schedules.
+/// Whether the service's tasks should always run. False for jobs and schedules.
 pub fn runs_always(service: &Service) -> bool {
     !is_job(&service.spec) && service.cron.is_none()
 }
@@ -83,7 +84,7 @@ fn lacking(state: &ClusterState, service: &Service) -> Option<Fault> {
     })
 }
 
-/// While a service is updated: how many of its tasks were replaced. It may lack tasks as long as this number rises.
+/// How many tasks a running update has replaced. The service may lack tasks as long as this number rises.
 pub fn replaced(state: &ClusterState, service: &Service) -> Option<u64> {
     let update = service.update_status.as_ref()?;
     if !["updating", "rollback_started"].contains(&update.state.as_str()) {
@@ -97,7 +98,7 @@ pub fn replaced(state: &ClusterState, service: &Service) -> Option<u64> {
 /// An update that did not succeed.
 pub fn update(state: &ClusterState, service: &Service) -> Option<Fault> {
     let (name, status) = (&service.spec.name, service.update_status.as_ref()?);
-    // A user who rolls back knows it, and can go back again.
+    // A manual rollback keeps the previous spec. It is no fault, because the user knows about it.
     let by_itself = service.previous_spec.is_none();
     let (what, said) = match status.state.as_str() {
         "paused" => ("is paused", status.message.as_str()),
@@ -119,12 +120,12 @@ pub fn update(state: &ClusterState, service: &Service) -> Option<Fault> {
     Some(Fault::new(name, Finding::warning("update", text, remedy)))
 }
 
-/// Why the newest task that failed did so.
+/// The error of the newest failed task.
 fn failure<'a>(state: &'a ClusterState, service: &Service) -> Option<&'a str> {
     let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
     let failed =
         tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
-    // A task that is still wanted says it best.
+    // The error of a task that is still wanted is the most relevant.
     let newest = failed.max_by_key(|task| (is_wanted(task), task.status.timestamp));
     newest.map(|task| task.status.err.as_str())
 }
@@ -152,10 +153,10 @@ pub fn runs(state: &ClusterState) -> Vec<Fault> {
     services.filter_map(|service| run(&swarm, service)).collect()
 }
 
-/// `swarm`: its labels.
+/// The fault of one scheduled service. `swarm` has the swarm's labels.
 pub fn run(swarm: &Labels, service: &Service) -> Option<Fault> {
     let (name, cron) = (&service.spec.name, service.cron.as_ref()?);
-    // How a run ends is known when it has, and a time that was skipped says nothing of those before.
+    // Running and skipped runs have no result, so the run before them counts.
     let says_nothing = |run: &&Run| [RunState::Running, RunState::Skipped].contains(&run.state());
     let last = cron.runs.iter().rev().find(|run| !says_nothing(run));
     let text = match (settings(swarm, &service.spec.labels), last.map(|run| run.state())) {
@@ -173,8 +174,8 @@ pub fn run(swarm: &Labels, service: &Service) -> Option<Fault> {
     Some(Fault::new(name, finding))
 }
 
-/// Nodes that are down or cannot work, and managers of which no other one may fail. `answers`: whether the manager with this Raft id
-/// does.
+/// Nodes that are down or cannot work, and a quorum that cannot lose another manager. `answers` tells whether the manager with a Raft
+/// id answers.
 pub fn nodes(state: &ClusterState, answers: impl Fn(u64) -> bool) -> Vec<Fault> {
     let mut found: Vec<Fault> = members(state).filter_map(node).collect();
     let count = managers(state).count();
@@ -200,7 +201,7 @@ pub fn is_down(node: &Node) -> bool {
     [NodeState::Down, NodeState::Disconnected].contains(&node.state())
 }
 
-/// What a node says of itself.
+/// The problem that a node reports about itself.
 pub fn troubled(node: &Node) -> Option<Finding> {
     let name = node_name(node);
     let text = format!("node {name} says: {}", node.message);
@@ -208,7 +209,7 @@ pub fn troubled(node: &Node) -> Option<Finding> {
     (!node.message.is_empty()).then(finding)
 }
 
-/// By the folder that is on it.
+/// A node's disks, each by a folder on that disk.
 pub type Disks = BTreeMap<String, DiskMeasure>;
 
 /// `disks`: by node id.
@@ -240,7 +241,7 @@ pub fn disk(node: &str, disks: &Disks) -> Option<Finding> {
     Some(Finding::warning("disk-full", text, remedy))
 }
 
-/// Certificates of the gateway that end soon. `now`: Unix seconds.
+/// Certificates of the gateway that expire soon. `now`: Unix seconds.
 pub fn certificates(state: &ClusterState, known: &mut Known, now: i64) -> Vec<Fault> {
     match gateway(state) {
         Some(_) => ending(&stock(state, known), now),

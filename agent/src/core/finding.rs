@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How bad it is.
+/// How serious a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
@@ -16,19 +16,19 @@ pub enum Severity {
 /// One fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// Names the check, such as `peer-vxlan`. It never changes: users look it up and silence it by this.
+    /// Names the check, such as `peer-vxlan`. The id never changes, because users look findings up and silence them by it.
     pub id: String,
     pub severity: Severity,
     /// One sentence without a full stop: what is wrong, and where.
     pub text: String,
-    /// The command that mends it, or what to do; empty if nobody can do anything.
+    /// The command that fixes the fault, or what to do; empty if nobody can do anything.
     pub remedy: String,
     /// Ports of this node that let nothing in, if that is the fault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
 }
 
-/// All of them in one word.
+/// Sums up the findings in one word.
 pub fn health(findings: &[Finding]) -> &'static str {
     match findings.iter().map(|finding| finding.severity).max() {
         None => "healthy",

@@ -8,8 +8,8 @@ use skep_control::model::TaskState;
 use super::desired::Desired;
 use super::plan::{Observed, Phase};
 
-/// Of the tasks that something was made for, those whose container has ended or will never start. Before managers are
-/// heard, a task that is not known may be another session's.
+/// Returns the tasks in `made` whose container has ended or will never start. Until the managers have been heard, an unknown task may
+/// belong to an earlier session.
 pub fn leftover(made: &BTreeSet<String>, desired: &Desired, observed: &Observed) -> Vec<String> {
     let tasks = &desired.items.tasks;
     let is_needed = |id: &String| {
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
     use crate::core::plan::{Container, Health};
 
-    /// A task that is to run, stands at `state` and has a container in `phase`: is what was made for it left over?
+    /// Whether a task's files are left over. `known` has its desired and its observed state, and `phase` is that of its container.
     fn is_left(known: Option<(TaskState, TaskState)>, phase: Option<Phase>, complete: bool) -> bool {
         let mut items = Items::default();
         if let Some((desired_state, observed_state)) = known {

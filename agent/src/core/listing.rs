@@ -12,7 +12,7 @@ pub fn is_news(known: Option<&Container>, row: &Container) -> bool {
         (Some((Phase::Created, _)), Phase::Created) => false,
         // The row of an exited container has no health.
         (Some((Phase::Exited { .. }, _)), Phase::Exited { .. }) => false,
-        // Without a process id, the known state is itself only a row.
+        // A process id of 0 means that the known state came from the list, not from an inspection.
         (Some((Phase::Running { pid }, health)), Phase::Running { .. }) => *pid == 0 || health != row.health,
         _ => true,
     }

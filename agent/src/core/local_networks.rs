@@ -7,10 +7,10 @@ use skep_control::model::Items;
 
 use crate::core::finding::Finding;
 
-/// A router may have a million routes; the managers are told of the largest.
+/// A router may have a million routes; the managers are told only this many networks, the largest ones.
 const MOST: usize = 200;
 
-/// The networks that the routes lead to, as the managers are told: few, and in one order.
+/// The networks that the routes lead to, as they are reported to the managers: limited in number, and sorted.
 pub fn local_networks(routes: &[Ipv4Net]) -> Vec<String> {
     let is_other = |net: &Ipv4Net| {
         let first = net.network();
@@ -24,7 +24,7 @@ pub fn local_networks(routes: &[Ipv4Net]) -> Vec<String> {
     networks.iter().map(ToString::to_string).collect()
 }
 
-/// Networks of the swarm that have containers here, and addresses that this node uses for something else.
+/// Finds swarm networks with containers on this node whose subnets overlap the node's own networks.
 pub fn overlaps(items: &Items, local: &[String]) -> Vec<Finding> {
     let local: Vec<IpNet> = local
         .iter()

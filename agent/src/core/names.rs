@@ -49,7 +49,7 @@ struct Known<'a> {
 #[derive(Default)]
 struct Container<'a> {
     attachments: Vec<&'a NetworkAttachment>,
-    /// Docker's resolver in it may know more than the node's servers.
+    /// Docker's resolver in the container may know more than the node's servers.
     asks_docker: bool,
 }
 
@@ -67,8 +67,8 @@ impl<'a> Known<'a> {
             containers.insert(format!("task/{}", task.id), container);
         }
         for attachment in items.attachments.values() {
-            // A plain container has one attachment for each network. Until an attachment names its container, it counts as one of
-            // its own.
+            // A plain container has one attachment for each network. Until an attachment names its container, it counts as a separate
+            // container.
             let container = match attachment.container_id.as_str() {
                 "" => format!("attachment/{}", attachment.id),
                 id => format!("container/{id}"),
@@ -144,7 +144,7 @@ impl<'a> Known<'a> {
                     .filter(|network| !network.ingress && !network.is_node_local())
                     .map(|network| network.network_id.clone())
                     .collect(),
-                // Also true when none of its networks is known yet: when in doubt nothing leaks.
+                // Also true while none of the container's networks is known, so that no query leaks in case of doubt.
                 internal_only: networks().all(|network| network.internal),
                 own: namespace
                     .filter(|_| container.asks_docker)
@@ -176,8 +176,8 @@ fn has_servers(task: &TaskItem) -> bool {
     dns.is_some_and(|dns| !dns.nameservers.is_empty())
 }
 
-/// Makes a name known, with or without addresses: the name of a service without tasks is still ours and
-/// is not asked for upstream.
+/// Makes a name known, with or without addresses: the name of a service without tasks still belongs to the swarm, and is not forwarded
+/// to other servers.
 fn add_all(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
     if name.is_empty() {
         return;

@@ -9,10 +9,10 @@ use skep_control::model::{Node, NodeState};
 use super::faults::{is_down, runs_always, troubled};
 use super::finding::Finding;
 
-/// Names in one sentence; more of them are counted.
+/// A sentence lists at most this many names, and only counts the rest.
 const NAMES: usize = 5;
 
-/// How many there are, and how many of them are as they should be.
+/// A total, and how many of that total are healthy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
     pub good: u64,
@@ -32,17 +32,17 @@ impl Count {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overview {
-    /// Ready ones.
+    /// Nodes are healthy if they are ready.
     pub nodes: Count,
-    /// Those that answer.
+    /// Managers are healthy if they answer.
     pub managers: Count,
-    /// Those that run all their tasks.
+    /// Services are healthy if all their tasks run.
     pub services: Count,
-    /// Running ones.
+    /// Tasks are healthy if they run.
     pub tasks: Count,
 }
 
-/// Nodes that left stay in the list until somebody removes them.
+/// The nodes without those that have left, which stay in the state until somebody removes them.
 pub(super) fn members(state: &ClusterState) -> impl Iterator<Item = &Node> {
     let nodes = state.nodes.values().map(|node| &**node);
     nodes.filter(|node| !node.has_left)
@@ -52,7 +52,7 @@ pub(super) fn managers(state: &ClusterState) -> impl Iterator<Item = &Node> {
     members(state).filter(|node| node.raft_id != 0 && !node.manager_address.is_empty())
 }
 
-/// `answers`: whether the manager with this Raft id does.
+/// `answers` tells whether the manager with a Raft id answers.
 pub fn overview(state: &ClusterState, answers: impl Fn(u64) -> bool) -> Overview {
     let services = state.services.values().filter(|service| runs_always(service));
     let counts: Vec<Count> = services
@@ -73,7 +73,7 @@ pub fn overview(state: &ClusterState, answers: impl Fn(u64) -> bool) -> Overview
     }
 }
 
-/// What is wrong with other nodes than `own_id`, which tells its own faults.
+/// The faults of all nodes except `own_id`, which reports its own.
 pub fn nodes(state: &ClusterState, own_id: &str, answers: impl Fn(u64) -> bool) -> Vec<Finding> {
     let mut found = Vec::new();
     let down: Vec<&str> = members(state)

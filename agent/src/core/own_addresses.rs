@@ -39,16 +39,16 @@ pub fn is_here(address: IpAddr, interfaces: &[Interface]) -> bool {
 }
 
 impl OwnAddresses {
-    /// Whether the advertised address belongs to another host. An address that a router translates was never on a card
-    /// (`had_card`), and stays while the data path is here.
+    /// Whether the advertised address belongs to another host. An address that a router translates was never on a card (`had_card`),
+    /// and is kept as long as the data path address is on this host.
     fn is_lost(&self, had_card: bool, interfaces: &[Interface]) -> bool {
         !is_here(self.advertise.ip(), interfaces) && (had_card || !is_here(self.data_path, interfaces))
     }
 
-    /// The addresses from now on. A lost address is replaced by `preferred`, or else by the only address of this host.
+    /// Returns the node's new addresses. A lost address is replaced by `preferred`, or else by the only address of this host.
     ///
     /// # Errors
-    /// An option is wrong, or is needed. Traffic of a separate data path never moves to another card by itself.
+    /// An option is invalid or missing. Traffic of a separate data path never moves to another card by itself.
     pub fn next(
         &self,
         options: &AddressOptions,

@@ -9,7 +9,7 @@ use skep_control::model::{ContainerSpec, FileTarget, PayloadKind, TaskItem, payl
 
 use super::desired::Desired;
 
-/// Where a secret is that names no path.
+/// The folder for secrets without an absolute path.
 const SECRETS: &str = "/run/secrets";
 
 /// One file, as the container sees it.
@@ -25,7 +25,7 @@ pub struct PayloadFile {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PayloadError {
-    /// Removed since the task was made; or, before managers are heard, not known yet.
+    /// The secret or config was removed after the task was created, or the managers have not sent it yet.
     #[error("unable to get {kind} from {kind} store: {kind} {id} not found")]
     Missing { kind: &'static str, id: String },
     /// Swarm's text (swarmkit template/getter.go).
@@ -66,7 +66,7 @@ pub fn files(
     let functions = Functions { spec, desired };
     let mut files = Vec::new();
     for (kind, reference) in references(spec) {
-        // The managers let none through without.
+        // The managers refuse references without a file.
         let Some(file) = &reference.file else { continue };
         let (word, id) = (kind.word(), reference.id.clone());
         let Some(item) = desired.items.payloads.get(&payload_key(kind, &reference.id)) else {
@@ -104,7 +104,7 @@ pub fn files(
     Ok(files)
 }
 
-/// Nobody named is root.
+/// An empty owner means root.
 fn owner(kind: &'static str, name: &str, owner: &str) -> Result<u32, PayloadError> {
     if owner.is_empty() {
         return Ok(0);
@@ -125,7 +125,7 @@ fn target(kind: PayloadKind, file: &FileTarget) -> String {
     }
 }
 
-/// A template reaches what its own task has, by the names it has there: variables expanded, secrets and configs not.
+/// A template can read only what its own task has, under the task's names for it. Variables are expanded; secrets and configs are not.
 struct Functions<'a> {
     spec: &'a ContainerSpec,
     desired: &'a Desired,

@@ -18,16 +18,16 @@ pub type Millis = u64;
 /// How long a stop signal waits for other nodes to take the task out of their tables.
 pub const WITHDRAW_DEADLINE_MS: Millis = 2000;
 
-/// How long a task that is to listen before it counts as running may take.
+/// How long the node waits for a task to open its port before the task counts as running anyway.
 pub const LISTEN_DEADLINE_MS: Millis = 5000;
 
-/// What the Engine's health check says of a container, at last.
+/// What the Engine's health check last said about a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     /// There is no check.
     #[default]
     Unchecked,
-    /// None has succeeded yet.
+    /// No check has succeeded yet.
     Starting,
     Healthy,
     Unhealthy,
@@ -50,18 +50,18 @@ pub struct Container {
     pub health: Health,
 }
 
-/// What is there, and what this node remembers of its own doing.
+/// The containers that exist, and what this node remembers about its own actions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
-    /// By container id. Complete: the Engine answered.
+    /// By container id. The list is complete, because the Engine has answered.
     pub containers: BTreeMap<String, Container>,
     /// What this node last said of its tasks.
     pub statuses: BTreeMap<String, TaskStatus>,
-    /// When a task was first wanted above RUNNING, or gone.
+    /// When each task was first withdrawn: its desired state rose above RUNNING, or its assignment disappeared.
     pub withdrawn: BTreeMap<String, Millis>,
-    /// Withdrawn tasks without a connection, or whose time for that is over.
+    /// Withdrawn tasks that have no connection left, or whose drain time is over.
     pub drained: BTreeSet<String>,
-    /// Tasks that listen, or whose time for that is over.
+    /// Tasks that listen, or that have passed [`LISTEN_DEADLINE_MS`].
     pub listening: BTreeSet<String>,
     /// Ids of the networks that containers of the gateway were connected to last.
     pub connected: BTreeMap<String, BTreeSet<String>>,
@@ -69,7 +69,7 @@ pub struct Observed {
     pub busy: BTreeSet<String>,
     /// Tasks whose container is being inspected: `containers` may be out of date for them.
     pub inspected: BTreeSet<String>,
-    /// Not before: tasks whose last action got no answer from the Engine.
+    /// The earliest time of the next try, for tasks whose last action got no answer from the Engine.
     pub retry_at: BTreeMap<String, Millis>,
 }
 
@@ -98,7 +98,7 @@ pub enum Action {
         task_id: String,
         pid: i64,
     },
-    /// Wait until the task has no connection any more, for so long at most.
+    /// Wait until the task has no connection any more, or until the time limit.
     Drain {
         task_id: String,
         pid: i64,
@@ -145,7 +145,7 @@ impl Plan {
 }
 
 impl Observed {
-    /// Notes since when tasks are withdrawn, and forgets what nobody asks about any more. Call before [`plan`].
+    /// Records when tasks were withdrawn, and drops entries that are no longer needed. Call before [`plan`].
     pub fn note(&mut self, desired: &Desired, now: Millis) {
         let tasks = &desired.items.tasks;
         for (id, task) in tasks {
@@ -163,8 +163,8 @@ impl Observed {
         self.retry_at.retain(|id, _| known(id));
     }
 
-    /// Notes that a container ended. False: look at it instead. Who publishes a port of the node has it until the Engine has
-    /// taken the container's network down, and the replacement may want the same.
+    /// Records that a container ended. Returns false if the container must be inspected instead. That applies to a task with a host
+    /// port: it holds the port until the Engine has taken the container's network down, and its replacement may need the port.
     pub fn end(&mut self, container_id: &str, code: i64, desired: &Desired) -> bool {
         let Some(container) = self.containers.get_mut(container_id) else {
             return false;
@@ -190,7 +190,7 @@ impl Observed {
     }
 }
 
-/// See the module's text. `wall` is the time that reports carry.
+/// Plans the next action for each task. `wall` is the time that reports carry.
 pub fn plan(desired: &Desired, observed: &Observed, now: Millis, wall: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let tasks = &desired.items.tasks;
@@ -235,7 +235,7 @@ fn free(observed: &Observed, id: &str, now: Millis, plan: &mut Plan) -> bool {
     }
 }
 
-/// The next step towards no container of this task.
+/// The next step towards removing all containers of this task.
 fn clear(task_id: &str, containers: &[&Container]) -> Option<Action> {
     let container = containers.first()?;
     let (task_id, container_id) = (task_id.to_string(), container.id.clone());
@@ -251,7 +251,7 @@ fn clear(task_id: &str, containers: &[&Container]) -> Option<Action> {
     })
 }
 
-/// What is left of a task in the history stays until the managers forget the task, but does not run.
+/// Stops a container of a task in the history. The container itself stays until the managers forget the task.
 fn stop_any(task_id: &str, containers: &[&Container]) -> Option<Action> {
     let running = containers
         .iter()
@@ -293,7 +293,7 @@ fn step(
     }
 }
 
-/// Reports of one task, forward only.
+/// Collects the reports of one task. Its state only moves forward.
 struct Teller<'a> {
     task: &'a TaskItem,
     node_id: &'a str,
@@ -326,7 +326,7 @@ impl Teller<'_> {
     }
 }
 
-/// A status as this node tells it.
+/// Builds a status for this node to report.
 pub fn status(
     state: TaskState,
     message: &str,
@@ -357,7 +357,8 @@ fn container_status(container: &Container) -> ContainerStatus {
     }
 }
 
-/// Towards RUNNING, or READY if no more is wanted. A task that ended stays ended: its replacement is another task.
+/// Moves a task towards RUNNING, or towards READY if that is its desired state. A task that ended stays ended: its replacement is
+/// another task.
 fn run(teller: &mut Teller, container: Option<&Container>, observed: &Observed) {
     let task_id = teller.task.id.clone();
     let wanted = teller.task.desired_state;
@@ -418,8 +419,8 @@ fn run(teller: &mut Teller, container: Option<&Container>, observed: &Observed) 
     }
 }
 
-/// A container that runs makes a task RUNNING when its health check says so; without one, when it listens if that is asked
-/// for, else at once. An unhealthy one is taken out of the tables and stopped.
+/// A task with a running container becomes RUNNING when its health check succeeds. Without a check, it becomes RUNNING when it listens,
+/// if that is required, or else at once. An unhealthy task is taken out of the tables and stopped.
 fn serve(teller: &mut Teller, container: &Container, pid: i64, observed: &Observed) {
     let task_id = teller.task.id.clone();
     let running = teller.reached(TaskState::Running);
@@ -469,8 +470,8 @@ fn is_gateway(task: &TaskItem) -> bool {
     task.spec.container.image == gateway::IMAGE
 }
 
-/// Towards SHUTDOWN; with REMOVE the container goes too. The stop signal waits until no node sends it new flows,
-/// and then until those it has are over or the service's patience is.
+/// Moves a task towards SHUTDOWN; with REMOVE, its container is removed, too. The stop signal waits until no node sends the task new
+/// flows, and then until its connections have ended or the service's drain time is over.
 fn leave(teller: &mut Teller, container: Option<&Container>, observed: &Observed, now: Millis) {
     let task_id = teller.task.id.clone();
     if let Some(container) = container {
@@ -480,7 +481,7 @@ fn leave(teller: &mut Teller, container: Option<&Container>, observed: &Observed
             let deadline = since + WITHDRAW_DEADLINE_MS;
             let patience = u64::try_from(teller.task.drain).unwrap_or(0) / 1_000_000;
             let left = (since + patience).saturating_sub(now);
-            // Without either no table has it, and nobody outside knows a way to it.
+            // A task without networks and ports is in no table, so no other node sends it traffic.
             let is_known = !teller.task.networks.is_empty() || !teller.task.ports.is_empty();
             if is_known && !teller.task.released && now < deadline {
                 teller.plan.wake(deadline);

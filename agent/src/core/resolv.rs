@@ -1,7 +1,7 @@
 //! The `/etc/resolv.conf` of a task's container: search domains (`--dns-search`), options (`--dns-option`, `ndots`), and Skep's
 //! resolver as the only name server.
 //!
-//! The resolver passes questions on to the servers that the task names. They are not in the file, because some clients ask all
+//! The resolver passes questions on to the servers that the task names. Those servers are not in the file, because some clients ask all
 //! servers of the file at once, and only Skep's knows the swarm's names.
 
 use std::fmt::Write;

@@ -1,27 +1,27 @@
-//! When a node's certificate is renewed, and whether a new one may replace it. Also the order of steps after `docker node
-//! promote` and `demote`. Carrying them out, with the errors: `member/role.rs`.
+//! When a node's certificate is renewed, and whether a new certificate may replace it. Also the order of steps after
+//! `docker node promote` and `demote`. Carrying them out, with the errors: `member/role.rs`.
 
 use std::time::Duration;
 
 use skep_control::ca::CertNames;
 use skep_control::model::SwarmItem;
 
-/// What this node is.
+/// The current state of this node's certificate and manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Own {
     /// The Raft id that the certificate names; 0 for a worker.
     pub certified: u64,
     /// SHA-256 of the PEM of the roots it trusts.
     pub trust_digest: Vec<u8>,
-    /// The certificate's time to be renewed has come.
+    /// The certificate is due for renewal.
     pub due: bool,
-    /// Of the running manager.
+    /// The Raft id of the running manager.
     pub raft_id: Option<u64>,
     /// The running manager is a Raft member, and the others look for it at its own address.
     pub member: bool,
     /// Raft id of the manager that this node had when its agent ended, until it is started again.
     pub stored: Option<u64>,
-    /// That did not work a moment ago: something else may be due first.
+    /// Starting the manager has just failed, so another step may have to come first.
     pub is_refused: bool,
     /// The running manager stopped because its disk took no writes, and now there is room again.
     pub is_stranded: bool,
@@ -29,13 +29,13 @@ pub struct Own {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A new certificate: it carries the role and the roots.
+    /// Get a new certificate, which carries the role and the roots.
     Renew,
     /// End the manager, so that it starts again from what its disk has.
     Restart,
     /// Start the manager with this Raft id.
     Start(u64),
-    /// Ask the leader to be a member, or to be looked for at another address.
+    /// Ask the leader to add this manager to Raft, or to update its address.
     Enter,
     /// End the manager.
     Stop,
@@ -44,10 +44,10 @@ pub enum Step {
 
 /// The next step towards what the managers say. `told` is absent before they said anything.
 ///
-/// A node that is promoted has the certificate first, then the manager, then the membership. One that is demoted is told
-/// when it is no member any more; then the certificate goes, and the manager with it.
+/// A promoted node gets the certificate first, then starts the manager, then becomes a Raft member. A demoted node is told after it has
+/// been removed from Raft. It then gets a worker's certificate, and ends the manager.
 ///
-/// A manager that was one before starts first of all: its vote may be what the others wait for.
+/// A node that was a manager before its restart starts that manager first, because the others may be waiting for its vote.
 pub fn next(own: &Own, told: Option<&SwarmItem>) -> Step {
     if own.is_stranded {
         return Step::Restart;
@@ -79,8 +79,8 @@ pub fn term(names: &CertNames, chance: f64) -> Duration {
     Duration::from_secs(life).mul_f64(0.5 + 0.3 * chance.clamp(0.0, 1.0))
 }
 
-/// Whether a certificate is any better than the one in use: one that lasts is not given up for one that has ended by this node's
-/// clock (`now`, Unix seconds).
+/// Whether `new` may replace `old`. A valid certificate is never replaced by one that has expired by this node's clock (`now`, Unix
+/// seconds).
 pub fn may_replace(old: &CertNames, new: &CertNames, now: i64) -> bool {
     new.not_after > now || old.not_after <= now
 }
@@ -120,7 +120,7 @@ mod tests {
         assert!(!may_replace(&lasts, &ended, 200));
         assert!(may_replace(&ended, &lasts, 200));
         assert!(may_replace(&lasts, &names(0, 250), 200));
-        // By a clock that is far ahead all have ended.
+        // By a clock that is far ahead, all certificates have expired.
         assert!(may_replace(&ended, &lasts, 400) && may_replace(&lasts, &ended, 400));
     }
 

@@ -1,7 +1,7 @@
 //! When the disk of the state directory counts as full or read-only: how many bytes and inodes must be free, and how many must be
 //! free again before it counts as usable. What the node does then: `storage.rs`.
 
-/// Bytes that must be free, and files. The node needs less, but others write there, too.
+/// Bytes that must be free. The node needs less, but other programs write to the disk, too.
 const LEAST_BYTES: u64 = 1 << 20;
 const LEAST_FILES: u64 = 16;
 
@@ -9,14 +9,14 @@ const LEAST_FILES: u64 = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
     pub is_read_only: bool,
-    /// `None`: it has no limit.
+    /// `None`: the file system has no limit.
     pub bytes: Option<u64>,
     pub files: Option<u64>,
 }
 
 impl Room {
-    /// Why nothing more should be kept here, in the words that follow the directory's name. `was_short`: that was so
-    /// before, and it takes twice the room to end it, so that a node does not change its mind all the time.
+    /// Why nothing more should be stored here, as text that follows the directory's name. If there was a shortage before (`was_short`),
+    /// twice the room is needed to end it, so that the state does not flap.
     pub fn shortage(&self, was_short: bool) -> Option<&'static str> {
         let factor = if was_short { 2 } else { 1 };
         let lacks = |free: Option<u64>, least: u64| free.is_some_and(|free| free < least * factor);

@@ -19,7 +19,7 @@ pub enum Source {
     Default,
     /// Path and line.
     File(String),
-    /// The variable.
+    /// The name of the environment variable.
     Environment(String),
     Option(String),
 }

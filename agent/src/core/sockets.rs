@@ -18,12 +18,12 @@ const CLOSING: u8 = 11;
 pub struct Sockets {
     /// Ports that somebody outside of the container can connect to.
     pub listening: BTreeSet<u16>,
-    /// Connections that came in and are not over: something is still to be said in them, or to be acknowledged by the client. That
-    /// it ends is no such thing: a client that is gone would keep the task for two minutes (`tcp_orphan_retries`).
+    /// Incoming connections that still have data to exchange, or data that the client has not acknowledged. An unacknowledged FIN alone
+    /// does not count: a client that is gone would keep the task for two minutes (`tcp_orphan_retries`).
     pub served: usize,
 }
 
-/// Reads both tables; lines that are none are left out.
+/// Reads both tables; lines that describe no socket are skipped.
 pub fn read(tcp: &str, tcp6: &str) -> Sockets {
     let lines: Vec<Line> = [tcp, tcp6]
         .iter()

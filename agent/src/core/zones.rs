@@ -15,14 +15,14 @@ use skep_dns::zones::{Entry, Port, SERVER, Zones};
 /// What the names are made from.
 pub struct Scene<'a> {
     pub items: &'a Items,
-    /// By node index: `false` while probes miss it. Nodes that are absent count as alive.
+    /// By node index: `false` while the probes miss the node. Nodes that are absent count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
     /// Nodes that the probes miss, but whose kernel answers. Their tasks count if a service has no others.
     pub silent: &'a BTreeSet<u32>,
     pub self_index: u32,
     /// This node's own addresses for clients.
     pub own: &'a [IpAddr],
-    /// That the gateway has routers for, in lower case.
+    /// The host names that the gateway has routers for, in lower case.
     pub hosts: &'a BTreeSet<String>,
 }
 
@@ -71,7 +71,7 @@ pub fn zones(scene: &Scene<'_>) -> Zones {
     zones
 }
 
-/// What stands in front of the zone's name; empty for the zone itself.
+/// The part of `host` before the zone's name; empty for the zone itself.
 fn name_in<'a>(host: &'a str, zone: &str) -> Option<&'a str> {
     let front = host.strip_suffix(zone)?;
     if front.is_empty() {
@@ -96,7 +96,7 @@ impl Scene<'_> {
         }
         for name in &named.names {
             let name = name.to_ascii_lowercase();
-            // Whoever gave a router this host wants the gateway there.
+            // If a router has this host name, the name leads to the gateway.
             if !self.hosts.contains(&format!("{name}.{zone}")) {
                 zones.add(zone, &name, of_addresses(self.addresses(named)));
             }
@@ -160,7 +160,8 @@ impl Scene<'_> {
         }
     }
 
-    /// Where everybody's ports answer: ingress addresses outlive nodes, so the nodes' own are named only in a family that has none.
+    /// The addresses on which all published ports answer. Ingress addresses outlive nodes, so the nodes' own addresses are used only
+    /// for an address family that has no ingress address.
     fn everywhere(&self, has_v6: bool) -> Vec<IpAddr> {
         let shared: Vec<IpAddr> = shared(self.items).collect();
         let nodes = self.living().flat_map(|node| self.of_node(node, has_v6));
@@ -176,8 +177,8 @@ impl Scene<'_> {
         nodes.filter(move |node| node.ready && is_alive(node.index))
     }
 
-    /// What its label says, else the address of its data path. A node knows IPv6 addresses of its own only: whoever asks another one
-    /// hears that one's.
+    /// A node's addresses for clients: those in its label, else its data path address. A node knows only its own IPv6 addresses, so
+    /// each node answers with its own.
     fn of_node(&self, node: &PeerItem, has_v6: bool) -> Vec<IpAddr> {
         let labelled = node.client_addresses.iter().map(|address| address.ip());
         let mut addresses: Vec<IpAddr> = labelled.collect();
@@ -192,7 +193,7 @@ impl Scene<'_> {
     }
 }
 
-/// Ingress addresses that no service has for itself.
+/// Ingress addresses that are not dedicated to one service.
 pub fn shared(items: &Items) -> impl Iterator<Item = IpAddr> {
     let shared = items
         .ingress_addresses
@@ -201,8 +202,8 @@ pub fn shared(items: &Items) -> impl Iterator<Item = IpAddr> {
     shared.map(|address| Address::ip(address.address))
 }
 
-/// What stands for a port in the name of an SRV record, with its transport: the number of the container's port, and the port's name. A TCP
-/// port without one is taken for HTTP.
+/// The labels for a port in the name of an SRV record, with the transport: the number of the container's port, and the port's name. A
+/// TCP port without a name counts as HTTP.
 fn words(port: &PortConfig) -> Vec<(String, &'static str)> {
     let transport = match port.protocol() {
         Protocol::Tcp => "tcp",

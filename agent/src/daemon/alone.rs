@@ -1,5 +1,5 @@
-//! `docker swarm init --force-new-cluster`: a manager that lost the others goes on alone. When this is refused ("the swarm
-//! works"). Which addresses the node has afterwards: `core/own_addresses.rs`. What changes in the stored swarm:
+//! `docker swarm init --force-new-cluster`: a manager that lost the others continues alone. Also decides when the command is refused
+//! ("the swarm works"). Which addresses the node has afterwards: `core/own_addresses.rs`. What changes in the stored swarm:
 //! `control/src/run/alone.rs`.
 
 use skep_control::ca::UnlockKey;

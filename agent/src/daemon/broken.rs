@@ -1,7 +1,7 @@
-//! A node whose stored files are missing or damaged, or whose init, join or leave was cut short by a crash. Which requests it
+//! Handles a node whose stored files are missing or damaged, or whose init, join or leave was cut short by a crash. Which requests it
 //! refuses, and when leaving needs `--force`. Which files must be there: `control/src/run/whole.rs`.
 //!
-//! Nothing is removed until somebody asks for it. Containers, DNS and published ports go on as the ledger says.
+//! Nothing is removed until a user asks for it. Containers, DNS and published ports go on as the ledger says.
 
 use std::path::Path;
 

@@ -1,7 +1,8 @@
 //! Tells the managers that this node leaves. Decides how long a worker and a manager wait for an answer, and what users must
 //! run if the managers could not be told. The other steps of `docker swarm leave`: `leave.rs`.
 //!
-//! A manager that goes without a word still counts in the quorum. So its Raft member runs on until a leader has taken it out.
+//! A manager that leaves without telling the others still counts in the quorum. Its Raft member therefore keeps running until a leader
+//! has removed it.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What the running agent knows to be wrong with this node and, on a manager, with others: its network, storage, manager, clock,
+//! What the running agent knows to be wrong with this node and, on a manager, with other nodes: its network, storage, manager, clock,
 //! session and stored files. `skep doctor` and `skep status` show it (`GET /skep/findings`).
 
 use std::net::Ipv4Addr;

@@ -1,5 +1,5 @@
-//! Takes a new address when this node's address has changed, for example with DHCP, even if that happened while the agent was
-//! off. How long the old address must be gone before the node takes the new one. Which one that is: `core/card.rs`.
+//! Takes a new address when this node's address has changed, for example with DHCP, even if that happened while the agent was off.
+//! Decides how long the old address must be gone before the node takes the new one. How the new address is chosen: `core/card.rs`.
 //!
 //! If the node is a manager, it tells the others its new address.
 

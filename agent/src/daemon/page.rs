@@ -1,6 +1,6 @@
-//! The values that `skep status`, `skep net drops`, `flows` and `tunnel` show (`GET /skep/...`), among them errors and damaged
-//! files. Also starts `skep net rekey`, and hears that the host shuts down. Names of rows and columns: `cli/show.rs`; values of
-//! `skep ingress ls`: `ingress/core/shown.rs`.
+//! The values that `skep status`, `skep net drops`, `flows` and `tunnel` show (`GET /skep/...`), among them errors and damaged files.
+//! Also starts `skep net rekey`, and receives the notice that the host is shutting down. Names of rows and columns: `cli/show.rs`;
+//! values of `skep ingress ls`: `ingress/core/shown.rs`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What is wrong with the network of this node and its place in the swarm: faults between nodes, a wrong clock, subnets that are used
-//! twice. `docker info` and `skep status` show it. The tests behind it: `network/reach.rs`.
+//! Collects this node's problems with its network and with other nodes: faults between nodes, a wrong clock, subnets that are used
+//! twice. `docker info` and `skep status` show them. The checks that find them: `network/reach.rs`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! How the agent goes on with its swarm after a restart: which managers and address it begins with. Also `docker swarm unlock`
+//! How the agent resumes its swarm membership after a restart: which managers and address it begins with. Also `docker swarm unlock`
 //! and its errors ("swarm is not locked", "invalid key provided"). If stored files are missing: `daemon/broken.rs`.
 
 use std::net::SocketAddr;

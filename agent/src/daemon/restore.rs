@@ -1,4 +1,4 @@
-//! `skep restore` on the node: which hosts refuse it, and which addresses the node takes. The steps on disk:
+//! `skep restore` on the node: when a restore is refused, and which addresses the node takes. The steps on disk:
 //! `control/src/run/restore.rs`; the command: `cli/restore.rs`.
 
 use bytes::Bytes;

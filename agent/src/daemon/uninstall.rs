@@ -1,5 +1,6 @@
 //! `skep uninstall`, which the package runs when it is removed. `apt remove` keeps a node of a swarm as it is, and stores the program
-//! for a later `apt purge`. That takes the node out of its swarm, and removes whatever Skep made on this host; volumes and images stay.
+//! for a later `apt purge`. A purge takes the node out of its swarm, and removes whatever Skep made on this host; volumes and images
+//! stay.
 
 use std::fs;
 use std::io::ErrorKind;

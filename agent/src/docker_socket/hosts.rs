@@ -1,5 +1,6 @@
-//! Where dockerd listens, by its command line and `/etc/docker/daemon.json` (`hosts`). Has it take its socket from systemd where it opens
-//! one itself, so that `skep docker-socket take` can move it, and undoes this.
+//! Finds out where dockerd listens, from its command line and from `hosts` in `/etc/docker/daemon.json`. If dockerd opens its socket
+//! itself, this file configures it to get the socket from systemd, so that `skep docker-socket take` can move the socket. It can also
+//! undo that change.
 
 use std::path::Path;
 

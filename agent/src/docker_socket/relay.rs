@@ -1,9 +1,9 @@
-//! `skep relay`: passes connections of `/var/run/docker.sock` on to the agent. Decides how long requests wait while the agent
-//! restarts. If it does not come back, the Docker Engine answers, and requests about the swarm get the error "Skep is not running
-//! on this node".
+//! `skep relay`: passes connections of `/var/run/docker.sock` on to the agent. Decides how long requests wait while the agent restarts.
+//! If the agent does not come back, the Docker Engine answers, and requests about the swarm get the error "Skep is not running on this
+//! node".
 //!
-//! It is a process of its own, and systemd holds its socket: so neither an upgrade of the agent nor one of Docker closes it, and
-//! containers that have mounted it can go on using it.
+//! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker therefore does not close the
+//! socket, and containers that have mounted it can keep using it.
 
 use std::io::{self, stdin};
 use std::os::fd::AsFd;

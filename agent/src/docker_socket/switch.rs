@@ -1,5 +1,6 @@
 //! `skep docker-socket take` and `release`: the steps, their order, and when they are refused (Docker in Swarm mode, no
-//! `docker.socket`, `live-restore` off, a socket that dockerd opens by its own options). Containers go on meanwhile. Both can be repeated after a step failed.
+//! `docker.socket`, `live-restore` off, a socket that dockerd opens by its own options). Containers keep running meanwhile. Both
+//! commands can be repeated after a step failed.
 
 use std::fs;
 use std::io::ErrorKind;

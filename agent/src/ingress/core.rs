@@ -1,7 +1,7 @@
 //! Rules of ingress addresses. In `ingress/core/`: the interface of an address (`home.rs`), how often ARP announces it
 //! (`announce.rs`), whether `dsr` works (`foreign.rs`), and the values of `skep ingress ls` (`shown.rs`).
 //!
-//! They are pure functions: no clock, no socket.
+//! The rules are pure functions: no clock, no socket.
 //!
 //! - [`home`]: which interface of this node an address belongs on;
 //! - [`announce`]: the ARP packets that lead an address here, and when they are sent;

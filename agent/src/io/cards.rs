@@ -1,5 +1,5 @@
-//! The file `cards.json`: which network cards had this node's addresses, because an address may change while the node is off.
-//! Which address replaces one that is gone: `core/card.rs`.
+//! The file `cards.json`: records which network cards had this node's addresses. The record is needed because an address may change
+//! while the node is off. Which address replaces one that is gone: `core/card.rs`.
 
 use std::io;
 use std::path::{Path, PathBuf};

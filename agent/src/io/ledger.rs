@@ -1,8 +1,8 @@
-//! The file `ledger.pb`: the assignments on disk, which a node follows until it hears from a manager. What happens if it is
-//! damaged or of another version. When it is written, and what a full disk means: `storage.rs`.
+//! The file `ledger.pb`: the assignments on disk, which a node follows until it hears from a manager. Decides what happens if the file
+//! is damaged or of another version. When it is written, and what a full disk means: `storage.rs`.
 //!
-//! Secrets, configs and certificates are not in it: nodes have them in memory only. Containers that run keep theirs while the agent is
-//! away; new ones wait for the managers.
+//! The ledger has no secrets, configs or certificates: nodes keep these in memory only. Running containers keep their files while the
+//! agent is away. New containers wait for the managers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Reads from the kernel's routes which networks this node has besides the swarm's, and follows their changes. Which of them are
+//! Reads from the kernel's routes which networks this node has besides the swarm's, and follows their changes. Which networks are
 //! reported to the managers, so that overlay networks avoid their subnets: `core/local_networks.rs`.
 
 use std::io;

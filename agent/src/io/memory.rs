@@ -1,9 +1,9 @@
 //! Gives unused memory of the agent back to the kernel, and decides how often. Also forbids core dumps, which would contain keys
 //! and secrets.
 //!
-//! Reading the kernel's types for the eBPF programs takes 20 MB whenever the network starts, and a large swarm's lists take as much
-//! now and then. The C library would keep most of it: it gives many threads a heap of their own, and raises the limit above which
-//! it gives back the end of a heap with each large area that is freed. [`trim`] does not reach these ends.
+//! Reading the kernel's types for the eBPF programs takes 20 MB whenever the network starts, and a large swarm's lists sometimes take
+//! as much. By default the C library would keep most of that memory. It gives many threads a heap of their own, and each large area
+//! that is freed raises its threshold for returning the end of a heap. [`trim`] does not return the ends of these heaps.
 
 use std::time::Duration;
 

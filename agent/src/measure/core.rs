@@ -1,4 +1,4 @@
-//! Reads the kernel's texts about the host and about control groups. Pure.
+//! Pure functions that parse the kernel's statistics about the host and about control groups.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

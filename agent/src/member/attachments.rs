@@ -1,5 +1,5 @@
-//! Gives back the overlay addresses of plain containers that are gone. How often it looks, and how long an address is reserved
-//! for a container that is not created yet. Getting an address: `daemon/attach.rs`.
+//! Gives back the overlay addresses of plain containers that are gone. Sets how often containers are checked, and how long an address
+//! is reserved for a container that is not created yet. Getting an address: `daemon/attach.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Starts plain containers (`docker run --restart=always`) that Docker could not restart while this node's network was not up: after
-//! a boot, while the manager was locked, or while the agent was away. How often it looks. Which containers: `core/autostart.rs`.
+//! Starts plain containers (`docker run --restart=always`) that Docker could not restart while this node's network was not up: after a
+//! boot, while the manager was locked, or while the agent was away. Sets how often containers are checked. Which containers:
+//! `core/autostart.rs`.
 //!
 //! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go, RestartSwarmContainers).
 

@@ -2,7 +2,7 @@
 //! (`--autolock`). The errors of these steps (`role error` in `skep status`), and how soon they are tried again. When a
 //! certificate is due: `core/role.rs`.
 //!
-//! Tasks and the network go on meanwhile.
+//! Tasks and the network keep running during these steps.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Gathers what the metrics say, from the parts of the agent that know it.
+//! Collects the values of the metrics from the other parts of the agent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

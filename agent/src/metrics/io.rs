@@ -1,4 +1,4 @@
-//! Reads from the kernel what the agent itself uses, and what the host says of itself in the words of node-exporter.
+//! Reads from the kernel the agent's own resource usage, and the host's values for the metrics of node-exporter.
 
 use std::fs::{read_dir, read_to_string};
 

@@ -1,4 +1,5 @@
-//! Answers Prometheus: how many clients at a time, how long one may stay without a question, and what strangers get.
+//! The HTTP server for Prometheus. Sets how many clients may connect, how long a connection may be idle, and what clients without
+//! permission get.
 
 use std::convert::Infallible;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Docker's container events as a queue: which ones count, and how many may wait. What follows from them: `reconciler.rs`.
+//! Docker's container events as a queue: which ones count, and how many may wait. How they are handled: `reconciler.rs`.
 
 use bollard::errors::Error as BollardError;
 use futures_util::StreamExt;

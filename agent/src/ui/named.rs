@@ -1,5 +1,5 @@
-//! Certificates of the gateway that the live page uses, too: browsers know most of them, so they do not warn. Also the name that a link
-//! has then, which must lead to a manager.
+//! Lets the live page use the gateway's certificates. Browsers trust most of these, so they show no warning. Also chooses the host name
+//! for links, which must lead to a manager.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

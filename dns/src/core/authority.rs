@@ -1,5 +1,5 @@
-//! Answers clients outside of the swarm from its zones: which records a name has, for how long they may be kept, and what is said of a
-//! name or type that is not there (RFC 2308). Nothing outside of the zones is answered.
+//! Answers clients outside of the swarm from its zones: which records a name has, for how long they may be kept, and the answer for a
+//! name or type that does not exist (RFC 2308). Nothing outside of the zones is answered.
 
 use std::net::IpAddr;
 

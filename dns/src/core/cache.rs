@@ -1,8 +1,8 @@
 //! Keeps answers of other name servers, also the answer that a name does not exist. Decides for how long at
 //! most, and how many records an answer may have. Replies from the node's own table: `replies.rs`.
 //!
-//! It exists to absorb repetition (one name asked by many containers in the same second), not to be a
-//! resolver's cache: entries live for seconds.
+//! The cache only absorbs repeated questions, such as one name that many containers ask for in the same second. Entries live for
+//! seconds.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! How many questions a client outside of the swarm may ask, and what becomes of those above. For IPv6, a client is a /64.
+//! How many questions a client outside of the swarm may ask, and what happens to questions above that limit. For IPv6, a client is a
+//! /64.
 //!
 //! The sender of a datagram may be forged. Datagrams therefore have a quota of their own, and cannot use up a client's quota for TCP.
 

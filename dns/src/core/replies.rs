@@ -1,5 +1,5 @@
-//! Keeps replies that were made from the node's own table, until the table changes, and decides how many. Answers of other
-//! name servers: `cache.rs`.
+//! Keeps replies that were made from the node's own table, until the table changes, and limits their number. Answers of other name
+//! servers: `cache.rs`.
 //!
 //! Tasks ask for the same few names again and again. The same question of the same client gets the same reply.
 

@@ -1,5 +1,5 @@
-//! Reads from the text of resolv.conf which name servers questions are forwarded to, and how many of them
-//! count. How they are asked: `io/upstream.rs`.
+//! Reads from the text of resolv.conf which name servers questions are forwarded to, and how many of these servers are used. How they
+//! are asked: `io/upstream.rs`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -1,4 +1,5 @@
-//! Reads queries from a connection and writes replies to it, each behind its length (RFC 7766). How long a client may take for both.
+//! Reads queries from a connection and writes replies to it, each with its length in front (RFC 7766). Sets the client's time limits
+//! for sending and reading.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858). How many connections there may
-//! be, and the errors for ports that others have. What is answered: `core/authority.rs`; how often: `core/quota.rs`.
+//! be, and the errors for ports that are in use. What is answered: `core/authority.rs`; how often: `core/quota.rs`.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};

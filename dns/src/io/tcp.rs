@@ -1,5 +1,5 @@
-//! Takes DNS queries of containers over TCP: how many connections there may be, in total and from one client. When an idle one is closed:
-//! `frames.rs`.
+//! Takes DNS queries of containers over TCP: how many connections there may be, in total and from one client. When an idle connection
+//! is closed: `frames.rs`.
 //!
 //! A connection may carry several queries, answered in order (RFC 7766).
 

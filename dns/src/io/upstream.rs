@@ -1,8 +1,8 @@
 //! Forwards questions to other name servers: how long it waits for each, how often it asks them, and how many questions may be
 //! under way, in total and from one container. How long answers are kept: `core/cache.rs`.
 //!
-//! Each question has a socket of its own, connected, so the kernel drops answers from elsewhere; a random port, a random id and
-//! a random mix of cases in the name make an answer hard to guess (RFC 5452; draft-vixie-dnsext-dns0x20).
+//! Each question has its own connected socket, so the kernel drops answers from other senders. A random port, a random id and a random
+//! mix of cases in the name make an answer hard to guess (RFC 5452; draft-vixie-dnsext-dns0x20).
 //!
 //! If a container has servers of its own, its questions go there. Those answers are not cached, because other containers may get
 //! other answers.

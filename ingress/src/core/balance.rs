@@ -1,5 +1,5 @@
-//! Which task gets a request: of two random ones that with fewer open requests, or the one that the client's cookie names (sticky
-//! sessions).
+//! Chooses the task for a request. Of two random tasks, the one with fewer open requests wins. With sticky sessions, the client's
+//! cookie names the task.
 
 use http::HeaderMap;
 use http::header::COOKIE;

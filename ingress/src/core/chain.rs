@@ -1,4 +1,4 @@
-//! The middlewares of a router, one after the other.
+//! Runs the middlewares of a router in order.
 
 use std::sync::Arc;
 use std::time::Duration;

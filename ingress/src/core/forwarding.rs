@@ -1,7 +1,7 @@
-//! The headers by which a task learns who asked: `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host`, `X-Real-Ip` and so
-//! on. What a client sends under these names is removed, unless it is a proxy that is trusted (setting
-//! `skep.gateway.trusted-ips`). Also: which headers end at the gateway because `Connection` names them (hop-by-hop, RFC 9110,
-//! 7.6.1), and how the cookies of HTTP/2 become one header.
+//! The headers by which a task learns who asked: `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host`, `X-Real-Ip` and so on.
+//! These headers are removed from a request unless it comes from a trusted proxy (setting `skep.gateway.trusted-ips`). Also: which
+//! headers end at the gateway because `Connection` names them (hop-by-hop, RFC 9110, 7.6.1), and how the cookies of HTTP/2 become one
+//! header.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,5 @@
-//! Refuses requests that two programs could read in two ways (request smuggling): `Content-Length` beside `Transfer-Encoding`,
-//! more than one length, unknown codings, targets that are no path, a missing or double `Host`. They get 400.
+//! Refuses requests that two programs could read in two ways (request smuggling): `Content-Length` beside `Transfer-Encoding`, more
+//! than one length, unknown codings, targets that are no path, a missing or double `Host`. Such requests get 400.
 
 use std::borrow::Cow;
 

@@ -1,8 +1,7 @@
-//! What happens to requests on their way to a service: passwords, redirects, changed headers and paths, limits. Each kind has its
-//! settings and its effect in a file of its own or of its family; [`KINDS`] has them all. The meaning is that of Traefik's
-//! `pkg/middlewares`.
+//! What happens to requests on their way to a service: passwords, redirects, changed headers and paths, limits. Each kind, or family of
+//! kinds, has its own file; [`KINDS`] lists them all. They behave as in Traefik's `pkg/middlewares`.
 //!
-//! Whatever is wrong with a middleware closes the routes that name it. So no route opens without its authentication.
+//! An invalid middleware closes the routes that name it, so no route is served without its authentication.
 
 mod allow_list;
 mod basic_auth;

@@ -1,11 +1,11 @@
-//! The path of a request in the one spelling that counts, so that nobody gets around a rule with `/%61dmin`, `//admin`,
-//! `/x/../admin`, `/x/..%2fadmin` or `/ADMIN`.
+//! Normalizes the path of a request, so that nobody gets around a rule with `/%61dmin`, `//admin`, `/x/../admin`, `/x/..%2fadmin` or
+//! `/ADMIN`.
 //!
 //! Traefik decodes what need not be encoded, then resolves `..`, `.` and `//`, and rules and tasks both see the result
-//! (`pkg/server/server_entrypoint_tcp.go`: `normalizePath`, `sanitizePath`). So does [`clean`]. Traefik goes no further: a path with
-//! an encoded slash, or in upper case, passes by the router of `/admin`, and a server that reads it as `/admin` answers without the
-//! password. Here, [`clean`] refuses `..` behind an encoded slash, and a router that guards its service also takes every path
-//! that some server may read as one of its own ([`Reading::loose`]).
+//! (`pkg/server/server_entrypoint_tcp.go`: `normalizePath`, `sanitizePath`). [`clean`] does the same. Traefik goes no further: a path
+//! with an encoded slash, or in upper case, bypasses the router of `/admin`, and a server that reads it as `/admin` answers without the
+//! password. Here, [`clean`] refuses `..` behind an encoded slash, and a router that guards its service also takes every path that some
+//! server may read as one of its own ([`Reading::loose`]).
 
 use std::borrow::Cow;
 use std::cell::OnceCell;

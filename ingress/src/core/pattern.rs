@@ -1,5 +1,5 @@
-//! Regular expressions as they stand in Traefik's labels, in Go's syntax (RE2), made to work with the crate `regex`, whose syntax
-//! differs in braces, brackets inside of classes, and in what `\w`, `\d` and `\s` mean.
+//! Translates the regular expressions in Traefik's labels from Go's syntax (RE2) to that of the crate `regex`. The two differ in
+//! braces, in brackets inside classes, and in the meaning of `\w`, `\d` and `\s`.
 
 use std::iter::Peekable;
 use std::str::Chars;

@@ -1,4 +1,5 @@
-//! Who gives way when the gateway is full: whatever has waited longest, unless its client has no more than its share.
+//! Decides who gives way when the gateway is full: the connections and requests that have waited longest. Clients within their share
+//! are spared.
 
 use std::collections::HashMap;
 use std::time::Duration;

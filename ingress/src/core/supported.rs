@@ -1,5 +1,5 @@
-//! Which labels there are, and which of them the gateway supports. The list (`supported/list.rs`) is what the reader of labels
-//! recognizes them by, and what the table in `docs/gateway.md` is made of, so neither can be out of date.
+//! Which labels there are, and which of them the gateway supports. Both the label parser and the table in `docs/gateway.md` use the
+//! list in `supported/list.rs`, so they always agree.
 
 mod list;
 

@@ -1,5 +1,6 @@
-//! Finds the router that a request goes to. `table/build.rs` makes the table of what the services ask for: `table/merge.rs` says who
-//! gets a name that several define, `table/link.rs` whether a router serves or is closed. `table/index.rs` keeps look-ups fast.
+//! Finds the router that a request goes to. `table/build.rs` builds the table from the services' labels. `table/merge.rs` resolves
+//! names that several services define, and `table/link.rs` decides whether a router serves or is closed. `table/index.rs` keeps
+//! look-ups fast.
 
 mod build;
 mod index;

@@ -2,8 +2,8 @@
 //! `/api/v1/query?query=up{job="node"}`. Traefik accepts them, and also queries that are not UTF-8.
 //! For HTTP/2, see [`frames`].
 //!
-//! This happens before a request is parsed, and gives only bytes that the client could have sent itself. So there is still one
-//! parser that decides where a request ends, and rules see the same target as the task.
+//! The encoding happens before a request is parsed, and produces only bytes that the client could have sent itself. A single parser
+//! therefore still decides where a request ends, and rules see the same target as the task.
 
 pub mod frames;
 mod huffman;

@@ -1,8 +1,8 @@
 //! A client's connection, as pingora reads and writes it, with the time limits that pingora lacks: for the whole head of a
 //! request (slow-header attacks, slowloris), for a client that does not take its answer, and for the time between requests.
 //!
-//! It also keeps requests apart: pingora is shown the bytes of one request at a time, and what a client sends ahead waits. And
-//! an idle connection has no buffers, only this struct.
+//! The connection also keeps requests apart: pingora sees the bytes of one request at a time, and pipelined bytes wait. An idle
+//! connection has no buffers.
 
 use std::os::fd::AsRawFd;
 use std::pin::Pin;

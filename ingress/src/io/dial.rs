@@ -1,9 +1,9 @@
-//! Connections to tasks. They are kept for further requests, and a task may close one at the moment when a request is sent on it.
-//! Then the gateway must know whether the task can have seen the request: if not, it may be sent again, whatever it asks for.
+//! Connections to tasks. They are reused, and a task may close a connection just as a request is sent on it. The gateway must then know
+//! whether the task can have seen the request. If not, the request may be sent again, whatever its method.
 //!
-//! TCP tells it. The segment that closes a connection (FIN) acknowledges all that had arrived before it. If it acknowledges nothing
-//! of the request, the task had closed the connection before the request came. A reset (RST) proves nothing: the task may have read
-//! the request, and have been killed then.
+//! TCP has the answer. The segment that closes a connection (FIN) acknowledges all that had arrived before it. If it acknowledges
+//! nothing of the request, the task had closed the connection before the request came. A reset (RST) proves nothing: the task may have
+//! read the request, and have been killed then.
 
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

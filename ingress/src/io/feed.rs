@@ -1,9 +1,9 @@
 //! The connection to the node's agent, which tells the gateway its routes, tasks and certificates, and hears what the gateway has
 //! counted.
 //!
-//! The agent sends, whenever something changes, four bytes with a length (big-endian) and then a [`Feed`] as JSON. The gateway
-//! answers each with a [`Word`] once it works by it, and sends others with its counters in between. Without the agent, it goes on
-//! with what it has.
+//! The agent sends, whenever something changes, four bytes with a length (big-endian) and then a [`Feed`] as JSON. The gateway answers
+//! with a [`Word`] once it has applied the feed, and sends further words with its counters in between. While the agent is away, the
+//! gateway keeps its last feed.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,7 +1,7 @@
 //! The queue for checking passwords. A bcrypt hash takes up to half a second, so only one is checked for each core at a time.
 //!
-//! Clients take turns: each has one check in the queue, and its others wait behind that one. Clients that sent a wrong password
-//! lately share half of the cores. So a newcomer waits for about one check, however many addresses are guessing.
+//! Clients take turns: each client has one check in the queue, and its other checks wait behind that one. Clients that recently sent a
+//! wrong password share half of the cores. A newcomer therefore waits for about one check, however many addresses are guessing.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

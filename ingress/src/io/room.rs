@@ -1,5 +1,6 @@
-//! Plans the memory of all connections and requests together. Each has a [`Place`], and says what it needs at the moment
-//! ([`Load`]). Nobody is refused or kept waiting: when the sum is too large, others lose their places ([`share::evict`]).
+//! Plans the memory of all connections and requests together. Each of them has a [`Place`], and declares the memory that it needs at
+//! the moment ([`Load`]). Newcomers are never refused or delayed. When the total is too large, some places are evicted
+//! ([`share::evict`]).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -1,5 +1,5 @@
-//! TLS with clients: which certificate a name gets (SNI), the self-signed one that answers until there is another, and the
-//! proof that an ACME server asks for during a handshake (tls-alpn-01, RFC 8737).
+//! TLS with clients: which certificate a name gets (SNI), the self-signed certificate for names that have none yet, and the proof that
+//! an ACME server asks for during a handshake (tls-alpn-01, RFC 8737).
 
 use std::collections::HashMap;
 use std::sync::Arc;

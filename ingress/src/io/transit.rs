@@ -1,8 +1,8 @@
 //! Finds out when a body is stuck in the gateway, because the client or the task takes nothing, and plans memory for it then.
 //!
-//! pingora goes on reading until its queues are full, and does not say what is in them. So each part of a body is followed until
-//! it is dropped. A part that is still there after everybody had a turn to send it means that the queues fill up. A quiet
-//! WebSocket or stream of events has no such part, and costs little.
+//! pingora goes on reading until its queues are full, and does not say what is in them. So each part of a body is followed until it is
+//! dropped. If a part is still there after the sender has had its turn, the queues are filling up. A quiet WebSocket or stream of
+//! events has no such part, and costs little.
 
 use std::future::poll_fn;
 use std::pin::Pin;

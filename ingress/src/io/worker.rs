@@ -1,7 +1,8 @@
 //! The process that serves clients: takes the sockets from the supervisor, follows the agent's feed, and runs one thread for each
 //! core, each with its own runtime and its own connections to tasks, so that threads do not wait for each other.
 //!
-//! SIGTERM: it takes no more connections, ends each one after its present request, and ends with the last one.
+//! On SIGTERM, the worker stops accepting connections, closes each connection after its current request, and exits when the last one is
+//! closed.
 
 use std::io::Write;
 use std::os::fd::{AsRawFd, OwnedFd};

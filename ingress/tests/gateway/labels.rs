@@ -1,4 +1,4 @@
-//! The table of labels in `docs/gateway.md` is the one that the program reads by. `INSTA_UPDATE=always` writes it anew.
+//! Tests that the table of labels in `docs/gateway.md` matches the program's list. `INSTA_UPDATE=always` rewrites the table.
 
 use std::fs;
 

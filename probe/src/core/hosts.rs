@@ -1,5 +1,5 @@
-//! Distinguishes dead nodes from silent ones whose host still runs. On such a host, only the agent was killed or is being
-//! replaced, and the tasks go on. Decides for how long a sign of that counts.
+//! Distinguishes dead nodes from silent ones whose host still runs. On such a host, only the agent was killed or is being replaced, and
+//! the tasks go on. Decides how long a sign of a running host stays valid.
 //!
 //! If nobody listens on a port, the host's kernel answers a datagram to it (ICMP port unreachable). A host that shuts down does
 //! so for a moment, too, so only several refusals in a row count for longer.

@@ -3,11 +3,10 @@
 //!
 //! Times are durations since any fixed moment.
 //!
-//! A peer is *heard* when it acknowledges another datagram that this node sent a moment ago. This takes a round trip,
-//! so a link that works in one direction only counts as broken on both sides, and a replayed datagram proves nothing. A
-//! peer that was not heard for longer than its [`Patience`] is *missed*; nodes tell each other whom they miss. Each
-//! peer has observers, which probe it. It is *marked* (not alive) when most of the observers that this node hears miss
-//! it, and this node, if it probes the peer, misses it too.
+//! A peer is *heard* when it acknowledges a further datagram that this node sent a moment ago. This takes a round trip, so a link that
+//! works in one direction only counts as broken on both sides, and a replayed datagram proves nothing. A peer that was not heard for
+//! longer than its [`Patience`] is *missed*; nodes tell each other whom they miss. Each peer has observers, which probe it. It is
+//! *marked* (not alive) when most of the observers that this node hears miss it, and this node, if it probes the peer, misses it too.
 
 pub mod observers;
 pub mod patience;

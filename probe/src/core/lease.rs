@@ -3,19 +3,19 @@
 //!
 //! Nodes agree on the holder without the managers. Time and messages are arguments.
 //!
-//! A holder claims its address again and again. An observer grants it to one node at a time, for [`LEASE`] from the
-//! receipt of a claim. A node holds an address while a majority of the observers is bound by grants to it. It counts
-//! their time from the *sending* of its claims, less [`MARGIN`], so its own view ends before the grants do, whatever is
-//! lost or late. Two majorities share an observer, so two nodes never hold the address at once. Clocks need not show the
-//! same time, only run at the same speed.
+//! A holder claims its address again and again. An observer grants it to one node at a time, for [`LEASE`] from the receipt of a claim.
+//! A node holds an address while a majority of the observers is bound by grants to it. The holder counts the lease from the *sending*
+//! of its claims, minus [`MARGIN`]. It therefore stops holding before the grants expire, even if packets are lost or late. Two
+//! majorities share an observer, so two nodes never hold the address at once. Clocks need not show the same time, only run at the same
+//! speed.
 //!
 //! An observer that restarts has forgotten its grants. For one lease it grants nothing, except to a node that claims an
 //! unexpired grant of it again. An observer that is newly appointed waits for one lease, too, because the old observers'
 //! grants may still be in force. It grants at once only to a node that holds the address.
 //!
-//! **Two observers** have no majority when one is gone. A node that misses the other one holds the address alone if the
-//! outside world says that it is the connected one ([`World::may_hold`]). If both do, the worse-ranked one gives up as
-//! soon as they hear each other.
+//! **Two observers** have no majority when one is gone. A node that misses the other one holds the address alone if the outside world
+//! confirms that this node is still connected ([`World::may_hold`]). If both nodes hold it, the worse-ranked node gives up as soon as
+//! they hear each other.
 //!
 //! A change of observers is safe when majorities of the old and the new set share an observer. It is also safe when the
 //! old holder and the new claimant reach a common node, because every node adopts a newer epoch that it hears of.

@@ -1,7 +1,7 @@
 //! Decides what a node sends to the others, and how often: changes at once and repeatedly, everything else regularly.
 //! Puts all that into packets. Who is dead is decided in `judge.rs`, who holds an ingress address in `lease.rs`.
 //!
-//! This is one node's whole part in the probes, behind one clock and one outbox.
+//! This file combines all of a node's probe logic, with one clock and one outbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

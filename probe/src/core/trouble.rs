@@ -1,5 +1,5 @@
-//! What probe packets tell of the network between two nodes: it lets them through in one direction only, or changes their source
-//! address (NAT), or two hosts send as the same node. How long a node must be silent for that: `judge.rs`.
+//! Detects network faults between two nodes from their probe packets: packets pass in one direction only, NAT changes their source
+//! address, or two hosts send as the same node. How long a node must be silent before this is reported: `judge.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,7 +1,7 @@
 //! Finds out whether the host of a silent node still runs, by sending a byte to its probe port. If only the agent is away, the
 //! host's kernel refuses the byte. What follows from that: `core/hosts.rs`.
 //!
-//! This has its own socket, because a pending refusal makes the next call on the socket fail, whatever its target.
+//! The byte is sent from a separate socket, because a pending refusal makes the next call on the socket fail, whatever its target.
 
 use std::io::{ErrorKind, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};

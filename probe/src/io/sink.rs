@@ -1,5 +1,5 @@
-//! What is reported at once when a node is marked as dead or an ingress address changes its holder. The agent
-//! implements it: `agent/src/ingress/io/sink.rs`.
+//! The callbacks that run at once when a node is marked as dead or an ingress address changes its holder. The agent implements them:
+//! `agent/src/ingress/io/sink.rs`.
 //!
 //! The calls come on the probes' own thread.
 

@@ -1,7 +1,7 @@
 //! `skep-testbox arp`: prints who answers ARP for an address, or announces it.
 //!
-//! It is for a machine whose kernel drops every ARP packet that comes in. Such a kernel asks again and
-//! again (each `retrans_time_ms`), and this program hears every answer and announcement.
+//! The command is for a machine whose kernel drops every ARP packet that comes in. Such a kernel asks again and again (each
+//! `retrans_time_ms`), and this program hears every answer and announcement.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};

@@ -1,6 +1,6 @@
 //! The UDP half of the test server (`serve.rs`). It answers from the address that was asked.
 //!
-//! On a machine with several addresses, a socket that is bound to none would answer from the interface's first one.
+//! On a machine with several addresses, an unbound socket would answer from the interface's first address.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};

@@ -1,6 +1,5 @@
-//! `skep-testbox load`: sends as much traffic to an address as it takes, and prints amount, CPU time and percentiles.
-//! Streams, requests and connections are in `load/talk.rs`, UDP in `load/flood.rs`, DNS queries in `load/questions.rs`, the
-//! server in `load/target.rs`.
+//! `skep-testbox load`: sends as much traffic as the target can handle, and prints amount, CPU time and percentiles. Streams, requests
+//! and connections are in `load/talk.rs`, UDP in `load/flood.rs`, DNS queries in `load/questions.rs`, the server in `load/target.rs`.
 
 mod flood;
 mod questions;

@@ -1,5 +1,5 @@
-//! The leader orders certificates at a real ACME server (`pebble`), which connects to a gateway for proofs. The manager is a real one,
-//! too; its only node is played by `stage.rs`, which does what an agent and its gateway do with what they are told.
+//! The leader orders certificates at a real ACME server (`pebble`), which connects to a gateway for proofs. The manager is real, too.
+//! `stage.rs` simulates its only node, with the agent and the gateway.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, too")]
 

@@ -1,4 +1,4 @@
-//! Debian's `pebble` does not know yet when certificates are to be renewed (ARI, RFC 9773). So the answer here is the one in the RFC.
+//! Tests renewal times (ARI, RFC 9773). Debian's `pebble` does not support ARI yet, so the test uses the answer from the RFC.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;

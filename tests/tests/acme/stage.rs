@@ -1,4 +1,4 @@
-//! A swarm of one manager in this process, with a node that hears what nodes with a gateway hear, and an ACME server.
+//! A swarm of one manager in this process, a simulated node that receives the gateway's assignments, and an ACME server.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

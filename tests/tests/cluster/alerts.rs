@@ -1,5 +1,5 @@
-//! Tests `skep alert`: a server of the user's hears once that something is wrong and once that it has ended, also when another manager
-//! leads meanwhile. A server that refuses is shown and tried again. Nobody can read the address.
+//! Tests `skep alert`: the user's server gets one alert when a fault begins and one when it ends, also if the leader changes in
+//! between. A server that refuses is shown and tried again. Nobody can read the address.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

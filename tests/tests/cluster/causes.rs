@@ -1,8 +1,8 @@
-//! Makes the cause of each alert, and waits until Prometheus fires its rule (`packaging/prometheus/skep.rules.yml`) and `skep alert` tells
-//! the webhook. Before the first cause, all of them are silent; at the end, all have ended. What is made: `causes/made.rs`.
+//! Provokes each alert, and waits until Prometheus fires its rule (`packaging/prometheus/skep.rules.yml`) and `skep alert` tells the
+//! webhook. Before the first cause, no alert fires; at the end, all alerts have ended. The faults: `causes/made.rs`.
 //!
-//! The rules run as they are shipped, but their minutes are seconds (`causes/watch.rs`). By the true clock, they must keep quiet while
-//! nothing is wrong: `causes/quiet.yml` has a deploy, a reboot and the like as `promtool` wants them.
+//! The rules run as they are shipped, but their minutes are seconds (`causes/watch.rs`). With the real durations, the rules must stay
+//! silent while nothing is wrong. `causes/quiet.yml` has `promtool` test that with a deploy, a reboot and similar events.
 
 mod made;
 mod watch;

@@ -1,5 +1,5 @@
-//! Tests faults of the network between hosts: a closed port, a smaller MTU on the way, a subnet that is used twice. Each is named on
-//! the hosts concerned and goes when it is mended; new tasks avoid a node that most others do not reach.
+//! Tests faults of the network between hosts: a closed port, a smaller MTU on the way, a subnet that is used twice. Each fault is
+//! reported on the hosts concerned until it is repaired. New tasks avoid a node that most other nodes cannot reach.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

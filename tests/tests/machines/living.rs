@@ -1,5 +1,5 @@
-//! Tests what a swarm of real machines lives through: it is made by three lines, and its tasks and clients notice nothing of
-//! restarts of Docker and Skep, upgrades and downgrades. Machines come back after a reboot and a power cut.
+//! Tests the life of a swarm of real machines. Three commands create it. Its tasks and clients do not notice restarts of Docker and
+//! Skep, upgrades and downgrades. Machines come back after a reboot and a power cut.
 
 use std::time::{Duration, Instant};
 

@@ -4,8 +4,8 @@
 //! The requests follow the API's own schema (`schema.json`: the swarm paths of version 1.41). Some are made in `maker.rs` and
 //! name objects that exist; schemathesis makes the others.
 //!
-//! Every run makes the same requests, so that a new failure comes from a change of the code. `SKEP_FUZZ_SEED` makes others,
-//! `SKEP_FUZZ_SECONDS` makes more of those that are made here.
+//! Every run makes the same requests, so that a new failure comes from a change of the code. `SKEP_FUZZ_SEED` selects other requests,
+//! and `SKEP_FUZZ_SECONDS` lets `maker.rs` make more.
 
 mod maker;
 

@@ -1,5 +1,5 @@
-//! Replaces what cannot be the same on two clusters with a word for its kind: ids, times, addresses of
-//! overlay networks, chosen ports, tokens, certificates, version indexes.
+//! Replaces values that always differ between two clusters with placeholders: ids, times, addresses of overlay networks, chosen ports,
+//! tokens, certificates, version indexes.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Tests what Swarm mode does, on three managers with the stock docker CLI. Each topic has its own file; the order of the tests
 //! is here.
 //!
-//! The tests share the swarm and run in order; each leaves it as it found it. They print how long things took, and fail
+//! The tests share the swarm and run in order; each test leaves the swarm as it found it. They print how long things took, and fail
 //! only for what must never happen. What breaks a swarm is in `tests/tests/cluster/`.
 
 mod clients;

@@ -1,5 +1,5 @@
-//! Tests that the gateway joins the networks of services with routes while it runs, encrypted ones too, and keeps nobody from removing
-//! them.
+//! Tests that the gateway joins the networks of services with routes while it runs, encrypted ones too, and does not prevent the
+//! removal of these networks.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

@@ -1,8 +1,8 @@
 //! `skep tunnel`: runs a WireGuard device in user space, in a process of its own, where the kernel has none. Contains the size of
 //! its socket buffers, the user that it runs as, and its errors. Its keys and peers are set through `control.rs`.
 //!
-//! Its standard input is a TUN device. It answers only on its socket. It goes on when the process that started it has ended, and
-//! ends with its TUN device.
+//! The process gets a TUN device as its standard input, and answers only on its socket. It outlives its parent, and ends with its TUN
+//! device.
 
 use std::io;
 use std::net::IpAddr;

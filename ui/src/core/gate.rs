@@ -1,5 +1,5 @@
-//! Decides which of the page's requests reach the API. Whatever is not listed here does not: join tokens (`/swarm`), unlock keys, secrets,
-//! `exec` and files of containers are not.
+//! Decides which of the page's requests reach the API. Only the requests listed here pass. Join tokens (`/swarm`), unlock keys,
+//! secrets, `exec` and files of containers are not listed.
 
 use serde_json::{Value, json};
 

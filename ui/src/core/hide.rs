@@ -1,5 +1,5 @@
-//! Leaves out what may hold a secret and no page has to show: commands and their arguments, health checks, and the values of environment
-//! variables, labels and drivers' options. Of a container's specification, only the members that are listed here are shown.
+//! Removes values that may contain a secret and that no page needs: commands and their arguments, health checks, and the values of
+//! environment variables, labels and drivers' options. Of a container's specification, only the members that are listed here are shown.
 
 use serde_json::Value;
 

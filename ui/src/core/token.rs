@@ -1,5 +1,5 @@
-//! Tokens: what stands behind the `#` of a link that `skep ui` prints, and in each request of whoever opened it. A token says until when it is
-//! valid and whether it allows changes. It is signed, and kept nowhere.
+//! Access tokens. A token follows the `#` in a link that `skep ui` prints, and the browser sends it with each request. A token says
+//! until when it is valid and whether it allows changes. It is signed, and not stored anywhere.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,6 +1,6 @@
-//! What the page may change of a service: the number of its tasks, the tag or digest of its image, and that they are replaced. The page
-//! sends the whole specification, as it read it; only these parts are taken from it. So a link that allows changes gives nobody the hosts
-//! or the service's secrets: that would need a mount, or an image of one's own.
+//! What the page may change in a service: the number of tasks and the tag or digest of the image. It may also force an update. The page
+//! sends the whole specification, but only these parts are used. A link that allows changes therefore gives no access to the hosts or
+//! to the service's secrets: that would need a mount or another image.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Asks the API of this node. An answer may be a stream: it ends when the browser goes, or when its session does.
+//! Asks the API of this node. An answer may be a stream: it ends when the browser disconnects or its session ends.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Answers one request: a page, or what the API says.
+//! Answers one request, with a page or with the API's answer.
 
 use std::time::Duration;
 

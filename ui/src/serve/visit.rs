@@ -1,5 +1,5 @@
-//! Decides how long a connection to the live page may stay, and how many there may be. A connection without a valid token goes after
-//! seconds. A connection with one has a place that strangers cannot take.
+//! Decides how long a connection to the live page may stay, and how many there may be. A connection without a valid token is closed
+//! after seconds. A connection with a valid token has a place that strangers cannot take.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Keeps processors from falling asleep. On a virtual machine, it takes longer to wake one up than a packet needs from container
+//! Keeps processors from falling asleep. On a virtual machine, it takes longer to wake a processor than a packet needs from container
 //! to container, and this time varies a lot.
 
 use std::path::Path;

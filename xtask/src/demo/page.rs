@@ -1,5 +1,5 @@
-//! The live page of a demo that was left running. Its nodes have networks of their own, so a process passes a browser's connections on,
-//! from a port of this machine. It ends with the node.
+//! The live page of a demo that was left running. The demo's nodes have their own network namespaces, so a process forwards a browser's
+//! connections from a port of this machine. That process ends with the node.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, copy};

@@ -1,8 +1,8 @@
 //! `cargo xtask demo --trace`: shows what the eBPF programs decide about each packet of a demo that was left running. What is logged:
 //! `ebpf/programs/src/bin/datapath/trace.rs`.
 //!
-//! The agents know nothing of it. The programs that log are put where those of `skep flows` go, and share the maps in which the node's
-//! programs note what they know of a packet.
+//! The agents are not involved. The tracing programs are attached in the place of those for `skep flows`, and read the maps in which
+//! the node's programs note what they know about a packet.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Collects the licence texts of all third-party parts of the program, for the package. Which parts there are, the program itself
-//! says (`skep licences`).
+//! Collects the licence texts of all third-party parts of the program, for the package. The program itself lists these parts
+//! (`skep licences`).
 
 use std::collections::BTreeMap;
 use std::fs;

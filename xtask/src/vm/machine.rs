@@ -1,5 +1,5 @@
-//! Starts qemu for `cargo xtask vm`, with this machine's files, runs the tests in it and shows what they print. Also how much
-//! memory and how many CPUs it has.
+//! Starts qemu for `cargo xtask vm`, with this machine's files, runs the tests in it and shows what they print. Also how much memory
+//! and how many CPUs the guest has.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

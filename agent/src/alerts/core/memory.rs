@@ -1,5 +1,5 @@
-//! Since when something is wrong, and what was sent about it. Decides when a fault is worth an alert: once when it has lasted for some
-//! time, once more if it gets worse, and once when it has ended.
+//! Remembers when each fault began, and which alerts were sent about it. Decides when a fault is worth an alert: once when it has
+//! lasted for some time, once more if it gets worse, and once when it has ended.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! What is sent: JSON whose field `text` is for people, as Slack and Mattermost want it, and `alerts` for programs.
+//! The JSON of an alert. Its field `text` is for people, in the form that Slack and Mattermost expect. Its field `alerts` is for
+//! programs.
 
 use jiff::Timestamp;
 use serde::Serialize;

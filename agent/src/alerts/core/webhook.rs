@@ -1,5 +1,5 @@
-//! Where alerts go. It is a secret of the swarm, because an address such as Slack's is all that it takes to write there. What was sent
-//! is a label of that secret, so that another leader goes on with it.
+//! The address that alerts are sent to. It is stored as a secret, because anybody who knows such an address, for example Slack's, can
+//! post there. A label of that secret records the alerts that were sent, so a new leader knows them.
 
 use std::fmt;
 use std::sync::Arc;

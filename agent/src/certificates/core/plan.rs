@@ -1,7 +1,7 @@
 //! Decides what is to be done for certificates: which are ordered, renewed or removed, and which orders are given up or split. The
 //! limits for new orders: `core/turns.rs`.
 //!
-//! No name is in two orders at a time, and none is ordered that a certificate of the user's own covers.
+//! No name is in two orders at a time, and a name is not ordered if one of the user's own certificates covers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! How far the order of a certificate is: where it stands at the ACME server, how often it failed and why, and when it is tried
-//! again. It is stored as a label of the order's secret, so that another leader goes on with it.
+//! The progress of a certificate's order: its state at the ACME server, how often it failed and why, and when it is tried again. The
+//! progress is stored as a label of the order's secret, so another leader can continue the order.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,8 @@
-//! Whether the swarm has certificates ordered, and where: the settings `skep.gateway.acme`, `skep.gateway.email` and
-//! `skep.gateway.acme-ca`. Also the reasons why none is ordered, such as "port 443 is not published".
+//! Whether the swarm orders certificates, and where: the settings `skep.gateway.acme`, `skep.gateway.email` and `skep.gateway.acme-ca`.
+//! Also the reasons why none is ordered, such as "port 443 is not published".
 //!
-//! Nobody's names are told to Let's Encrypt before the swarm asked for it: they are published with each certificate.
+//! Host names are sent to Let's Encrypt only after the user has asked for certificates, because each certificate makes its names
+//! public.
 
 use bytes::Bytes;
 use skep_control::core::state::ClusterState;

@@ -1,5 +1,5 @@
-//! The values of `skep gateway certificate ls`: each certificate, order and name without either, with what is wrong. Names of
-//! columns: `cli/gateway/certificate.rs`.
+//! The values of `skep gateway certificate ls`: a row for each certificate, each order, and each name that has neither, with any
+//! problem. Names of columns: `cli/gateway/certificate.rs`.
 
 use std::collections::BTreeSet;
 

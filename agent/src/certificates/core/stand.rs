@@ -1,7 +1,7 @@
-//! The next request to the ACME server for one order, by what the server says of it and by whether all gateways have the answers to
-//! its challenges.
+//! Chooses the next request to the ACME server for one order. The choice depends on the order's state at the server, and on whether all
+//! gateways have the answers to its challenges.
 //!
-//! Nothing else is remembered, so another leader goes on in the same way.
+//! No other state is needed, so a new leader makes the same choice.
 
 use std::collections::BTreeMap;
 

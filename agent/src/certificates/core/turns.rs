@@ -1,5 +1,5 @@
 //! How many orders may be sent to the ACME server now, and whose turn it is. All stacks share the swarm's account and its limits, so
-//! each stack has a share. A stack whose names fail has a smaller one.
+//! each stack has a share. A stack whose names fail has a smaller share.
 
 use std::collections::{BTreeMap, BTreeSet};
 

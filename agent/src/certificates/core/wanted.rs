@@ -1,5 +1,5 @@
-//! The names that services want certificates for, in sets: one certificate is ordered for each set. A router's `tls.domains` are a
-//! set; without them, each name in its rule is one.
+//! The names that services want certificates for, in sets: one certificate is ordered for each set. A router's `tls.domains` are a set;
+//! without them, each name in its rule is a set of its own.
 //!
 //! A name belongs to the stack that has a route for it. No other stack can put the name into a set with names that fail.
 

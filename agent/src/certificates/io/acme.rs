@@ -1,5 +1,5 @@
-//! Orders certificates at an ACME server such as Let's Encrypt (RFC 8555): accounts, orders, challenges (http-01 and tls-alpn-01),
-//! and when to renew (RFC 9773). Errors have the server's own words.
+//! Orders certificates at an ACME server such as Let's Encrypt (RFC 8555): accounts, orders, challenges (http-01 and tls-alpn-01), and
+//! when to renew (RFC 9773). Errors quote the server's message.
 //!
 //! Each call is one step of an order. Which is next: `core/stand.rs`.
 

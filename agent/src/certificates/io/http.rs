@@ -1,4 +1,4 @@
-//! HTTPS requests to an ACME server, as the library for its protocol wants them. Keeps what the server says about the next try.
+//! The HTTPS client that the ACME library uses. Remembers when the server wants the next try.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Stores what belongs to certificates as secrets and configs of the swarm, with the labels of `core/stock.rs`.
+//! Stores certificates, orders and related data as secrets and configs of the swarm, with the labels of `core/stock.rs`.
 
 use std::sync::Arc;
 

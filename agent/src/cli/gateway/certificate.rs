@@ -1,5 +1,6 @@
-//! `skep gateway certificate`: `set` and `rm` for certificates of the user's own, `import` for those of Traefik (`acme.json`), and `ls`.
-//! They are secrets of the swarm with labels, which `certificates/core/stock.rs` lists. When one is ordered: `certificates/core/plan.rs`.
+//! `skep gateway certificate`: `set` and `rm` for certificates of the user's own, `import` for those of Traefik (`acme.json`), and
+//! `ls`. They are secrets of the swarm with labels, which `certificates/core/stock.rs` lists. When a certificate is ordered:
+//! `certificates/core/plan.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

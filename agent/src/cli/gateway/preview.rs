@@ -1,4 +1,4 @@
-//! What `skep gateway on` checks before it changes anything, and what it says about the routes that its settings lead to.
+//! What `skep gateway on` checks before it changes anything, and what it prints about the routes that the new settings would give.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The program in the containers of `skep test network`: serves its node's name, asks the containers of all other nodes for theirs, and
-//! prints what came of it. How long it looks for them, and how often it tries.
+//! The program in the containers of `skep test network`. It serves its node's name, asks the containers on all other nodes for their
+//! names, and prints the results. Sets how long it searches for these containers, and how often it tries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -247,7 +247,7 @@ fn a_certificate_that_ends_is_named() {
         orders: vec![order],
         ..Stock::default()
     };
-    // The wildcard stands for the others, too, once it is there.
+    // Once the wildcard certificate exists, it covers the other names, too.
     let only = |range: std::ops::Range<usize>| Stock {
         certificates: stock.certificates[range].to_vec(),
         ..stock.clone()

@@ -46,7 +46,7 @@ fn with_history(mut desired: Desired, ids: &[&str]) -> Desired {
     desired
 }
 
-/// An Engine that does what it is told; only invariants the planner relies on.
+/// A model Engine that carries out every action. It has only the invariants that the planner relies on.
 #[derive(Default)]
 struct Engine {
     observed: Observed,
@@ -56,7 +56,7 @@ struct Engine {
     stopped: Vec<(String, Millis)>,
     /// How long the clients of a withdrawn task take to leave.
     connected: Millis,
-    /// Of each task, as it is now.
+    /// The current networks of each task.
     networks: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -220,7 +220,7 @@ fn the_gateway_joins_networks_while_it_runs() {
     assert!(connected.contains("app") && engine.made == 1, "{connected:?}");
     engine.settle(&on(&gateway, &["ingress"]));
     assert_eq!(engine.observed.connected["a"].len(), 1);
-    // Nobody else's networks change, so nobody else's container is looked at.
+    // Only the gateway's networks change while it runs, so other containers are not checked.
     let other = on(&task("b", TaskState::Running), &["app"]);
     engine.settle(&other);
     assert!(!engine.observed.connected.contains_key("b"));
@@ -273,7 +273,7 @@ proptest! {
 }
 
 proptest! {
-    /// The signal comes when the tables are without the task and its last client has left, or the service's patience is over.
+    /// The signal comes when the tables are without the task and its last client has left, or the service's drain time is over.
     #[test]
     fn a_stop_waits_for_the_clients(connected in 0u64..9000, patience in 0u64..9000, released in any::<bool>()) {
         let mut engine = Engine { now: 1000, connected, ..Engine::default() };

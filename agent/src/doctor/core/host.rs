@@ -1,6 +1,6 @@
 //! Finds what is wrong with the host itself: kernel, bpf file system, missing commands, firewall rules that the host does not take,
-//! disks that are full or slow, a full table of connections or neighbours, no time service, ports in use, packets that `rp_filter` drops, and a
-//! certificate that ends. The limits are here.
+//! disks that are full or slow, a full table of connections or neighbours, no time service, ports in use, packets that `rp_filter`
+//! drops, and a certificate that expires soon. The thresholds are set here.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Reads the table `filter` from what `iptables-save` prints, for one packet: which rules are about it, and what they do.
+//! Reads the table `filter` from what `iptables-save` prints, for one packet: which rules match the packet, and what they do.
 
 use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
 

@@ -1,4 +1,4 @@
-//! Reads the tables of `nft --json list ruleset` for one packet: which rules are about it, and what they do.
+//! Reads the tables of `nft --json list ruleset` for one packet: which rules match the packet, and what they do.
 
 use std::collections::BTreeMap;
 

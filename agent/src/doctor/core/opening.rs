@@ -1,5 +1,5 @@
-//! The commands that open ports to the other nodes and to nobody else, in the words of whatever keeps the firewall. How many nodes
-//! are named in a command.
+//! Writes the commands that open ports to the other nodes only, in the syntax of the host's firewall tool. Limits how many nodes a
+//! command names.
 
 use std::net::Ipv4Addr;
 

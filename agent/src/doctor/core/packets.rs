@@ -1,5 +1,5 @@
-//! Decides whether the rules of a firewall let a packet pass. In doubt they do, so that nobody is sent to look for a fault that is
-//! not there: a match that is not understood may or may not fit, and the better outcome of the two counts.
+//! Decides whether the rules of a firewall let a packet pass. In case of doubt the packet passes, so that users do not search for a
+//! fault that does not exist. For a match that is not understood, both outcomes are tried, and the better one counts.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! What `skep doctor` prints: one paragraph for each finding, the worst first, then the outcome. Also which faults are named before
-//! others because those follow from them.
+//! What `skep doctor` prints: one paragraph for each finding, the worst first, then the outcome. Faults that cause other faults are
+//! listed first.
 
 use crate::core::finding::{Finding, Severity};
 

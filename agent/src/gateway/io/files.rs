@@ -1,4 +1,5 @@
-//! What the gateway's container mounts: a folder with this agent's program, and one with the socket where it is told what to do.
+//! What the gateway's container mounts: a folder with this agent's program, and a folder with the socket through which the gateway gets
+//! its routes.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;

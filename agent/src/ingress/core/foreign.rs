@@ -1,8 +1,8 @@
-//! Whether published ports can use mode `dsr`: whether the network lets packets with another node's source address through. How
-//! often this is tested, and how long packets must be missing until the answer is no. Sending, and the text for users:
+//! Whether published ports can use mode `dsr`: whether the network lets packets with another node's source address through. How often
+//! this is tested, and how long packets must be missing until `dsr` counts as not working. Sending, and the text for users:
 //! `ingress/io/foreign.rs`.
 //!
-//! Nodes send each other such datagrams, and each judges what it receives. If a node's probes arrive but these
+//! Nodes send each other datagrams with a foreign source address, and each judges what it receives. If a node's probes arrive but these
 //! datagrams do not, something on the way drops them. IP (RFC 791), UDP (RFC 768).
 
 use std::collections::{BTreeMap, BTreeSet};

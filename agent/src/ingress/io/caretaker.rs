@@ -1,5 +1,6 @@
-//! Makes sure that this node's interfaces have the ingress addresses that it holds: how often they are renewed, and the log lines
-//! when one comes or goes. Also how many take-overs may wait for the `--ingress-hook`. How long the hook may run: `hook.rs`.
+//! Makes sure that this node's interfaces have the ingress addresses that it holds. Sets how often the addresses are renewed, and logs
+//! when an address is added or removed. Also how many take-overs may wait for the `--ingress-hook`. How long the hook may run:
+//! `hook.rs`.
 //!
 //! This task does the slow part of holding an address. It also removes marks that an earlier agent left in the kernel.
 

@@ -1,7 +1,7 @@
 //! Runs the command of `--ingress-hook` when this node takes an ingress address over: how long it may run before it is killed,
 //! and the errors when it fails. Its arguments, and when it runs: `caretaker.rs`.
 //!
-//! It is for networks that do not follow gratuitous ARP.
+//! The hook is for networks that do not follow gratuitous ARP.
 
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};

@@ -1,7 +1,7 @@
 //! Checks whether the router behind an interface answers, and decides how often to ask it. In a swarm of two nodes, a node that
 //! no longer hears the other one learns from this which of them is cut off. How long the router may be silent: `sink.rs`.
 //!
-//! It asks the router all the time while such an address exists. If it began only when the other node is missed, the
+//! The router is asked continuously while an address depends on this check. If the check began only when the other node is missed, the
 //! take-over would be late.
 
 use std::collections::BTreeMap;

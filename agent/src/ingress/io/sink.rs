@@ -2,8 +2,8 @@
 //! this node may hold an address: its interface needs a carrier. In a swarm of two nodes, the router must answer, too; how long
 //! it may be silent is decided here.
 //!
-//! Called on the probes' thread, so nothing here waits: the map updates are single syscalls, the raw socket drops what it cannot
-//! send, and faults go to the caretaker's log through a queue that drops what does not fit.
+//! This code runs on the probes' thread, so nothing here waits: the map updates are single syscalls, the raw socket drops what it
+//! cannot send, and faults go to the caretaker's log through a queue that drops what does not fit.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
 //! The images of the containers of `skep test` and of the gateway (`skep-own:...`): they are empty and need no registry. The agent's
-//! own program and the host's libraries are mounted into them. Made when a task needs one, and removed after the last one.
+//! own program and the host's libraries are mounted into them. An image is made when a task needs it, and removed after its last task.
 
 use std::path::Path;
 

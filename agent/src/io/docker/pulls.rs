@@ -1,5 +1,5 @@
-//! Image pulls of tasks: one at a time for each image. How long a pull waits for a silent registry (less if the node has the
-//! image already), and how long that registry is then not asked again.
+//! Image pulls of tasks: one at a time for each image. How long a pull waits for a silent registry (less if the node has the image
+//! already), and how long that registry is skipped afterwards.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

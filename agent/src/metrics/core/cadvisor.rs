@@ -1,5 +1,5 @@
 //! `/metrics/cadvisor`: the names and labels of cAdvisor, for boards and alerts that people already have. There is a series for each
-//! container. On the leader, also the names of swarm-scheduler-exporter. Those of node-exporter: `exporter.rs`.
+//! container. On the leader, also the names of swarm-scheduler-exporter. The names of node-exporter: `exporter.rs`.
 
 use std::collections::BTreeMap;
 

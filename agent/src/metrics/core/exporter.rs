@@ -1,5 +1,5 @@
-//! The names of node-exporter that copied Swarm boards query, as a part of `/metrics/cadvisor`: boards join them with `node_meta`, which
-//! must come from the same address.
+//! The metrics of node-exporter that existing Swarm dashboards query. They are part of `/metrics/cadvisor`, because dashboards join
+//! them with `node_meta`, which must come from the same address.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! `/metrics`: what a node says of itself. A new metric also belongs in `metrics/golden/node.txt`, which
-//! `UPDATE_GOLDEN=1 cargo test` writes.
+//! `/metrics`: the metrics of one node. A new metric also belongs in `metrics/golden/node.txt`, which `UPDATE_GOLDEN=1 cargo test`
+//! writes.
 
 use skep_control::model::Measure;
 use skep_ebpf_loader::FlowUsage;

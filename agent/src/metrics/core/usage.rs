@@ -1,5 +1,5 @@
-//! What the tasks of each service have used on this node: sums that only grow, though tasks come and go. What a task had used when
-//! the agent began to count is left out: Prometheus would take it for the use of one moment.
+//! What the tasks of each service have used on this node: sums that only grow, though tasks come and go. Usage from before the agent
+//! began to count is left out, because Prometheus would show it as a sudden spike.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Properties of the choice.
+//! Tests how a task is chosen for a request.
 
 use http::HeaderValue;
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! Whatever a client writes, a task learns the truth about its origin.
+//! Tests that a client cannot forge the headers that tell a task where a request came from.
 
 use proptest::prelude::*;
 

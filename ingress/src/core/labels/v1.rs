@@ -1,5 +1,5 @@
-//! Labels of Traefik v1, such as `traefik.frontend.rule=Host:shop.example.com` and `traefik.port=80`. They have no effect, but what to
-//! write instead is shown.
+//! Labels of Traefik v1, such as `traefik.frontend.rule=Host:shop.example.com` and `traefik.port=80`. They have no effect, but users
+//! are shown which labels to write instead.
 
 use std::collections::BTreeMap;
 

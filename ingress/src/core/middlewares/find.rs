@@ -1,5 +1,6 @@
 //! Finds the middlewares that a label names. A name means the middleware of the service that has the label, else that of its stack,
-//! else that of any other service or of the gateway. If several come into question, they must do the same, or the name is ambiguous.
+//! else that of any other service or of the gateway. If several middlewares match, they must behave alike; otherwise the name is
+//! ambiguous.
 //!
 //! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` that of a service.
 

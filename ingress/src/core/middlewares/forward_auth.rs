@@ -1,4 +1,4 @@
-//! `forwardauth`: another service, such as Authelia or oauth2-proxy, is asked whether a request may pass. Traefik's
+//! `forwardauth`: another service, such as Authelia or oauth2-proxy, is asked whether a request may pass. As in Traefik's
 //! `pkg/middlewares/auth/forward.go`.
 
 use std::sync::Arc;

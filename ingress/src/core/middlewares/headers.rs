@@ -1,5 +1,5 @@
 //! `headers`: headers that requests and answers get or lose, security headers such as `Strict-Transport-Security`, and CORS
-//! (`headers/cors.rs`). Traefik's `pkg/middlewares/headers`.
+//! (`headers/cors.rs`). As in Traefik's `pkg/middlewares/headers`.
 
 mod cors;
 

@@ -1,4 +1,4 @@
-//! `inflightreq`: so many requests at the same time from each source; more get 429.
+//! `inflightreq`: limits how many requests each source may have open at once. Further requests get 429.
 
 use std::collections::HashMap;
 use std::hash::RandomState;

@@ -1,5 +1,4 @@
-//! `addprefix`, `stripprefix`, `stripprefixregex`, `replacepath`, `replacepathregex`: the service gets another path than the client
-//! asked for.
+//! `addprefix`, `stripprefix`, `stripprefixregex`, `replacepath`, `replacepathregex`: change the path that the service gets.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `ratelimit`: so many requests a second from each source; more get 429. The counting is that of Traefik's
+//! `ratelimit`: limits the requests per second from each source. Further requests get 429. They are counted as in Traefik's
 //! `pkg/middlewares/ratelimiter`, but a request that Traefik would hold back for a moment passes at once.
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! All middlewares that labels define. Those of `Feed::settings` are what `@file` is in Traefik; the others come from the labels
+//! All middlewares that labels define. Middlewares in `Feed::settings` correspond to Traefik's `@file`; the others come from the labels
 //! of services. Which of them a router's label means: `middlewares/find.rs`.
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! What middlewares do, with the cases of Traefik's tests beside each of them (`pkg/middlewares/*/*_test.go`).
+//! Tests the middlewares, also with the cases of Traefik's own tests (`pkg/middlewares/*/*_test.go`).
 
 mod access;
 mod answers;

@@ -1,7 +1,8 @@
 //! Links a router with its middlewares and its service, and decides whether it serves, is closed, or is not there at all.
 //!
-//! What Traefik would drop, as when two services define one name differently, is not there, and other routers get its requests. But a
-//! router that guards its service keeps its place and answers 503: otherwise, a fault in its labels would open what it guards.
+//! A router that Traefik would drop is dropped here too, for example when two services define one name differently. Other routers then
+//! get its requests. But a router that guards its service stays and answers 503; otherwise, a mistake in its labels would expose the
+//! service.
 
 use std::sync::Arc;
 

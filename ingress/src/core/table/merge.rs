@@ -1,5 +1,5 @@
-//! Names of routers and targets that several services define. As in Traefik (`pkg/provider/merge.go`), equal definitions are one, and
-//! different ones are none.
+//! Resolves names of routers and targets that several services define. As in Traefik (`pkg/provider/merge.go`), equal definitions are
+//! merged, and conflicting definitions are all dropped.
 //!
 //! Unlike in Traefik, the name of a target belongs to its stack. Two stacks that both call their target `web` share tasks only for a
 //! router that both of them define.

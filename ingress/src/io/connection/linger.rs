@@ -1,5 +1,5 @@
-//! Closes a connection whose client is still sending. Closed at once, the kernel would answer the rest with a reset, and the
-//! client would lose the answer that it has not read yet: "connection reset" in place of "413 Content Too Large".
+//! Closes a connection whose client is still sending. If the socket were closed at once, the kernel would answer the rest with a reset,
+//! and the client would lose the answer that it has not read yet: "connection reset" in place of "413 Content Too Large".
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a request and its connection tell each other.
+//! State that a connection shares with its requests.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Reading from a client: one request at a time, and its head only for so long and so far.
+//! Reads from a client, one request at a time. Limits the size of a request's head, and the time that it may take.
 
 use std::io;
 use std::mem::MaybeUninit;

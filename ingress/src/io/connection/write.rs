@@ -1,4 +1,4 @@
-//! Writing to a client: small parts together, and only as long as it takes them.
+//! Writes to a client. Combines small writes, and gives up on a client that stops reading.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

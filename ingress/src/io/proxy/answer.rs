@@ -1,4 +1,4 @@
-//! Answers that do not come from the task: of middlewares, for errors, and pages of other services in place of an error
+//! Answers that do not come from the task: replies of middlewares, the gateway's own errors, and error pages of other services
 //! (`errors`).
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! From a request's head to its router and through the middlewares.
+//! Checks the head of a request, finds its router, and runs the router's middlewares.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tasks that refuse, come and go.
+//! Tests the choice of a task when tasks refuse connections, start or end.
 
 use std::net::IpAddr;
 

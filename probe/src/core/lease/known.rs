@@ -1,5 +1,5 @@
-//! What this node knows of an ingress address's holder: who, since when, and why. Decides whom to believe if two nodes
-//! say that they hold it.
+//! What this node knows about the holder of an ingress address: who it is, since when, and why. Decides which node to believe if two
+//! claim to hold the address.
 
 use std::time::Duration;
 

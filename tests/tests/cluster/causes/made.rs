@@ -1,4 +1,4 @@
-//! What goes wrong, and how it is put right.
+//! Creates the fault behind each alert, and repairs it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

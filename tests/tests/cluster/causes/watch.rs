@@ -1,4 +1,5 @@
-//! Hears what Prometheus and the webhook say. Also how the rules get a clock that a test can wait for.
+//! Collects the alerts of Prometheus and of the webhook. Also shortens the durations in the alert rules, so that a test can wait for
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

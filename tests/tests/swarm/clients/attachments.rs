@@ -1,5 +1,5 @@
 //! Tests clients that send their requests about a plain container faster than the docker CLI can. Each request must see what the
-//! one before did to the container's overlay networks.
+//! previous request did to the container's overlay networks.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! Tests `skep stats` and `skep volume`, and `docker exec`, `attach`, `cp`, `logs`, `stop` and the like on tasks of other nodes: they give the same as on the task's own
-//! node. Also what is refused, and the events of it.
+//! Tests `skep stats` and `skep volume`, and `docker exec`, `attach`, `cp`, `logs`, `stop` and the like on tasks of other nodes: the
+//! results are the same as on the task's own node. Also tests what is refused, and the events of these commands.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

@@ -1,5 +1,5 @@
-//! Tests `skep forward`: ports of a node lead to a task, on the same node or another. Many connections at once, one whose client ends
-//! its half first, and what is said if nothing answers.
+//! Tests `skep forward`: ports of a node lead to a task, on the same node or another. Covers many connections at once, a client that
+//! half-closes its connection, and the error when nothing answers.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::Node;

@@ -1,6 +1,6 @@
-//! Configurations of the gateway and its peers that make them do the same: some hosts, each with two tasks of its own, connections to
-//! them that are kept, the same forwarding headers and certificate, two threads or as many as there are CPUs, and no access log.
-//! Also that of the tasks. Pure.
+//! Configurations of the gateway and its peers that give them all the same job: some hosts, each with two tasks of its own, connections
+//! to them that are kept, the same forwarding headers and certificate, two threads or as many as there are CPUs, and no access log.
+//! Also the configuration of the tasks. All are pure functions.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

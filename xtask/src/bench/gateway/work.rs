@@ -1,4 +1,4 @@
-//! The kinds of load for `bench gateway`, and what wrk and h2load say of them.
+//! The kinds of load for `bench gateway`, and the results that wrk and h2load print.
 
 use std::time::Duration;
 

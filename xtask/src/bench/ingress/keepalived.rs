@@ -1,7 +1,7 @@
 //! Configures and starts keepalived on three nodes, for comparison in `bench ingress`, and kills the holders of its addresses.
 //!
-//! Two addresses with adverts of 1 s and 100 ms. Both are mostly on the same node, so that one kill measures both; under load the
-//! quick one moves now and then even though nobody died.
+//! There are two addresses, with adverts of 1 s and 100 ms. Both are mostly on the same node, so that one kill measures both; under
+//! load the address with the short interval moves now and then even though nobody died.
 
 use std::fs;
 use std::net::Ipv4Addr;

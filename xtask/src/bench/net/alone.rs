@@ -1,5 +1,5 @@
-//! Figures of Skep that are compared with nobody else's, with their goals: how soon a VIP without a task refuses a client,
-//! and how much memory a node's eBPF maps take.
+//! Figures that are measured only for Skep, with their goals: how soon a VIP without a task refuses a client, and how much memory a
+//! node's eBPF maps take.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
-//! How much longer the eBPF programs need for each packet while somebody reads `skep flows`. On a machine with other work this says more
-//! than the throughput does. The measurement itself: `ebpf/programs/tests/ebpf/figures.rs`.
+//! How much longer the eBPF programs need for each packet while somebody reads `skep flows`. On a busy machine, this figure is more
+//! reliable than throughput. The measurement itself: `ebpf/programs/tests/ebpf/figures.rs`.
 
 use anyhow::Result;
 use serde::Deserialize;

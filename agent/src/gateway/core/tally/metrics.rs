@@ -1,4 +1,4 @@
-//! The gateway's counters for Prometheus. Names and labels are part of what users rely on.
+//! The gateway's counters for Prometheus. Users rely on the names and labels, so they must not change.
 
 use skep_ingress::feed::{BOUNDS, Counts};
 

@@ -1,4 +1,4 @@
-//! A name in a label means what it means for the service that has the label, whatever other stacks call their things.
+//! Tests that a name in a label is resolved for the service that has the label, even if other stacks use the same name.
 
 use super::*;
 use crate::core::chain::Step;
