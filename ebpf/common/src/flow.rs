@@ -42,6 +42,8 @@ pub const NUMBERED: u8 = 8;
 pub const WARY: u8 = 16;
 /// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.
 pub const DOUBTED: u8 = 32;
+/// `forward` bit: a FIN had an unexpected sequence number. It counts once the task closes, too.
+pub const DOUBTED_FIN: u8 = 64;
 
 /// Flows that are not established, are over, or wait for room are in tables where the oldest gives way. Each kind of flow has its
 /// own, so that a flood of one kind evicts no flow of another.

@@ -3,7 +3,7 @@
 //! Anybody can send a packet in the name of a client from outside, so such a packet counts only if it has a number that a stranger
 //! does not know. A task's packets always count: its node has checked the sender.
 
-use crate::{DOUBTED, FIN, FLOW_ELSEWHERE, FlowValue, NUMBERED, RST, SEEN, WARY};
+use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_ELSEWHERE, FlowValue, NUMBERED, RST, SEEN, WARY};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -49,7 +49,7 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_genuine: bool) ->
         if is_genuine || is_expected(flow, segment.sequence) {
             flow.forward |= end;
         } else {
-            flow.forward |= if resets { WARY | DOUBTED } else { WARY };
+            flow.forward |= WARY | if resets { DOUBTED } else { DOUBTED_FIN };
         }
         return false;
     }
@@ -112,7 +112,13 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     if !is_established(flow) && !segment.has_data && closes(segment) == 0 {
         return;
     }
-    let forward = flow.forward & !(RST | DOUBTED) | SEEN;
+    // An honest FIN can look wrong, for example far ahead at the end of a fast upload, and the client does not repeat it.
+    let both_close = if flow.forward & DOUBTED_FIN != 0 {
+        closes(segment)
+    } else {
+        0
+    };
+    let forward = flow.forward & !(RST | DOUBTED) | SEEN | both_close;
     let reverse = flow.reverse & !RST | SEEN | NUMBERED | closes(segment);
     let is_changed = forward != flow.forward || reverse != flow.reverse;
     if closes(segment) != 0 {

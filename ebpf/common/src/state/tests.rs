@@ -120,6 +120,21 @@ fn a_flow_that_one_side_has_closed_lives_for_minutes() {
 }
 
 #[test]
+fn an_unexpected_fin_counts_when_the_task_closes() {
+    let mut wary = open();
+    client(&mut wary, TCP_RST, 1 << 30);
+    let of_the_version_before = value(SEEN, SEEN);
+    for (mut flow, ahead) in [(open(), 4 * AHEAD), (wary, 100), (of_the_version_before, 0)] {
+        let end = CLIENT.wrapping_add(ahead);
+        client(&mut flow, TCP_FIN | TCP_ACK, end);
+        task(&mut flow, TCP_ACK, end.wrapping_add(1));
+        assert_eq!(lifetime_s(TCP, &flow), DAY, "the FIN may be forged");
+        task(&mut flow, TCP_FIN | TCP_ACK, end.wrapping_add(1));
+        assert!(is_over(&flow), "{ahead}");
+    }
+}
+
+#[test]
 fn a_new_connection_inherits_nothing() {
     let mut flow = open();
     client(&mut flow, TCP_FIN | TCP_ACK, CLIENT);
