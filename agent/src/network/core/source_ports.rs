@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
 
 use crate::network::core::links::ENDPOINT_GROUP;
-use crate::network::core::ports::protocol_name;
+use crate::network::core::ports::{protocol_name, ranges};
 
 /// Source ports that need no privileges begin here.
 const FIRST_PORT: u16 = 1024;
@@ -35,7 +35,9 @@ pub fn chains(tables: &Tables) -> String {
         };
         for (family, ports) in [("ipv4", v4), ("ipv6", v6)] {
             if !ports.is_empty() {
-                let is_taken = format!("meta nfproto {family} {name} sport {{ {} }}", listed(&ports));
+                // Not a named set: nft 1.0.6 crashes when it lists a named set of ports that a newer version has made.
+                let ports = ranges(ports).join(", ");
+                let is_taken = format!("meta nfproto {family} {name} sport {{ {ports} }}");
                 sort += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
                 check += &format!("\t\t{is_taken} goto skep_taken_port\n");
             }
@@ -45,7 +47,8 @@ pub fn chains(tables: &Tables) -> String {
     if sort.is_empty() || uplinks.is_empty() {
         return String::new();
     }
-    let uplinks = listed(&uplinks);
+    let uplinks: Vec<String> = uplinks.iter().map(ToString::to_string).collect();
+    let uplinks = uplinks.join(", ");
     format!(
         "\tset skep_masqueraded {{
 \t\ttype iface_index . nf_proto; flags dynamic; size 4096;
@@ -106,11 +109,6 @@ fn widest_gap(taken: &BTreeSet<u16>) -> Option<(u16, u16)> {
     let gaps = firsts.zip(lasts).filter_map(|(first, last)| Some((first?, last)));
     gaps.filter(|(first, last)| first <= last)
         .max_by_key(|(first, last)| last - first)
-}
-
-fn listed<T: ToString>(numbers: &BTreeSet<T>) -> String {
-    let numbers: Vec<String> = numbers.iter().map(ToString::to_string).collect();
-    numbers.join(", ")
 }
 
 #[cfg(test)]
