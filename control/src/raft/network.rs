@@ -34,6 +34,8 @@ use crate::rpc::wire::{self, AppendOutcome, MAX_MESSAGE};
 
 /// Bytes of a snapshot in one message. The slowest link takes one message in a second.
 const CHUNK: usize = 64 << 10;
+/// Entries of fewer bytes are sent without asking whether the member has them.
+const SMALL_APPEND: u64 = 16 << 10;
 /// How long a member may take for a call that carries nothing: its disk may be busy.
 const SLOWEST_ANSWER: Duration = Duration::from_secs(10);
 /// Bytes that a member must be able to take in a second.
@@ -58,6 +60,9 @@ pub struct Peers {
     /// The term in which this member stands because the leader asked it to; 0 before.
     asked_term: AtomicU64,
     confirmed: Confirmed,
+    /// The bytes of all entries that were sent.
+    #[cfg(test)]
+    pub(crate) sent: AtomicU64,
 }
 
 /// The open channels of one kind, by node id and address.
@@ -104,6 +109,8 @@ impl Peers {
             snapshots: Mutex::default(),
             asked_term: AtomicU64::default(),
             confirmed: Confirmed::default(),
+            #[cfg(test)]
+            sent: AtomicU64::default(),
         }
     }
 
@@ -232,6 +239,8 @@ pub struct Connection {
     peers: Arc<Peers>,
     target: u64,
     member: Member,
+    /// The end of the member's log was found: the member lacks all further entries.
+    has_found_end: bool,
 }
 
 impl Network {
@@ -248,6 +257,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             peers: self.peers.clone(),
             target,
             member: node.clone(),
+            has_found_end: false,
         }
     }
 }
@@ -299,25 +309,26 @@ impl Connection {
         lock(&self.peers.bulk.open).remove(&key(&self.member));
         Err(Status::deadline_exceeded("the member did not answer in time"))
     }
-}
 
-impl RaftNetwork<TypeConfig> for Connection {
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
+    /// Sends the entries that follow `prev`, with the vote and the commit index of `rpc`.
+    async fn append(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+        prev: Option<LogId>,
+        entries: &[LogEntry],
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let entries = &rpc.entries;
         let bytes = entries.iter().map(entry_bytes).sum();
         let term = rpc.vote.leader_id().term;
-        let last = entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let last = entries.last().map(|entry| entry.log_id).or(prev);
         let request = wire::AppendRequest {
             vote: rpc.vote.into(),
-            prev: rpc.prev_log_id.map(Into::into),
+            prev: prev.map(Into::into),
             entries: entries.iter().map(Into::into).collect(),
             commit: rpc.leader_commit.map(Into::into),
             confirmed: self.peers.confirmed.by(self.target, term).map(Into::into),
         };
+        #[cfg(test)]
+        self.peers.sent.fetch_add(bytes, Ordering::Relaxed);
         let deadline = patience(bytes);
         let mut client = self.peers.bulk(&self.member).map_err(|s| rpc_error(&s))?;
         let reply = self
@@ -336,6 +347,33 @@ impl RaftNetwork<TypeConfig> for Connection {
             Some(AppendOutcome::HigherVote(vote)) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
             None => Err(rpc_error(&Status::internal("an append reply without outcome"))),
         }
+    }
+}
+
+impl RaftNetwork<TypeConfig> for Connection {
+    /// A new leader looks for the end of a member's log by sending entries, from the middle of its own log on. It commits
+    /// nothing meanwhile. So empty appends first ask whether the member has large entries, and the entry before them.
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+        if !self.has_found_end && rpc.entries.iter().map(entry_bytes).sum::<u64>() > SMALL_APPEND {
+            // At first no member has the entries of this leader's own term.
+            let ids = || rpc.entries.iter().map(|entry| entry.log_id);
+            let older = ids().rfind(|id| id.leader_id.term < rpc.vote.leader_id().term);
+            let last = older.or(ids().next_back());
+            match self.append(&rpc, last, &[]).await? {
+                AppendEntriesResponse::Success => return Ok(AppendEntriesResponse::PartialSuccess(last)),
+                AppendEntriesResponse::Conflict => {}
+                answer => return Ok(answer),
+            }
+            match self.append(&rpc, rpc.prev_log_id, &[]).await? {
+                AppendEntriesResponse::Success => self.has_found_end = true,
+                answer => return Ok(answer),
+            }
+        }
+        self.append(&rpc, rpc.prev_log_id, &rpc.entries).await
     }
 
     async fn install_snapshot(

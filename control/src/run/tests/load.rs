@@ -1,6 +1,8 @@
 //! Managers that are slow but not dead. Disks that take seconds and large writes cause no change of leader, and no write is
 //! lost when a leader dies.
 
+use std::sync::atomic::Ordering;
+
 use super::*;
 
 /// Longer than any election timeout.
@@ -71,6 +73,18 @@ async fn large_configs_cost_no_leader() {
     assert_eq!(late.running.manager.state().borrow().configs.len(), 3);
     for node in &nodes {
         assert_eq!(node.term(), term);
+        until("all have the configs", || {
+            node.running.manager.state().borrow().configs.len() == 3
+        })
+        .await;
+    }
+    // A new leader does not send the configs again: over a slow link it would commit nothing for long.
+    nodes[0].running.group().hand_over().await;
+    nodes[1].write("after").await.unwrap();
+    for node in [&nodes[1], &nodes[2], &late] {
+        until("all have the write", || node.has("after")).await;
+        let sent = node.running.group().peers().sent.load(Ordering::Relaxed);
+        assert!(sent < 900 << 10, "{sent}");
     }
     stop_all(nodes).await;
     stop_all([late]).await;
