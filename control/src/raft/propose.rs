@@ -316,6 +316,11 @@ impl Propose for Group {
             if let Some(index) = self.index_at(&leader, deadline).await? {
                 return self.wait_applied(index, deadline).await;
             }
+            // A manager that has stopped, for example after a demotion, still names its last leader.
+            if self.raft().metrics().borrow().running_state.is_err() {
+                self.check_able()?;
+                return Err(ControlError::Stopped);
+            }
             if Instant::now() > deadline {
                 return Err(ControlError::NoLeader);
             }

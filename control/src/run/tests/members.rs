@@ -52,7 +52,11 @@ async fn follower_and_leader_may_leave_while_a_quorum_remains() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_may_not_leave_if_that_loses_the_quorum() {
     let [one, two, three] = three().await;
+    three.leader().await;
+    let stopped = three.running.manager.clone();
     three.running.stop().await;
+    let read = stopped.barrier().await;
+    assert!(matches!(read, Err(ControlError::Stopped)), "{read:?}");
     until("it is unreachable", || !one.running.manager.reachable(3)).await;
     let error = client(&two, &[&one]).leave().await.unwrap_err();
     let expected = "can't remove member from the raft: this would result in a loss of quorum";
