@@ -92,7 +92,7 @@ fn installation_leaves_dockers_own_swarm_alone(stage: &Stage) -> Result<()> {
     ensure!(
         said.contains("is in Swarm mode")
             && said.contains("deletes all services")
-            && said.contains("install.md"),
+            && said.contains("move.md"),
         "{said}"
     );
     ensure!(task(machine)? == before, "the installation replaced a task");
