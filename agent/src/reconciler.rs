@@ -265,7 +265,9 @@ impl Reconciler {
             self.made.remove(&task_id);
             self.remove_files(task_id);
         }
-        if self.tidy && self.observed.busy.is_empty() {
+        // Between create and start, Docker does not protect a container's networks from removal.
+        let is_quiet = self.observed.busy.is_empty() && self.observed.inspected.is_empty();
+        if self.tidy && is_quiet {
             self.tidy = false;
             self.tidy_networks();
         }

@@ -182,3 +182,11 @@ async fn a_container_that_cannot_be_inspected_is_created_and_started_once() {
     assert_eq!(node.engine.count("POST /containers/create"), 1);
     assert_eq!(node.engine.count("POST /containers/job/start"), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_task_whose_network_is_gone_fails_and_says_so() {
+    let node = Node::start(&[]);
+    node.assign("lost", Assigned, Some(Fault::NetworkIsGone));
+    let status = node.reaches("lost", Failed, AT_ONCE).await;
+    assert_eq!(status.err, "starting container failed: network n1 not found");
+}

@@ -345,7 +345,10 @@ impl Worker {
                 self.untrack(task_id, &container_id).await;
                 Outcome::Look(container_id)
             }
-            Err(error) if error.status() == Some(404) => Outcome::Look(container_id),
+            // The Engine also answers 404 if one of the container's networks is gone.
+            Err(error) if error.status() == Some(404) && self.is_gone(&container_id).await => {
+                Outcome::Look(container_id)
+            }
             Err(EngineError::Refused { message, .. }) if message.ends_with(ADDRESS_TAKEN) => {
                 Outcome::Again { reason: message }
             }
@@ -355,6 +358,10 @@ impl Worker {
                 err: format!("starting container failed: {text}"),
             }),
         }
+    }
+
+    async fn is_gone(&self, container_id: &str) -> bool {
+        matches!(self.engine.container(container_id).await, Ok(None))
     }
 
     /// Has the gateway's container on the networks that its task has now. One that fails keeps it from no other.

@@ -30,6 +30,8 @@ pub enum Fault {
     StartHangs,
     /// Inspections fail, as after a power cut that damaged the container's layer.
     InspectFails,
+    /// A network of the container was removed before the start.
+    NetworkIsGone,
 }
 
 /// A container has the id of its task.
@@ -125,6 +127,9 @@ impl Script {
             }
             (["json"], Some(Fault::InspectFails)) => {
                 return Some(reply(500, json!({"message": "readlink: invalid argument"})));
+            }
+            (["start"], Some(Fault::NetworkIsGone)) => {
+                return Some(reply(404, json!({"message": "network n1 not found"})));
             }
             (["json"], _) => {
                 let state = json!({"Status": state, "Pid": 7, "ExitCode": 137});
