@@ -131,8 +131,12 @@ pub fn firewalld_lets_containers_out(stage: &Stage) -> Result<()> {
     passes("after a reload")?;
     machine.sh("systemctl restart firewalld")?;
     passes("after a restart")?;
-    let found = findings(machine)?;
-    ensure!(found.is_empty(), "{found:?}");
+    // Packets also pass while firewalld has no rules yet. Docker and Skep add theirs after that.
+    until("a firewall without findings", PATIENCE, || {
+        let found = findings(machine)?;
+        ensure!(found.is_empty(), "{found:?}");
+        Ok(Some(()))
+    })?;
     machine.docker_ok(&["rm", "--force", "walled"])?;
     machine.docker_ok(&["network", "rm", "walled"])?;
     outside.docker_ok(&["rm", "--force", "outside"])?;
