@@ -40,6 +40,14 @@ const LONGEST_GAP_OF_QDISC_MS: u64 = 2000;
 
 /// From the client to all tasks through node 1, and from a container there to the VIP.
 fn start(cluster: &Cluster, length: Duration) -> Result<Vec<Sessions>> {
+    let inside = swarm::containers(cluster, "web")?
+        .into_iter()
+        .find(|task| task.node == 1)
+        .context("no task on node1")?;
+    // An earlier test may have restarted the agent a moment ago.
+    until("the DNS of node1", PATIENCE, || {
+        swarm::resolve(cluster.node(1), &inside.name, "web").map(Some)
+    })?;
     let address = format!("{}:8080", cluster.node(1).address());
     let pause = Duration::from_millis(5);
     let mut sessions = Vec::new();
@@ -54,10 +62,6 @@ fn start(cluster: &Cluster, length: Duration) -> Result<Vec<Sessions>> {
             .start_sessions(&address, kind, count, length, pause)?;
         sessions.push(started);
     }
-    let inside = swarm::containers(cluster, "web")?
-        .into_iter()
-        .find(|task| task.node == 1)
-        .context("no task on node1")?;
     for (kind, count) in [(SessionKind::Echo, 12), (SessionKind::Idle, 12)] {
         let started = cluster
             .node(1)
