@@ -19,10 +19,10 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const ANSWER: usize = 4096;
 /// Characters of an answer that are shown.
 const SHOWN: usize = 200;
-/// So many characters in a row of a secret are hidden in an answer. A server may repeat a secret shortened, or with escapes in it.
+/// Any piece of a secret with this many characters is hidden in an answer. A server may repeat a secret shortened, or with escapes.
 const PIECE: usize = 8;
 
-/// None of them has the address or the token in it, which are secrets.
+/// These errors contain neither the webhook's address nor its token, because both are secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum PostError {
     #[error(transparent)]

@@ -109,7 +109,7 @@ struct Planner<'s, 'a> {
     certificates: ByName<'a>,
     /// Ids of secrets: certificates for names that are wanted.
     in_use: BTreeSet<&'a str>,
-    /// By each wanted name: the position of its wish.
+    /// For each wanted name, the position of the wish that contains it.
     wishes: BTreeMap<&'a str, usize>,
 }
 

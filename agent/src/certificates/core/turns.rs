@@ -7,7 +7,7 @@ use super::names::Names;
 use super::stock::{IMPORTED, Stock};
 use super::wanted::Wish;
 
-/// So many orders may be sent within so many seconds.
+/// The short-term limit: a number of orders, and the seconds within which they may be sent.
 const BURST: (usize, i64) = (20, 60);
 /// Let's Encrypt allows 300 in three hours.
 const BUDGET: (usize, i64) = (250, 3 * 3600);
@@ -34,12 +34,12 @@ pub struct Waiting<'a, T> {
     pub failures: u32,
     /// Its names have had a certificate.
     pub is_renewal: bool,
-    /// It was chosen before, and has its key.
+    /// The order was chosen earlier, and already has its key.
     pub is_stored: bool,
     pub what: T,
 }
 
-/// What one stack has used of [`BUDGET`].
+/// The part of [`BUDGET`] that one stack has used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Used {
     /// Orders that have brought no certificate so far.
@@ -79,7 +79,7 @@ pub fn recalled(stock: &Stock, wanted: &[Wish]) -> Vec<Try> {
     tries.collect()
 }
 
-/// Those of `waiting` that may be sent now, each with the stack in whose share it counts. The stack that has used least comes first.
+/// The waiting orders that may be sent now, each with the stack that it counts against. The stack that has used least comes first.
 pub fn turns<'a, T>(
     mut waiting: Vec<Waiting<'a, T>>,
     tries: &[Try],

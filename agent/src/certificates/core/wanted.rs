@@ -23,7 +23,7 @@ pub struct Wish {
     pub owners: BTreeSet<String>,
 }
 
-/// What one stack asks for.
+/// The names that one stack wants certificates for.
 #[derive(Debug, Default)]
 struct Asked {
     sets: Vec<Names>,
@@ -98,7 +98,7 @@ fn wishes(stacks: &BTreeMap<String, Asked>) -> Vec<Wish> {
     wishes
 }
 
-/// By name: the stacks that ask for it and have a route for it. If none has a route, all that ask.
+/// The owners of each name: the stacks that ask for it and have a route for it. If no stack has a route, all stacks that ask own it.
 fn owners(stacks: &BTreeMap<String, Asked>) -> BTreeMap<&str, BTreeSet<String>> {
     let routed: BTreeSet<&String> = stacks.values().flat_map(|asked| &asked.routed).collect();
     let mut owners: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
