@@ -30,13 +30,13 @@ const CONTROL: &[Rpc] = &[
     (
         "Node",
         "CreateAttachment",
-        "crate::model::CreateAttachment",
+        "skep_swarm::model::CreateAttachment",
         "ProposeReply",
     ),
     (
         "Node",
         "UpdateAttachment",
-        "crate::model::UpdateAttachment",
+        "skep_swarm::model::UpdateAttachment",
         "ProposeReply",
     ),
 ];

@@ -12,9 +12,9 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use sd_notify::NotifyState;
 use skep_control::clock::Clock;
-use skep_control::core::level;
 use skep_control::daemon::{Membership, NodeDaemon};
 use skep_ebpf_loader::Hook;
+use skep_swarm::core::level;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -317,7 +317,7 @@ fn bind(path: &Path) -> anyhow::Result<UnixListener> {
 
 #[cfg(test)]
 mod tests {
-    use skep_control::core::level;
+    use skep_swarm::core::level;
 
     #[test]
     fn the_package_knows_the_newest_level() {

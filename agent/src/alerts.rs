@@ -12,10 +12,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use skep_control::api::measured_by;
-use skep_control::core::state::{ClusterState, node_name};
 use skep_control::daemon::ApiError;
 use skep_control::manager::{ControlError, Manager};
-use skep_control::model::{Change, NodeState, PayloadKind, UpdatePayload};
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::{Change, NodeState, PayloadKind, UpdatePayload};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

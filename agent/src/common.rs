@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use skep_control::api::Visit;
 use skep_control::clock::Clock;
-use skep_control::core::sockets::Sockets;
 use skep_control::manager::Manager;
-use skep_control::model::Managers;
 use skep_control::rpc::client::NodeClient;
 use skep_ebpf_loader::Hook;
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::model::Managers;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::Instant;
 

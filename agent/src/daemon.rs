@@ -9,13 +9,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use skep_control::ca::UnlockKey;
-use skep_control::core::sockets::Sockets;
 use skep_control::daemon::{
     Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member as Who, Membership, NodeDaemon,
     ReconnectRequest, RestoreRequest,
 };
 use skep_control::manager::Manager;
-use skep_control::model::{Flow, Items};
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::model::{Flow, Items};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, OwnedMutexGuard, broadcast, watch};
 use tokio::time::Instant;

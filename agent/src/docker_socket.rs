@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use skep_control::core::sockets::Sockets;
+use skep_swarm::core::sockets::Sockets;
 
 pub mod hosts;
 pub mod live_restore;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use skep_control::manager::Manager;
-use skep_control::model::Managers;
 use skep_control::rpc::channel::Credentials;
 use skep_control::rpc::client::greet::{GreetError, greet};
+use skep_swarm::model::Managers;
 use tokio::sync::watch;
 
 /// All addresses are `host:port`.

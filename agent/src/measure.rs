@@ -1,11 +1,11 @@
 //! Measures this node and its tasks: CPU, memory, network, disks, and packets dropped. Nothing is measured while nobody asks
-//! (`GET /skep/measure`). What each figure means: `control/src/model/measure.rs`.
+//! (`GET /skep/measure`). What each figure means: `swarm/src/model/measure.rs`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use skep_control::model::{DiskMeasure, Measure, TaskMeasure};
+use skep_swarm::model::{DiskMeasure, Measure, TaskMeasure};
 use tokio::time::{Instant, timeout};
 
 use crate::common::{Common, View};
@@ -80,7 +80,7 @@ fn read(
     folders: &[PathBuf],
     address: &str,
     pids: &BTreeMap<String, i64>,
-) -> (skep_control::model::HostMeasure, BTreeMap<String, TaskMeasure>) {
+) -> (skep_swarm::model::HostMeasure, BTreeMap<String, TaskMeasure>) {
     let mounts = io::mounts();
     let tasks = pids.iter().filter_map(|(task, pid)| {
         let measure = io::process(&mounts, *pid)?;

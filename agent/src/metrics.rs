@@ -7,7 +7,7 @@
 //! | `/metrics/cadvisor` | names that copied boards query: [`core::cadvisor`] |
 //! | `/targets` | where Prometheus finds the first two of all nodes; `/targets/cadvisor`: the third: [`core::readers`] |
 //!
-//! Nothing is counted while metrics are off. The setting: `control/src/core/metrics.rs`. This file sets how soon a port that is in use
+//! Nothing is counted while metrics are off. The setting: `swarm/src/core/metrics.rs`. This file sets how soon a port that is in use
 //! is tried again.
 
 use std::convert::Infallible;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skep_control::ca::Identity;
-use skep_control::model::MetricsItem;
+use skep_swarm::model::MetricsItem;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;

@@ -41,10 +41,10 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use skep_control::ca::Identity;
-use skep_control::core::zones::Answering;
-use skep_control::model::Items;
 use skep_ebpf_loader::{DatapathError, DropReason, FlowTables, FlowUsage, Hook};
 use skep_probe::{Held, Probe, ProbeError};
+use skep_swarm::core::zones::Answering;
+use skep_swarm::model::Items;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::core::sockets::Sockets;
-use skep_control::model::{NodeDescription, TaskState, TaskStatus};
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::model::{NodeDescription, TaskState, TaskStatus};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_control::manager::{ControlError, Manager};
-use skep_control::model::{Managers, NodeDescription};
 use skep_control::rpc::client::{NodeMessage, Reach, SessionConfig, SessionEvent, SessionHandle, session};
+use skep_swarm::model::{Managers, NodeDescription};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -1,5 +1,5 @@
 //! Serves the live page (crate `ui/`) while this node is a manager and the page is on. Also makes the links that `skep ui` prints, and
-//! decides how long they are valid. The settings: `control/src/core/ui.rs`.
+//! decides how long they are valid. The settings: `swarm/src/core/ui.rs`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skep_control::clock::Clock;
-use skep_control::core::duration;
-use skep_control::core::state::ClusterState;
-use skep_control::core::ui::{Settings, settings};
 use skep_control::daemon::ApiError;
 use skep_control::manager::Manager;
+use skep_swarm::core::duration;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::core::ui::{Settings, settings};
 use skep_ui::token::{Grant, Key};
 use skep_ui::{Named, fingerprint, serve};
 use tokio::sync::watch;

@@ -3,7 +3,6 @@
 //! key, and `ca/identity.rs` a node's own files. `ca/web.rs` makes the live page's certificate.
 
 pub mod authority;
-pub mod cipher;
 pub mod identity;
 pub mod invitation;
 pub mod lock;
@@ -15,5 +14,4 @@ pub mod web;
 pub use authority::{Authority, AuthorityError};
 pub use identity::{Identity, IdentityError};
 pub use lock::{InvalidKey, UnlockKey};
-pub use names::{CertNames, Subject};
 pub use token::{InvalidToken, JoinToken};

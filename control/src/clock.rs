@@ -4,10 +4,9 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use skep_swarm::core::clock::{median, settled};
+use skep_swarm::model::{Nanos, Timestamp};
 use tokio::time::Instant;
-
-use crate::core::clock::{median, settled};
-use crate::model::{Nanos, Timestamp};
 
 /// A node's own clock, which may be wrong. Clones are the same clock.
 #[derive(Clone, Debug, Default)]

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::model::{Availability, ClusterSpec, Flow, Items, NetworkItem};
 use tokio::net::TcpStream;
 use tokio::sync::broadcast;
 
 use crate::ca::UnlockKey;
-use crate::core::sockets::Sockets;
 use crate::manager::Manager;
-use crate::model::{Availability, ClusterSpec, Flow, Items, NetworkItem};
 
 /// What this node is in a swarm, seen from its API.
 #[derive(Clone)]

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::id::RaftId;
+use skep_swarm::model::*;
 use tokio::sync::{mpsc, watch};
 
-use crate::core::state::ClusterState;
 use crate::leader::dispatcher::Dispatcher;
-use crate::model::id::RaftId;
-use crate::model::*;
 use crate::rpc::line::Line;
 
 /// Who leads, as this manager sees it.

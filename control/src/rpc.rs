@@ -10,6 +10,7 @@
 pub mod channel;
 pub mod client;
 pub mod contents;
+mod core;
 pub mod gate;
 pub mod inbox;
 pub mod join;

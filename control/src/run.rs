@@ -18,17 +18,18 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use skep_swarm::core::{level, root};
+use skep_swarm::model::Subject;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::*;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::ca::authority::{Authority, KeyRequest, make_request, node_life};
-use crate::ca::{AuthorityError, Identity, IdentityError, Subject, UnlockKey, token};
+use crate::ca::{AuthorityError, Identity, IdentityError, UnlockKey, token};
 use crate::clock::Clock;
-use crate::core::{level, root};
 use crate::manager::{ControlError, Manager, Propose};
-use crate::model::id::object_id;
-use crate::model::*;
 use crate::raft::group::{Group, GroupError, Store};
 use crate::raft::seal::SealError;
 use crate::rpc::gate::Gate;
@@ -57,7 +58,7 @@ pub struct ManagerConfig {
     pub raft_id: u64,
     /// Opens the store where managers are locked.
     pub unlock: Option<UnlockKey>,
-    /// The newest level that this version knows ([`crate::core::level`]).
+    /// The newest level that this version knows ([`skep_swarm::core::level`]).
     pub newest_level: u32,
     /// The managers as this node was last told of them: whom to believe until its own state says more.
     pub told: Roster,
@@ -172,7 +173,7 @@ pub enum RunError {
     #[error("the swarm's unlock key")]
     UnlockKey(#[source] crate::ca::InvalidKey),
     #[error(transparent)]
-    Backup(#[from] crate::core::backup::BackupError),
+    Backup(#[from] skep_swarm::core::backup::BackupError),
     #[error(
         "a manager of this swarm still runs at {address}, and a restore would make a second swarm of the same nodes. If that manager \
          has no leader, run `docker swarm init --force-new-cluster` there: its data is newer. To go back to the backup, run \

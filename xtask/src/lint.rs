@@ -1,13 +1,14 @@
-//! `cargo xtask lint`: the project's own rules (`lint/tidy.rs`), which crate may depend on which (`lint/arrows.rs`), format,
-//! clippy, and licences of dependencies. Needs no network once `setup` has run.
+//! `cargo xtask lint`: the project's own rules (`lint/tidy.rs`), which crate may depend on which (`lint/arrows.rs`), that no files
+//! import each other (`lint/circles.rs`), format, clippy, and licences of dependencies. Needs no network once `setup` has run.
 
 mod arrows;
+mod circles;
 mod tidy;
 
 use anyhow::{Result, bail};
 
 use crate::setup::Purpose;
-use crate::{build_ebpf, setup, step};
+use crate::{build_ebpf, files, setup, step};
 
 /// Runs every check, the later ones also when an earlier one failed, and fails if one did.
 pub fn run() -> Result<()> {
@@ -37,6 +38,9 @@ pub fn run() -> Result<()> {
     let results = [
         step::timed("tidy", tidy::run),
         step::timed("arrows", arrows::run),
+        step::timed("circles", || {
+            circles::run(skep_tests::workspace(), &files::tracked()?)
+        }),
         step::timed("format", || {
             step::loud("cargo fmt", &mut step::cargo(&["fmt", "--all", "--check"]))
         }),

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use skep_control::clock::Clock;
-use skep_control::core::gateway::gateway;
-use skep_control::core::state::ClusterState;
 use skep_control::manager::{ControlError, Manager};
-use skep_control::model::PayloadKind;
 use skep_ingress::core::table::Table;
+use skep_swarm::core::gateway::gateway;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::PayloadKind;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -1,5 +1,5 @@
 //! `skep backup`: writes the swarm to an encrypted file, shows the key, and removes old backups of a folder. What the file contains:
-//! `control/src/core/backup.rs`; restoring it: `restore.rs`.
+//! `swarm/src/core/backup.rs`; restoring it: `restore.rs`.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -13,8 +13,8 @@ use hyper::Method;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use serde_json::json;
-use skep_control::core::backup::{Backup, BackupKey, FIRST_WORDS};
-use skep_control::core::state::node_name;
+use skep_swarm::core::backup::{Backup, BackupKey, FIRST_WORDS};
+use skep_swarm::core::state::node_name;
 
 use super::ask::{post_slowly, tell};
 

@@ -1,5 +1,5 @@
 //! `skep cron`: options of `ls`, `run`, `history`, `on` and `off`, and the tables they print. The schedules are labels of services:
-//! `control/src/core/cron.rs`.
+//! `swarm/src/core/cron.rs`.
 
 use clap::Subcommand;
 use hyper::Method;

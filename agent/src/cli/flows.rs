@@ -1,12 +1,12 @@
 //! `skep flows`: who talks to whom, and which packets are dropped. Options, the table, and the lines of `--follow`. The data of a flow:
-//! `control/src/model/flow.rs`.
+//! `swarm/src/model/flow.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use skep_control::model::{Flow, FlowEnd};
 use skep_ebpf_loader::DropReason;
+use skep_swarm::model::{Flow, FlowEnd};
 use tokio::time::{Instant, timeout_at};
 
 use super::Format;

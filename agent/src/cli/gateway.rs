@@ -9,8 +9,8 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use skep_control::core::gateway::{IMAGE, STRICT};
 use skep_ingress::io::{supervisor, worker};
+use skep_swarm::core::gateway::{IMAGE, STRICT};
 use tokio::time::{Instant, sleep};
 
 use super::ask::request;

@@ -45,7 +45,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     match options.command {
         None => {}
         Some(MetricsCommand::On { listen, allow }) => {
-            let listen = listen.unwrap_or_else(|| skep_control::core::metrics::DEFAULT_PORT.to_string());
+            let listen = listen.unwrap_or_else(|| skep_swarm::core::metrics::DEFAULT_PORT.to_string());
             switch(Some(&listen), allow.as_deref()).await?;
         }
         Some(MetricsCommand::Off) => switch(None, None).await?,

@@ -5,10 +5,10 @@ use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use skep_control::core::backup::{self, Backup, BackupKey};
-use skep_control::core::level;
-use skep_control::core::state::node_name;
 use skep_control::daemon::{AddressOptions, ReconnectRequest, RestoreRequest};
+use skep_swarm::core::backup::{self, Backup, BackupKey};
+use skep_swarm::core::level;
+use skep_swarm::core::state::node_name;
 
 use super::ask::post_slowly;
 use super::backup::summary;

@@ -1,5 +1,5 @@
 //! `skep stats`: CPU, memory and traffic of all nodes' tasks, as `docker stats` shows them for one node. The refresh interval is set
-//! here; the figures: `control/src/model/measure.rs`.
+//! here; the figures: `swarm/src/model/measure.rs`.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::{Value, json};
-use skep_control::model::{Measure, TaskMeasure};
+use skep_swarm::model::{Measure, TaskMeasure};
 
 use super::Format;
 use super::ask::ask;

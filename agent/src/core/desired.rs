@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use skep_control::model::{Assignments, AssignmentsKind, Items, Managers, Moment, Roster, TaskItem};
+use skep_swarm::model::{Assignments, AssignmentsKind, Items, Managers, Moment, Roster, TaskItem};
 
 /// The items that are assigned to this node, at one index. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -100,7 +100,7 @@ impl Desired {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use skep_control::model::NetworkItem;
+    use skep_swarm::model::NetworkItem;
 
     use super::*;
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use skep_control::api::service_status;
-use skep_control::core::cron::{settings, swarm_labels};
-use skep_control::core::gateway::gateway;
-use skep_control::core::level;
-use skep_control::core::state::{ClusterState, is_job, is_wanted, node_name};
-use skep_control::model::{DiskMeasure, Labels, Node, NodeState, Run, RunState, Service, TaskState};
+use skep_swarm::core::cron::{settings, swarm_labels};
+use skep_swarm::core::gateway::gateway;
+use skep_swarm::core::level;
+use skep_swarm::core::state::{ClusterState, is_job, is_wanted, node_name};
+use skep_swarm::model::{DiskMeasure, Labels, Node, NodeState, Run, RunState, Service, TaskState};
 
 use super::finding::Finding;
 use super::overview::{managers, members, silent};

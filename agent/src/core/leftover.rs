@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_control::model::TaskState;
+use skep_swarm::model::TaskState;
 
 use super::desired::Desired;
 use super::plan::{Observed, Phase};
@@ -36,7 +36,7 @@ pub fn leftover(made: &BTreeSet<String>, desired: &Desired, observed: &Observed)
 mod tests {
     use std::sync::Arc;
 
-    use skep_control::model::{Items, TaskItem};
+    use skep_swarm::model::{Items, TaskItem};
 
     use super::*;
     use crate::core::plan::{Container, Health};

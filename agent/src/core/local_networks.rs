@@ -2,8 +2,8 @@
 //! subnets. How they are read from the kernel: `io/local_networks.rs`.
 
 use ipnet::{IpNet, Ipv4Net};
-use skep_control::core::address::{is_exact, overlap, overlap_text};
-use skep_control::model::Items;
+use skep_swarm::core::address::{is_exact, overlap, overlap_text};
+use skep_swarm::model::Items;
 
 use crate::core::finding::Finding;
 

@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use skep_control::model::{
+use skep_dns::{Client, Inside, Table, Zone};
+use skep_swarm::model::{
     Address, EndpointItem, Items, NetworkAttachment, NetworkItem, ServiceItem, TaskItem, TaskState,
 };
-use skep_dns::{Client, Inside, Table, Zone};
 
 /// Docker's resolver in each container that is on a network of its own.
 pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);

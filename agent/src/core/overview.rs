@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 use skep_control::api::service_status;
-use skep_control::core::state::{ClusterState, node_name};
-use skep_control::model::{Node, NodeState};
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::{Node, NodeState};
 
 use super::faults::{is_down, runs_always, troubled};
 use super::finding::Finding;
@@ -125,7 +125,7 @@ fn listed(names: &[&str]) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use skep_control::model::NodeDescription;
+    use skep_swarm::model::NodeDescription;
 
     use super::*;
 

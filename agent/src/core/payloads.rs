@@ -2,10 +2,10 @@
 //! errors when one is not found or its template fails. Writing the files: `io/task_files.rs`.
 
 use bytes::Bytes;
-use skep_control::core::payload::references;
-use skep_control::core::template::spec::{ExpandError, expand_spec};
-use skep_control::core::template::{PayloadFunctions, TemplateError, TemplateValues, expand};
-use skep_control::model::{ContainerSpec, FileTarget, PayloadKind, TaskItem, payload_key};
+use skep_swarm::core::payload::references;
+use skep_swarm::core::template::spec::{ExpandError, expand_spec};
+use skep_swarm::core::template::{PayloadFunctions, TemplateError, TemplateValues, expand};
+use skep_swarm::model::{ContainerSpec, FileTarget, PayloadKind, TaskItem, payload_key};
 
 use super::desired::Desired;
 
@@ -165,7 +165,7 @@ impl PayloadFunctions for Functions<'_> {
 mod tests {
     use std::sync::Arc;
 
-    use skep_control::model::{Items, PayloadItem, PayloadReference};
+    use skep_swarm::model::{Items, PayloadItem, PayloadReference};
 
     use super::*;
 

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_control::core::gateway;
-use skep_control::model::{ContainerStatus, PublishMode, TaskItem, TaskState, TaskStatus, Timestamp};
+use skep_swarm::core::gateway;
+use skep_swarm::model::{ContainerStatus, PublishMode, TaskItem, TaskState, TaskStatus, Timestamp};
 
 use crate::core::desired::Desired;
 

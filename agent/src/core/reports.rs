@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_control::model::{Items, TaskReport, TaskState, TaskStatus};
+use skep_swarm::model::{Items, TaskReport, TaskState, TaskStatus};
 
 /// What the managers were told in one session, by task id.
 #[derive(Debug, Default)]
@@ -43,8 +43,8 @@ fn is_news(status: &TaskStatus, observed_state: i32, sent: Option<&TaskStatus>) 
 
 #[cfg(test)]
 mod tests {
-    use skep_control::model::TaskItem;
-    use skep_control::model::TaskState::{Preparing, Running, Starting};
+    use skep_swarm::model::TaskItem;
+    use skep_swarm::model::TaskState::{Preparing, Running, Starting};
 
     use super::*;
 

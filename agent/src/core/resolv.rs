@@ -7,7 +7,7 @@
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use skep_control::model::DnsConfig;
+use skep_swarm::model::DnsConfig;
 
 /// The search domains of the node's own resolv.conf: what Docker gives a container that asks for none.
 pub fn search_of(resolv_conf: &str) -> Vec<String> {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use skep_control::ca::CertNames;
-use skep_control::model::SwarmItem;
+use skep_swarm::model::CertNames;
+use skep_swarm::model::SwarmItem;
 
 /// The current state of this node's certificate and manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,8 +87,8 @@ pub fn may_replace(old: &CertNames, new: &CertNames, now: i64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skep_control::ca::Subject;
-    use skep_control::model::Moment;
+    use skep_swarm::model::Moment;
+    use skep_swarm::model::Subject;
 
     use super::*;
 

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_control::model::{
+use skep_dns::zones::{Entry, Port, SERVER, Zones};
+use skep_swarm::model::{
     Address, IngressMode, Items, NamedItem, PeerItem, PortConfig, Protocol, PublishMode, PublishedItem, ip_of,
 };
-use skep_dns::zones::{Entry, Port, SERVER, Zones};
 
 /// What the names are made from.
 pub struct Scene<'a> {

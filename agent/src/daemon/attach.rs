@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_control::daemon::{Addresses, ApiError, GrantedAttachment};
-use skep_control::model::id::object_id;
-use skep_control::model::{Address, Change, CreateAttachment, NetworkItem, UpdateAttachment, v4, v6};
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{Address, Change, CreateAttachment, NetworkItem, UpdateAttachment, v4, v6};
 
 use super::errors::{client, control, error};
 use crate::common::View;

@@ -7,9 +7,9 @@ use std::path::Path;
 
 use skep_control::ca::Identity;
 use skep_control::daemon::ApiError;
-use skep_control::model::Role;
 use skep_control::run::whole::{self, Step};
 use skep_control::run::{RunError, WAY_BACK};
+use skep_swarm::model::Role;
 
 use super::errors::error;
 use super::{Daemon, State};

@@ -3,8 +3,8 @@
 
 use skep_control::daemon::ApiError;
 use skep_control::manager::ControlError;
-use skep_control::model::{Code, Refused};
 use skep_control::rpc::client::ClientError;
+use skep_swarm::model::{Code, Refused};
 
 pub fn error(status: u16, message: impl Into<String>) -> ApiError {
     ApiError {

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use skep_control::model::Code;
 use skep_control::rpc::client::ClientError;
+use skep_swarm::model::Code;
 use tokio::time::{Instant, sleep};
 
 use crate::common::View;
@@ -103,7 +103,7 @@ fn advice(node_id: &str, failure: &ClientError) -> String {
 mod tests {
     use std::cell::{Cell, RefCell};
 
-    use skep_control::model::Refused;
+    use skep_swarm::model::Refused;
 
     use super::*;
 

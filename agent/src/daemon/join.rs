@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use skep_control::daemon::{ApiError, InitRequest, JoinRequest};
-use skep_control::model::NodeDescription;
 use skep_control::run::{self, InitParams, JoinError, JoinParams};
+use skep_swarm::model::NodeDescription;
 use tokio::sync::oneshot;
 
 use super::errors::{already_in_a_swarm, error, join_timeout};

@@ -9,12 +9,12 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use skep_control::core::clock;
 use skep_control::daemon::{ApiError, NodeDaemon};
-use skep_control::model::{Flow, TaskState};
 use skep_control::run::kept;
 use skep_ebpf_loader::{DropReason, TableUsage};
 use skep_probe::io::clock::monotonic;
+use skep_swarm::core::clock;
+use skep_swarm::model::{Flow, TaskState};
 use tokio::sync::{broadcast, watch};
 use tokio::time::{sleep, timeout};
 
@@ -302,7 +302,7 @@ fn tasks(view: &View) -> Vec<Value> {
             .map(|s| format!("{s:?}").to_lowercase())
             .unwrap_or_default()
     };
-    let row = |task: &skep_control::model::TaskItem| {
+    let row = |task: &skep_swarm::model::TaskItem| {
         let said = statuses.get(&task.id);
         let state = said.map_or(0, |s| s.state).max(task.observed_state);
         json!({

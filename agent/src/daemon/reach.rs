@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use skep_control::core::clock;
+use skep_swarm::core::clock;
 
 use crate::common::View;
 use crate::core::finding::Finding;

@@ -2,10 +2,10 @@
 //! `control/src/run/restore.rs`; the command: `cli/restore.rs`.
 
 use bytes::Bytes;
-use skep_control::core::backup::{Backup, BackupKey};
-use skep_control::core::restore::Host;
 use skep_control::daemon::{AddressOptions, ApiError, RestoreRequest};
 use skep_control::run::{self, RunError};
+use skep_swarm::core::backup::{Backup, BackupKey};
+use skep_swarm::core::restore::Host;
 
 use super::errors::error;
 use super::join::{addresses, describe, interfaces};

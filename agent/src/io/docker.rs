@@ -15,7 +15,7 @@ use bollard::models::{
 use bollard::query_parameters::*;
 use bollard::{ClientVersion, Docker};
 use futures_util::{Stream, StreamExt};
-use skep_control::model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
+use skep_swarm::model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
 use tokio::sync::watch;
 
 use crate::core::causes::without_passwords;

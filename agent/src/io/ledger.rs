@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use prost::Message;
-use skep_control::model::Items;
+use skep_swarm::model::Items;
 
 use super::checked::{self, Content};
 use crate::core::desired::Desired;
@@ -126,7 +126,7 @@ impl Ledger {
 mod tests {
     use std::fs;
 
-    use skep_control::model::{CertificateItem, PayloadItem, PeerItem};
+    use skep_swarm::model::{CertificateItem, PayloadItem, PeerItem};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use prost::Message;
-use skep_control::model::Seen;
+use skep_swarm::model::Seen;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 

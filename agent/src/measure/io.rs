@@ -5,7 +5,7 @@ use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
-use skep_control::model::{CardMeasure, DiskMeasure, HostMeasure, TaskMeasure};
+use skep_swarm::model::{CardMeasure, DiskMeasure, HostMeasure, TaskMeasure};
 
 use super::core::{self, Mounts, Passed, Worked};
 use crate::io::system;

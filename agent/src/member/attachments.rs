@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use skep_control::model::{AttachmentItem, UpdateAttachment};
 use skep_control::rpc::client::NodeClient;
+use skep_swarm::model::{AttachmentItem, UpdateAttachment};
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use skep_control::model::NodeDescription;
+use skep_swarm::model::NodeDescription;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use skep_control::ca::{Identity, InvalidKey, UnlockKey};
 use skep_control::clock::Clock;
-use skep_control::core::root;
-use skep_control::core::state::ClusterState;
 use skep_control::manager::Manager;
-use skep_control::model::Managers;
 use skep_control::rpc::client::{ClientError, NodeClient};
 use skep_control::run::{self, JoinError, RunError, RunningManager};
+use skep_swarm::core::root;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::Managers;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

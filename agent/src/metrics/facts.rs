@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::core::gateway::gateway;
-use skep_control::core::state::ClusterState;
 use skep_control::manager::Manager;
-use skep_control::model::TaskItem;
 use skep_dns::Outcome;
+use skep_swarm::core::gateway::gateway;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::TaskItem;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 

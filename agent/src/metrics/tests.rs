@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_control::core::state::ClusterState;
 use skep_control::manager::LogFigures;
-use skep_control::model::*;
 use skep_dns::Outcome;
 use skep_ebpf_loader::{FlowUsage, TableUsage};
 use skep_ingress::feed::{Counted, Counts};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::*;
 
 use super::core::cadvisor::{self, Container};
 use super::core::exporter::{self, Host};

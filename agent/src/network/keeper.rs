@@ -13,12 +13,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::core::zones::Answering;
-use skep_control::model::{Items, ip_of};
 use skep_ebpf_loader::{
     Datapath, DatapathConfig, DropReason, FlowTables, Tables, UplinkEntry, Watch, max_flows,
 };
 use skep_probe::{DEFAULT_PORT, Lease, Peer, Watched};
+use skep_swarm::core::zones::Answering;
+use skep_swarm::model::{Items, ip_of};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};

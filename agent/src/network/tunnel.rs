@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use skep_control::model::{Items, TunnelKey};
+use skep_swarm::model::{Items, TunnelKey};
 use skep_tunnel::device::{Device, Seen};
 use skep_tunnel::key::{Bytes, PrivateKey};
 use tokio::sync::{mpsc, oneshot, watch};

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use skep_control::model::{Items, NetworkItem};
+use skep_swarm::model::{Items, NetworkItem};
 
 use super::{Driver, Network, NetworkError};
 use crate::io::docker::networks::{DRIVER, TwinError};

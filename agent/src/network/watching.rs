@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_control::clock::Clock;
-use skep_control::model::Flow;
 use skep_ebpf_loader::Watch;
+use skep_swarm::model::Flow;
 use tokio::sync::{Mutex, broadcast, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
 

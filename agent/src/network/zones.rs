@@ -10,13 +10,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use skep_control::ca::Identity;
-use skep_control::core::zones::Answering;
-use skep_control::model::Items;
 use skep_dns::Outside;
 use skep_dns::outside::{Busy, try_ports};
 use skep_ebpf_loader::UplinkEntry;
 use skep_ingress::core::table::{State, Table};
 use skep_ingress::feed::{Exposed, Feed};
+use skep_swarm::core::zones::Answering;
+use skep_swarm::model::Items;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 

@@ -2,8 +2,8 @@
 
 mod engine;
 
-use skep_control::model::TaskState::{Assigned, Failed, Running, Starting};
-use skep_control::model::{Items, TaskItem};
+use skep_swarm::model::TaskState::{Assigned, Failed, Running, Starting};
+use skep_swarm::model::{Items, TaskItem};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 

@@ -7,10 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::core::sockets::Sockets;
-use skep_control::model::{
-    NetworkAttachment, NodeDescription, Protocol, TaskItem, TaskState, predefined_name,
-};
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::model::{NetworkAttachment, NodeDescription, Protocol, TaskItem, TaskState, predefined_name};
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_control::clock::Clock;
-use skep_control::core::ingress::bare_text;
-use skep_control::core::state::{ClusterState, node_name};
-use skep_control::model::{IngressAddress, Node};
+use skep_swarm::core::ingress::bare_text;
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::{IngressAddress, Node};
 use skep_ui::Named;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
@@ -112,8 +112,8 @@ fn is_manager(node: &Node) -> bool {
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
-    use skep_control::core::gateway::CERTIFICATE;
-    use skep_control::model::Payload;
+    use skep_swarm::core::gateway::CERTIFICATE;
+    use skep_swarm::model::Payload;
 
     use super::*;
 

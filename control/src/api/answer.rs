@@ -14,16 +14,16 @@ use hyper::{Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::Code;
 
 use super::core::filter::Filters;
 use super::core::find::FindError;
 use super::core::json;
 use super::core::query::Query;
 use super::io::engine::EngineError;
-use crate::core::state::ClusterState;
 use crate::daemon::{ApiError, Membership};
 use crate::manager::{ControlError, Manager};
-use crate::model::Code;
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;

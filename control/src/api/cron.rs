@@ -4,16 +4,16 @@
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_swarm::core::cron::schedule::find_zone;
+use skep_swarm::core::cron::{ADOPTS, Settings, TIMEZONE, asked, settings, swarm_labels};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::*;
 
 use super::Api;
 use super::answer::{Answer, bad_request, fail, look_up, manager, ok, read_own_json};
 use super::core::find;
 use super::events::now;
 use super::swarm::set_labels;
-use crate::core::cron::schedule::find_zone;
-use crate::core::cron::{ADOPTS, Settings, TIMEZONE, asked, settings, swarm_labels};
-use crate::core::state::ClusterState;
-use crate::model::*;
 
 const NO_SCHEDULE: &str = "it has no schedule: give it the label skep.cron.schedule";
 

@@ -9,6 +9,9 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::core::zones::{Answering, LABEL, parse, rival, with, without, zones};
+use skep_swarm::model::{Node, NodeState};
 use tokio::time::timeout;
 
 use super::Api;
@@ -16,10 +19,7 @@ use super::answer::{Answer, bad_request, fail, manager, ok, read_own_json};
 use super::io::engine::read;
 use super::swarm::set_labels;
 use super::visits;
-use crate::core::state::{ClusterState, node_name};
-use crate::core::zones::{Answering, LABEL, parse, rival, with, without, zones};
 use crate::daemon::{ApiError, Membership};
-use crate::model::{Node, NodeState};
 
 /// What a node says of its ports of DNS.
 const PAGE: &str = "dns/answering";

@@ -14,6 +14,8 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::Timestamp;
 use tokio::sync::{broadcast, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -25,9 +27,7 @@ use super::core::query::Query;
 use super::core::time::seconds;
 use super::networks::twins;
 use super::pass::{Call, pass_with, stream as pass_stream};
-use crate::core::state::ClusterState;
 use crate::manager::Manager;
-use crate::model::Timestamp;
 
 /// Events kept for `since`; as many as moby keeps.
 const HISTORY: usize = 256;

@@ -1,14 +1,14 @@
 //! `/skep/explain/REFERENCE`: what `skep explain` prints of a task or service. The sentences: `core/explain.rs`.
 
 use serde_json::{Value, json};
+use skep_swarm::core::explain::{self, Explained};
+use skep_swarm::core::state::{ClusterState, is_wanted};
+use skep_swarm::model::Task;
 
 use super::Api;
 use super::answer::{Answer, fail, manager, ok};
 use super::core::find;
 use super::events::now;
-use crate::core::explain::{self, Explained};
-use crate::core::state::{ClusterState, is_wanted};
-use crate::model::Task;
 
 /// A service by name or id; a task by id, by its container's name, or as `web.3`.
 pub async fn show(api: &Api, reference: &str) -> Answer {

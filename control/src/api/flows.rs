@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::Response;
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
+use skep_swarm::model::{Flow, NodeState};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, interval, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,7 +21,6 @@ use super::Api;
 use super::answer::{Answer, BoxError, manager};
 use super::visits;
 use crate::daemon::{ApiError, Membership};
-use crate::model::{Flow, NodeState};
 
 /// Batches of lines that wait for a slow reader. When there is no room for more, it misses some.
 const PENDING: usize = 64;

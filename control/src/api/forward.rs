@@ -7,6 +7,7 @@ use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use hyper::{Response, StatusCode};
 use serde_json::Value;
+use skep_swarm::core::state::{node_name, task_name};
 
 use super::Api;
 use super::answer::{Answer, bad_request, empty_body, fail, manager};
@@ -15,7 +16,6 @@ use super::core::visit::{container_of, forwarded};
 use super::io::engine::read;
 use super::pass::{Call, bridge};
 use super::visits::{self, Caller};
-use crate::core::state::{node_name, task_name};
 use crate::daemon::Membership;
 
 /// Header of the answer: the task and its node, in words.

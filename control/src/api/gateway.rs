@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use skep_swarm::core::gateway::{STRICT_LEVEL, no_network, routes};
+use skep_swarm::core::state::{ClusterState, serves};
+use skep_swarm::model::{ExposedItem, HostItem, Task, v4};
 
 use super::Api;
 use super::answer::{Answer, manager, ok};
-use crate::core::gateway::{STRICT_LEVEL, no_network, routes};
-use crate::core::state::{ClusterState, serves};
-use crate::model::{ExposedItem, HostItem, Task, v4};
 
 pub async fn show(api: &Api) -> Answer {
     let manager = manager(api.daemon.membership())?;

@@ -7,17 +7,17 @@ use hyper::body::Incoming;
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::json;
+use skep_swarm::core::allow;
+use skep_swarm::core::ingress::bare_text;
+use skep_swarm::core::state::node_name;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{Change, CreateIngressAddress, MoveIngressAddress, RemoveIngressAddress};
 
 use super::Api;
 use super::answer::{Answer, bad_request, empty, json as json_answer, look_up, manager, ok, read_own_json};
 use super::core::find;
 use super::core::shape::ingress::{NewAddress, Target, addresses};
 use super::swarm::set_label;
-use crate::core::allow;
-use crate::core::ingress::bare_text;
-use crate::core::state::node_name;
-use crate::model::id::object_id;
-use crate::model::{Change, CreateIngressAddress, MoveIngressAddress, RemoveIngressAddress};
 
 pub fn list(api: &Api) -> Answer {
     let manager = manager(api.daemon.membership())?;

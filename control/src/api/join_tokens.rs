@@ -7,6 +7,9 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::json;
+use skep_swarm::core::duration;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, Timestamp};
 
 use super::Api;
 use super::answer::{Answer, bad_request, empty, json as json_answer, manager, ok, read_own_json};
@@ -14,10 +17,7 @@ use super::core::shape::time;
 use crate::ca::invitation::token_digest;
 use crate::ca::token;
 use crate::clock::Clock;
-use crate::core::duration;
 use crate::daemon::{ApiError, Membership};
-use crate::model::id::object_id;
-use crate::model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, Timestamp};
 
 /// Body of a create.
 #[derive(Deserialize)]

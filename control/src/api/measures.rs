@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hyper::client::conn::http1::SendRequest;
+use skep_swarm::model::{Measure, NodeState};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,7 +18,6 @@ use super::io::engine::read;
 use super::visits::{connect, page_by, page_of};
 use crate::daemon::{ApiError, Membership};
 use crate::manager::Manager;
-use crate::model::{Measure, NodeState};
 
 /// How old an answer may be.
 const FRESH: Duration = Duration::from_secs(1);

@@ -5,11 +5,11 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::json;
+use skep_swarm::core::metrics::{ALLOW, LISTEN, allowed, listen, publisher, settings};
 
 use super::Api;
 use super::answer::{Answer, bad_request, fail, manager, ok, read_own_json};
 use super::swarm::set_labels;
-use crate::core::metrics::{ALLOW, LISTEN, allowed, listen, publisher, settings};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -17,6 +17,12 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use serde_json::{Value, json};
+use skep_swarm::core::assign::network_item;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{
+    Change, Code, CreateNetwork, NetworkItem, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
+};
 
 use super::Api;
 use super::answer::{
@@ -33,14 +39,8 @@ use super::core::twin::Twins;
 use super::core::unbuilt;
 use super::io::engine::read;
 use super::pass::{Call, pass, pass_with, stream};
-use crate::core::assign::network_item;
-use crate::core::state::ClusterState;
 use crate::daemon::{ApiError, Membership, NodeDaemon};
 use crate::manager::Manager;
-use crate::model::id::object_id;
-use crate::model::{
-    Change, Code, CreateNetwork, NetworkItem, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
-};
 
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 /// Docker's answer to the scope `swarm` on a node that is in no swarm.
@@ -120,7 +120,7 @@ fn used_networks(api: &Api) -> Box<dyn Fn(&str) -> bool + Send + Sync> {
 }
 
 fn is_used(state: &ClusterState, id: &str) -> bool {
-    let asked = |service: &crate::model::ServiceSpec| {
+    let asked = |service: &skep_swarm::model::ServiceSpec| {
         let mut all = service.task.networks.iter().chain(&service.networks);
         all.any(|network| network.target == id)
     };

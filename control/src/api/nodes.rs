@@ -8,6 +8,9 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::header::USER_AGENT;
 use hyper::{HeaderMap, StatusCode};
+use skep_swarm::core::address::overlaps;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, UpdateNode, Word};
 
 use super::Api;
 use super::answer::{Answer, bad_request, empty, filters, look_up, manager, ok, read_json, version_index};
@@ -15,10 +18,7 @@ use super::core::find;
 use super::core::query::Query;
 use super::core::shape::Labels;
 use super::core::shape::node::{ManagerStatus, NodeShape, node_shape};
-use crate::core::address::overlaps;
-use crate::core::state::ClusterState;
 use crate::manager::Manager;
-use crate::model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, UpdateNode, Word};
 
 /// How long a promotion waits for the end of a demotion.
 const DEMOTION: Duration = Duration::from_secs(15);

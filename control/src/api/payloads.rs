@@ -4,6 +4,8 @@
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde_json::json;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload, UpdatePayload};
 
 use super::Api;
 use super::answer::{
@@ -15,8 +17,6 @@ use super::core::shape::payload::{PayloadShape, payload_shape};
 use super::core::version::ApiVersion;
 use super::core::{find, unbuilt};
 use super::pass::Call;
-use crate::model::id::object_id;
-use crate::model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload, UpdatePayload};
 
 /// First version with templates.
 const TEMPLATING: ApiVersion = ApiVersion { major: 1, minor: 37 };

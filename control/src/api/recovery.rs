@@ -8,15 +8,15 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
+use skep_swarm::core::backup::{Backup, BackupKey, KEY_SECRET};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{Change, CreatePayload, PayloadKind, PayloadSpec};
 
 use super::Api;
 use super::answer::{Answer, bad_request, fail, full_body, manager, ok, read_own_json};
 use super::events::now;
-use crate::core::backup::{Backup, BackupKey, KEY_SECRET};
-use crate::core::state::ClusterState;
 use crate::daemon::{ApiError, Membership};
-use crate::model::id::object_id;
-use crate::model::{Change, CreatePayload, PayloadKind, PayloadSpec};
 
 /// Larger than any state that managers can send to each other.
 const LARGEST_BACKUP: usize = 2 << 30;

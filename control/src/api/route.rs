@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
+use skep_swarm::model::PayloadKind;
 
 use super::answer::{Answer, bad_request, fail, manager, ok};
 use super::core::query::{Query, decode};
@@ -16,7 +17,6 @@ use super::{
     measures, metrics, networks, nodes, payloads, recovery, services, swarm, system, tasks, ui, upgrade,
     visits, volumes, watch,
 };
-use crate::model::PayloadKind;
 
 /// Splits the target and hands the request to whoever answers it.
 pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {

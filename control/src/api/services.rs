@@ -7,6 +7,10 @@ use std::sync::Arc;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Request, StatusCode};
 use serde_json::json;
+use skep_swarm::core::state::mode_of;
+use skep_swarm::core::{defaults, gateway, validate, zones};
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{self, Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
 
 use super::Api;
 use super::answer::{
@@ -18,12 +22,8 @@ use super::core::query::Query;
 use super::core::shape::service::{ServiceShape, service_status};
 use super::core::version::ApiVersion;
 use super::core::{find, gate, image, names, unbuilt};
-use crate::core::state::mode_of;
-use crate::core::{defaults, gateway, validate, zones};
 use crate::daemon::ApiError;
 use crate::manager::Manager;
-use crate::model::id::object_id;
-use crate::model::{self, Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
 
 /// First version with `?status`.
 const STATUS: ApiVersion = ApiVersion { major: 1, minor: 41 };

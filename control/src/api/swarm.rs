@@ -6,6 +6,13 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_swarm::core::encryption;
+use skep_swarm::core::newest::restored_text;
+use skep_swarm::core::reach;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{
+    Availability, Change, Cluster, ClusterSpec, Code, Restored, RootRotation, Timestamp, UpdateCluster, Word,
+};
 
 use super::Api;
 use super::answer::{
@@ -18,15 +25,8 @@ use super::core::unbuilt;
 use super::events::now;
 use super::nodes::is_manager;
 use crate::ca::{Authority, AuthorityError, UnlockKey};
-use crate::core::encryption;
-use crate::core::newest::restored_text;
-use crate::core::reach;
-use crate::core::state::ClusterState;
 use crate::daemon::{ApiError, InitRequest, JoinRequest, Member, Membership};
 use crate::manager::ControlError;
-use crate::model::{
-    Availability, Change, Cluster, ClusterSpec, Code, Restored, RootRotation, Timestamp, UpdateCluster, Word,
-};
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]

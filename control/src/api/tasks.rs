@@ -5,6 +5,9 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skep_swarm::core::dirty;
+use skep_swarm::core::state::{ClusterState, node_name, task_name};
+use skep_swarm::model::{Task, TaskState, Word};
 
 use super::Api;
 use super::answer::{Answer, bad_request, filters, look_up, manager, ok};
@@ -13,10 +16,7 @@ use super::core::query::Query;
 use super::core::shape::task::{TaskShape, is_task_state, task_shape};
 use super::core::shape::time;
 use super::core::visit::container_of;
-use crate::core::dirty;
-use crate::core::state::{ClusterState, node_name, task_name};
 use crate::daemon::ApiError;
-use crate::model::{Task, TaskState, Word};
 
 const FILTERS: [&str; 8] = [
     "id",

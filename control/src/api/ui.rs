@@ -5,17 +5,17 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::json;
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::core::ui::{CERTIFICATE, CHANGES, LISTEN, SECRET, certificate, listen};
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload};
 
 use super::Api;
 use super::answer::{Answer, bad_request, fail, manager, ok, read_own_json};
 use super::swarm::set_labels;
 use crate::ca::web;
-use crate::core::state::{ClusterState, node_name};
-use crate::core::ui::{CERTIFICATE, CHANGES, LISTEN, SECRET, certificate, listen};
 use crate::daemon::ApiError;
 use crate::manager::Manager;
-use crate::model::id::object_id;
-use crate::model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

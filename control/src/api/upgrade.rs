@@ -2,12 +2,12 @@
 //! swarm's level. Refuses while a node "needs a newer version of Skep". The rules: `core/level.rs`.
 
 use serde_json::json;
+use skep_swarm::core::level;
+use skep_swarm::core::state::node_name;
+use skep_swarm::model::{Change, Code, RaiseLevel};
 
 use super::Api;
 use super::answer::{Answer, manager, ok, rpc_error};
-use crate::core::level;
-use crate::core::state::node_name;
-use crate::model::{Change, Code, RaiseLevel};
 
 /// `GET`: the swarm's level and the newest that each node knows.
 pub async fn show(api: &Api) -> Answer {

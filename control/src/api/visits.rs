@@ -16,6 +16,8 @@ use hyper::header::HOST;
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode, Uri};
 use serde_json::Value;
+use skep_swarm::core::state::{ClusterState, node_name, task_name};
+use skep_swarm::model::Task;
 use tokio::net::unix::UCred;
 
 use super::Api;
@@ -26,10 +28,8 @@ use super::forward::refusal;
 use super::io::engine::{open, speak};
 use super::io::peer;
 use super::pass::{Call, answer_to, pass, request_to};
-use crate::core::state::{ClusterState, node_name, task_name};
 use crate::daemon::{ApiError, Membership};
 use crate::manager::Manager;
-use crate::model::Task;
 use crate::rpc::wire::VisitOrder;
 
 pub use execs::Execs;

@@ -15,6 +15,7 @@ use hyper::Response;
 use hyper::body::Frame;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use serde_json::Value;
+use skep_swarm::model::Measure;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -33,7 +34,6 @@ use super::flows;
 use super::measures;
 use super::visits::own_name;
 use crate::manager::{Leader, Manager};
-use crate::model::Measure;
 
 /// From one change to the next: ten a second.
 const GAP: Duration = Duration::from_millis(100);

@@ -8,10 +8,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData,
 };
+use skep_swarm::model::Subject;
+use skep_swarm::model::{Cluster, ClusterSpec, Moment, Node};
 use time::{Duration, OffsetDateTime};
 
-use super::names::{SERIAL_NUMBER, Subject, key_digest, role_name};
-use crate::model::{Cluster, ClusterSpec, Moment, Node};
+use super::names::{SERIAL_NUMBER, key_digest, role_name, serial_number};
 
 /// swarmkit `DefaultNodeCertExpiration`: 90 days.
 pub const NODE_LIFE: Duration = Duration::days(90);
@@ -66,7 +67,7 @@ impl KeyRequest {
         Ok(KeyRequest(request))
     }
 
-    /// SHA-256 of the public key, as [`super::names::CertNames::key`] has it.
+    /// SHA-256 of the public key, as [`skep_swarm::model::CertNames::key`] has it.
     pub fn key(&self) -> Vec<u8> {
         key_digest(&self.0.public_key.subject_public_key_info())
     }
@@ -117,7 +118,7 @@ impl Authority {
         name.push(DnType::OrganizationName, &subject.cluster_id);
         name.push(
             DnType::CustomDnType(SERIAL_NUMBER.to_vec()),
-            subject.serial_number(now.max(0)),
+            serial_number(subject, now.max(0)),
         );
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -202,10 +203,10 @@ pub fn make_request() -> Result<(String, String), AuthorityError> {
 mod tests {
     use rustls::pki_types::CertificateDer;
     use rustls::pki_types::pem::PemObject;
+    use skep_swarm::model::Role;
 
     use super::*;
     use crate::ca::names::names;
-    use crate::model::Role;
 
     fn subject(raft_id: u64) -> Subject {
         Subject {

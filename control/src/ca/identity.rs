@@ -10,10 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use skep_swarm::model::CertNames;
+use skep_swarm::model::Role;
 
 use super::UnlockKey;
-use super::names::{CertNames, names};
-use crate::model::Role;
+use super::names::names;
 
 /// A node's certificate. Cheap to clone; the key is PEM text and is never logged.
 #[derive(Clone, PartialEq, Eq)]
@@ -230,11 +231,12 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), IdentityE
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use skep_swarm::model::Moment;
+    use skep_swarm::model::Subject;
+
     use super::*;
     use crate::ca::Authority;
     use crate::ca::authority::{KeyRequest, NODE_LIFE, make_request};
-    use crate::ca::names::Subject;
-    use crate::model::Moment;
 
     #[test]
     fn an_identity_survives_the_disk_and_is_private() {

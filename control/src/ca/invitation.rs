@@ -2,9 +2,9 @@
 //! the permanent tokens and those with an expiry or a number of uses. The token's format: `token.rs`.
 
 use ring::digest::{SHA256, digest};
+use skep_swarm::model::*;
 
 use super::token;
-use crate::model::*;
 
 /// A valid token.
 #[derive(Clone, Debug, PartialEq, Eq)]

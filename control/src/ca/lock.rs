@@ -6,9 +6,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use ring::digest::{Context, SHA256};
+use skep_swarm::core::cipher::Cipher;
 use zeroize::Zeroizing;
-
-use super::cipher::Cipher;
 
 const PREFIX: &str = "SWMKEY-1-";
 /// Sets this use of the key apart from any other.

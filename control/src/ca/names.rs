@@ -1,52 +1,18 @@
-//! The fields of a node certificate: node id, swarm id, role, Raft id and time of issue. How long it lasts:
-//! `authority.rs`. What its holder may do: `core/trust.rs`.
+//! Writes and reads the fields of a node certificate ([`CertNames`]). How long a certificate lasts: `authority.rs`.
 //!
 //! CN, OU and O are swarmkit's. The attribute `serialNumber` is ours: generation, Raft index, Raft id and time of issue.
 
 use ring::digest::{SHA256, digest};
+use skep_swarm::model::{CertNames, Moment, Role, Subject};
 use x509_parser::x509::AttributeTypeAndValue;
-
-use crate::model::{Moment, Role};
 
 /// `serialNumber` of a subject (X.520).
 pub(super) const SERIAL_NUMBER: [u64; 4] = [2, 5, 4, 5];
 
-/// Whom a certificate is for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Subject {
-    pub node_id: String,
-    pub cluster_id: String,
-    /// 0 for a worker.
-    pub raft_id: u64,
-    /// A moment at which the swarm's state said all this.
-    pub since: Moment,
-}
-
-/// A node certificate, as far as anybody decides by it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertNames {
-    pub subject: Subject,
-    /// Unix seconds, by the swarm's clock.
-    pub issued: i64,
-    /// Unix seconds.
-    pub not_after: i64,
-    /// SHA-256 of its public key.
-    pub key: Vec<u8>,
-}
-
-impl Subject {
-    pub fn role(&self) -> Role {
-        if self.raft_id == 0 {
-            Role::Worker
-        } else {
-            Role::Manager
-        }
-    }
-
-    pub(super) fn serial_number(&self, issued: i64) -> String {
-        let Moment { generation, index } = self.since;
-        format!("{generation}.{index}.{}.{issued}", self.raft_id)
-    }
+/// The value of the attribute `serialNumber`. `issued`: Unix seconds.
+pub(super) fn serial_number(subject: &Subject, issued: i64) -> String {
+    let Moment { generation, index } = subject.since;
+    format!("{generation}.{index}.{}.{issued}", subject.raft_id)
 }
 
 /// OU of a certificate.
@@ -113,7 +79,7 @@ mod tests {
                 index: 120,
             },
         };
-        let text = subject.serial_number(1_800_000_000);
+        let text = serial_number(&subject, 1_800_000_000);
         assert_eq!(text, "2.120.4.1800000000");
         assert_eq!(
             parse_serial_number(&text),

@@ -4,8 +4,7 @@
 //! The proof is signed with a key that only managers have, so no node can claim a higher index than it was told.
 
 use ring::hmac::{HMAC_SHA256, Key, sign, verify};
-
-use crate::model::Seen;
+use skep_swarm::model::Seen;
 
 /// Sets this use of the key apart from any other.
 const DOMAIN: &[u8] = b"skep seen 1";

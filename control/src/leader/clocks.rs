@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::core::clock::{ahead, news};
+use skep_swarm::model::*;
+
 use super::dispatcher::Dispatcher;
-use crate::core::clock::{ahead, news};
 use crate::manager::Propose;
-use crate::model::*;
 use crate::raft::group::Group;
 
 const LOOK: Duration = Duration::from_secs(2);

@@ -7,6 +7,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use skep_swarm::core::assign::{assign, withdrawn};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::*;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -14,9 +17,6 @@ use tokio_util::sync::CancellationToken;
 use super::progress::{Progress, release};
 use super::reports::News;
 use crate::clock::SwarmClock;
-use crate::core::assign::{assign, withdrawn};
-use crate::core::state::ClusterState;
-use crate::model::*;
 use crate::rpc::client::{Hello, Reach};
 use crate::rpc::wire::{ManagerWord, NodeWord, Redirect, Welcome};
 

@@ -10,11 +10,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use skep_swarm::model::{Node, ReportNode, Role};
 use tokio::time::{Instant, timeout};
 
 use super::Lead;
 use super::members::MemberError;
-use crate::model::{Node, ReportNode, Role};
 use crate::raft::network::patience;
 use crate::raft::types::Member;
 use crate::rpc::channel::within;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::model::*;
 use tokio::time::Instant;
 
 use super::dispatcher::{Dispatcher, Pulse, Said, heartbeat_period};
 use crate::manager::Propose;
-use crate::model::*;
 use crate::raft::group::Group;
 
 /// swarmkit manager/dispatcher: heartbeats that may be missed.

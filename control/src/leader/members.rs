@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::error::{ClientWriteError, RaftError};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::*;
 
 use super::Lead;
-use crate::core::state::ClusterState;
 use crate::manager::Propose;
-use crate::model::*;
 use crate::raft::roll_call::{LAST_MANAGER, LOSS_OF_QUORUM};
 use crate::raft::types::Member;
 

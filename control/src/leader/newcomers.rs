@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::core::newcomers::overdue;
+
 use super::Lead;
-use crate::core::newcomers::overdue;
 
 const LOOK: Duration = Duration::from_secs(10);
 

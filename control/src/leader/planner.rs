@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::core::failures::FailureMemory;
+use skep_swarm::core::plan::{Rest, plan};
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::*;
+
 use super::pace;
 use crate::clock::SwarmClock;
-use crate::core::failures::FailureMemory;
-use crate::core::plan::{Rest, plan};
 use crate::manager::{ControlError, Propose};
-use crate::model::id::object_id;
-use crate::model::*;
 use crate::raft::group::Group;
 
 /// Between two looks at the state: what changes meanwhile is gathered.

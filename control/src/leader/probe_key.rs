@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::core::probe_key::{late, next};
+use skep_swarm::model::*;
 use tokio::time::{Instant, sleep};
 
 use super::dispatcher::Dispatcher;
-use crate::core::probe_key::{late, next};
 use crate::manager::Propose;
-use crate::model::*;
 use crate::raft::group::Group;
 
 /// From one look at what nodes acknowledged to the next, and at least from one step to the next.

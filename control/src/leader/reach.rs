@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::core::{level, reach};
+use skep_swarm::model::*;
+
 use super::dispatcher::Dispatcher;
-use crate::core::{level, reach};
 use crate::manager::Propose;
-use crate::model::*;
 use crate::raft::group::Group;
 
 const LOOK: Duration = Duration::from_secs(1);

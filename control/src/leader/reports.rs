@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_swarm::model::*;
 
 use super::{Lead, pace};
 use crate::manager::{ControlError, Propose};
-use crate::model::*;
 
 /// Between two rounds of proposals: what comes meanwhile is gathered.
 const GATHER: Duration = Duration::from_millis(10);

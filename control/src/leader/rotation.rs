@@ -6,11 +6,12 @@
 
 use std::sync::Arc;
 
+use skep_swarm::core::root;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::*;
+
 use crate::ca::token;
-use crate::core::root;
-use crate::core::state::ClusterState;
 use crate::manager::Propose;
-use crate::model::*;
 use crate::raft::group::Group;
 
 /// The root that every node has a certificate of, if a rotation to it is under way.

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::core::level;
+use skep_swarm::core::level;
+use skep_swarm::model::*;
+
 use crate::manager::Propose;
-use crate::model::*;
 use crate::raft::group::Group;
 
 /// Clocks may be set, so the time is looked at anew.

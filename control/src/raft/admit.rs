@@ -14,6 +14,9 @@ use openraft::error::{Fatal, RaftError};
 use openraft::raft::VoteRequest;
 use openraft::{CommittedLeaderId, EntryPayload};
 use prost::Message;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::core::title::titles;
+use skep_swarm::model::Command;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -25,9 +28,6 @@ use super::machine::Machine;
 use super::past::Past;
 use super::record::BodyLineage;
 use super::types::*;
-use crate::core::state::ClusterState;
-use crate::core::title::titles;
-use crate::model::Command;
 use crate::rpc::wire::AppendRequest;
 
 /// Lost changes that are named; the rest is counted.

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ring::digest::{SHA256, digest as sha};
+use skep_swarm::core::snapshot::encode;
+use skep_swarm::model::Timestamp;
 
 use super::group::Group;
 use super::propose::member_of;
-use crate::core::snapshot::encode;
-use crate::model::Timestamp;
 use crate::rpc::channel::within;
 use crate::rpc::wire::{AuditRequest, StateHash};
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use openraft::error::RaftError;
 use openraft::{Config, ConfigError, SnapshotPolicy};
+use skep_swarm::core::state::ClusterState;
 use tokio::sync::{RwLock, mpsc, watch};
 use tokio::time::Instant;
 
@@ -27,7 +28,6 @@ use super::tickets::Tickets;
 use super::types::*;
 use crate::ca::UnlockKey;
 use crate::clock::{Clock, SwarmClock};
-use crate::core::state::ClusterState;
 use crate::manager::{Leader, LogError as NodeLogError};
 use crate::rpc::channel::within;
 use crate::rpc::inbox::Inbox;
@@ -107,7 +107,7 @@ pub(super) const SNAPSHOT: &str = "raft.snapshot";
 /// How a member's store is opened.
 #[derive(Clone, Debug)]
 pub struct Store {
-    /// The newest level that this manager knows ([`crate::core::level`]).
+    /// The newest level that this manager knows ([`skep_swarm::core::level`]).
     pub newest_level: u32,
     /// The log has to be there already.
     pub must_exist: bool,

@@ -6,11 +6,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use skep_swarm::model::Role;
 use tokio::time::{Instant, timeout};
 
 use super::group::{CORE_LEASE, Group};
 use super::types::*;
-use crate::model::Role;
 use crate::rpc::channel::within;
 use crate::rpc::wire::Nothing;
 

@@ -12,6 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use prost::Message;
+use skep_swarm::core::snapshot::{SnapshotError, decode, encode};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{Command, Timestamp};
 use tokio::sync::watch;
 
 use super::audit::is_due;
@@ -21,9 +24,6 @@ use super::record::*;
 use super::seal::{SealError, Sealer};
 use super::types::*;
 use crate::ca::identity::{IdentityError, write_private};
-use crate::core::snapshot::{SnapshotError, decode, encode};
-use crate::core::state::ClusterState;
-use crate::model::{Command, Timestamp};
 
 const SNAPSHOT: &str = "snapshot";
 

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_swarm::model::Subject;
 use tokio::time::{sleep, timeout};
 
 use super::group::Group;
 use super::types::Member;
-use crate::ca::Subject;
 use crate::rpc::wire::Whereabouts;
 use crate::rpc::wire::service::raft_client::RaftClient;
 

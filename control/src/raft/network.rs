@@ -18,6 +18,7 @@ use openraft::raft::{
     SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, Snapshot};
+use skep_swarm::model::MAX_MESSAGE;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -30,7 +31,7 @@ use crate::rpc::wire::service::control_client::ControlClient;
 use crate::rpc::wire::service::logs_client::LogsClient;
 use crate::rpc::wire::service::raft_client::RaftClient;
 use crate::rpc::wire::service::visits_client::VisitsClient;
-use crate::rpc::wire::{self, AppendOutcome, MAX_MESSAGE};
+use crate::rpc::wire::{self, AppendOutcome};
 
 /// Bytes of a snapshot in one message. The slowest link takes one message in a second.
 const CHUNK: usize = 64 << 10;

@@ -8,6 +8,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
 use prost::Message;
+use skep_swarm::core::{check, level};
+use skep_swarm::model::*;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Code;
@@ -15,9 +17,7 @@ use tonic::Code;
 use super::group::Group;
 use super::recall;
 use super::types::*;
-use crate::core::{check, level};
 use crate::manager::{ControlError, Leader, LogError as NodeLogError, LogFigures, Propose};
-use crate::model::*;
 use crate::rpc::channel::within;
 use crate::rpc::line::Line;
 use crate::rpc::wire::{
@@ -263,7 +263,7 @@ fn never_sent(status: &tonic::Status) -> bool {
 #[async_trait]
 impl Propose for Group {
     /// Tried again until somebody answers: the state knows the command by its ticket and applies it once
-    /// ([`crate::core::answers`]).
+    /// ([`skep_swarm::core::answers`]).
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         self.check_able()?;
         check::change(&change).map_err(ControlError::Refused)?;

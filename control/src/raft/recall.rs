@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_swarm::model::Seen;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::audit::{hash, tell};
 use super::group::Group;
 use super::types::*;
 use crate::ca::proof;
-use crate::model::Seen;
 use crate::rpc::channel::within;
 use crate::rpc::wire::PreVoteRequest;
 

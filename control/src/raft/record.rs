@@ -94,7 +94,7 @@ pub struct SnapshotRecord {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct BodyRecord {
-    /// See [`crate::core::snapshot`].
+    /// See [`skep_swarm::core::snapshot`].
     #[prost(bytes = "vec", tag = "1")]
     pub state: Vec<u8>,
     /// See [`super::lineage`].

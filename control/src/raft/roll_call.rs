@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use skep_swarm::core::validate::refuse;
+use skep_swarm::model::Code;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::group::Group;
 use super::propose::{REQUEST_TIMEOUT, RETRY, member_of};
 use super::rounds::{Round, is_quorum, keeps_quorum};
-use crate::core::validate::refuse;
 use crate::manager::{ControlError, Leader};
-use crate::model::Code;
 use crate::rpc::channel::within;
 use crate::rpc::wire::HealthRequest;
 

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
+use skep_swarm::core::cipher::Cipher;
 use zeroize::Zeroizing;
 
 use crate::ca::UnlockKey;
-use crate::ca::cipher::Cipher;
 use crate::ca::identity::{IdentityError, write_private};
 
 const FORMAT: u32 = 1;

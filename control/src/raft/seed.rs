@@ -9,6 +9,8 @@ use std::sync::Arc;
 use openraft::CommittedLeaderId;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use prost::Message;
+use skep_swarm::core::snapshot::encode;
+use skep_swarm::core::state::ClusterState;
 
 use super::group::{GroupError, KEYS, LOG, SNAPSHOT};
 use super::log::LogStore;
@@ -17,8 +19,6 @@ use super::record::BodyRecord;
 use super::seal::{self, Sealer};
 use super::types::*;
 use crate::ca::{Identity, UnlockKey};
-use crate::core::snapshot::encode;
-use crate::core::state::ClusterState;
 
 const FIRST_TERM: u64 = 1;
 

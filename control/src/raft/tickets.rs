@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+use skep_swarm::model::Ticket;
+
 use super::group::lock;
-use crate::model::Ticket;
 
 pub struct Tickets {
     /// Another one at every start, since the numbers begin anew.

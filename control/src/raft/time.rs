@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_swarm::model::Timestamp;
 
 use super::group::Group;
 use super::types::*;
-use crate::model::Timestamp;
 use crate::rpc::channel::within;
 use crate::rpc::wire::HealthRequest;
 

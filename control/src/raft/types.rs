@@ -6,9 +6,9 @@ use std::io::Cursor;
 use openraft::{Entry, EntryPayload};
 use prost::Message;
 use serde::{Deserialize, Serialize};
+use skep_swarm::model::{Applied, Command};
 
 use super::runtime::Runtime;
-use crate::model::{Applied, Command};
 
 /// An encoded [`Command`]: kept as bytes, so that the log stores and sends what was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,9 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use skep_swarm::core::trust::Denied;
+use skep_swarm::model::CertNames;
+use skep_swarm::model::{Managers, Roster};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -21,10 +24,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use super::gate::{Closable, Gate, Peer};
 use super::moves::Moves;
 use super::tls::{self, TlsError};
-use crate::ca::{CertNames, Identity};
+use crate::ca::Identity;
 use crate::clock::Clock;
-use crate::core::trust::Denied;
-use crate::model::{Managers, Roster};
 
 /// TCP and TLS handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
+use skep_swarm::model::MAX_MESSAGE;
+use skep_swarm::model::*;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
@@ -18,11 +20,8 @@ use super::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described};
 use super::contents::{Contents, Held};
 use super::gate::Gate;
 use super::wire::service::dispatcher_client::DispatcherClient;
-use super::wire::{
-    Beat, LogOrder, MAX_MESSAGE, ManagerToNode, ManagerWord, NodeToManager, NodeWord, Report, VisitOrder,
-};
+use super::wire::{Beat, LogOrder, ManagerToNode, ManagerWord, NodeToManager, NodeWord, Report, VisitOrder};
 use crate::clock::Clock;
-use crate::model::*;
 
 pub use single::{ClientError, NodeClient};
 
@@ -65,7 +64,7 @@ pub struct Hello {
     pub held: Option<Held>,
 }
 
-/// What a node found when it tested the network to its partners ([`crate::core::reach::partners`]).
+/// What a node found when it tested the network to its partners ([`skep_swarm::core::reach::partners`]).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Reach {
     /// Indexes of those with whom overlay networks do not work.

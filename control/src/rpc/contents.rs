@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use skep_swarm::model::{Assignments, AssignmentsKind, PayloadItem, payload_key};
 
 use super::wire::ManagerWord;
-use crate::model::{Assignments, AssignmentsKind, PayloadItem, payload_key};
 
 /// The keys of the contents that a node has when its session begins.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -83,10 +83,11 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use prost::Message;
+    use skep_swarm::model::MAX_MESSAGE;
+    use skep_swarm::model::{Items, PayloadKind};
 
     use super::*;
-    use crate::model::{Items, PayloadKind};
-    use crate::rpc::wire::{MAX_MESSAGE, ManagerToNode};
+    use crate::rpc::wire::ManagerToNode;
 
     static DATA: [u8; 950 << 10] = [7; 950 << 10];
 

@@ -7,11 +7,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
+use skep_swarm::model::CertNames;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
-
-use crate::ca::CertNames;
 
 /// All connections of this node, both directions. While it is shut, none is made and none works.
 pub struct Gate {

@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use skep_swarm::model::id::object_id;
 use tokio::sync::oneshot;
-
-use crate::model::id::object_id;
 
 /// How long a node may answer no order at all. A node that died a moment ago still has a session with the leader.
 const SILENCE: Duration = Duration::from_secs(5);

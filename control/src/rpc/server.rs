@@ -17,9 +17,10 @@ mod visits;
 
 use std::sync::Arc;
 
+use skep_swarm::model::Roster;
+
 use super::gate::Gate;
 use crate::leader::Lead;
-use crate::model::Roster;
 use crate::raft::group::Group;
 use door::Door;
 use guard::Connections;

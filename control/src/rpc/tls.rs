@@ -15,9 +15,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use skep_swarm::model::CertNames;
 
+use crate::ca::Identity;
 use crate::ca::names::names;
-use crate::ca::{CertNames, Identity};
 
 /// What a connection for pulses offers as its protocol (ALPN): HTTP/2 as on all others, but on a thread of its own.
 pub const PULSES: &[u8] = b"skep-pulses";

@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use skep_swarm::core::newest::restored_text;
+use skep_swarm::model::{Change, ForceNewCluster};
+
 use super::{RunError, RunningManager, files, start};
 use crate::ca::{Identity, UnlockKey};
-use crate::core::newest::restored_text;
 use crate::manager::{ControlError, Propose};
-use crate::model::{Change, ForceNewCluster};
 use crate::raft::group::Store;
 
 /// How long the first command is tried again: the state is applied anew before the leader is one.

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use skep_swarm::model::*;
 use tokio::sync::watch;
 
 use super::whole::{self, Step};
@@ -13,7 +14,6 @@ use super::{JoinParams, Joined, ManagerConfig, RunError, RunningManager, files, 
 use crate::ca::authority::make_request;
 use crate::ca::{Identity, token};
 use crate::clock::Clock;
-use crate::model::*;
 use crate::raft::group::Store;
 use crate::rpc::channel::Credentials;
 use crate::rpc::client::{ClientError, NodeClient};

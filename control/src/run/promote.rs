@@ -4,10 +4,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use skep_swarm::model::{Managers, Roster};
+
 use super::{Facts, JoinError, ManagerConfig, RunError, RunningManager, files, kept, start};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
-use crate::model::{Managers, Roster};
 use crate::raft::group::Store;
 use crate::rpc::client::NodeClient;
 

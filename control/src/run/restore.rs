@@ -9,18 +9,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_swarm::core::backup::Backup;
+use skep_swarm::core::restore::{Host, take_over};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::core::{root, trust};
+use skep_swarm::model::Roster;
 
 use super::whole::{self, Step};
 use super::{ManagerConfig, RunError, RunningManager, files, start};
 use crate::ca::authority::{KeyRequest, certify, make_request};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
-use crate::core::backup::Backup;
-use crate::core::restore::{Host, take_over};
-use crate::core::state::ClusterState;
-use crate::core::{root, trust};
 use crate::manager::ControlError;
-use crate::model::Roster;
 use crate::raft::group::Store;
 use crate::raft::seed::seed;
 use crate::rpc::client::greet::is_manager_at;

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::model::Managers;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -14,7 +15,6 @@ use crate::ca::Identity;
 use crate::clock::Clock;
 use crate::leader::Lead;
 use crate::manager::Manager;
-use crate::model::Managers;
 use crate::raft::elect::elections;
 use crate::raft::group::{Group, Store, Timing};
 use crate::raft::meet::meet;

@@ -40,6 +40,11 @@ fn join_params() -> JoinParams {
 }
 
 async fn first() -> Node {
+    first_at(level::NEWEST).await
+}
+
+/// The first manager of a swarm, of a version whose newest level is `newest_level`.
+async fn first_at(newest_level: u32) -> Node {
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
     let params = InitParams {
         spec: ClusterSpec::default(),
@@ -50,7 +55,7 @@ async fn first() -> Node {
         data_path_address: String::new(),
         description: NodeDescription::default(),
         availability: Availability::Active,
-        newest_level: level::NEWEST,
+        newest_level,
         clock: Clock::default(),
     };
     let (running, identity) = init(directory.path(), listen, &listen.to_string(), params)

@@ -321,7 +321,7 @@ pub const MAX_ROWS: u32 = 1 << 19;
 /// Tasks of all lists together (8 MiB): those of a full ingress network (/16) in both address families, and as many again, because a
 /// new list is written beside the old one.
 pub const MAX_TASKS: u32 = 1 << 18;
-/// Entries of `PUBLISHED`. The managers accept 40,000 ports (`control/src/core/ports.rs`), and each has up to two entries.
+/// Entries of `PUBLISHED`. The managers accept 40,000 ports (`swarm/src/core/ports.rs`), and each has up to two entries.
 pub const MAX_PUBLISHED: u32 = 1 << 17;
 /// The part of `PUBLISHED` that ports with [`published::HOST`] may take.
 pub const MAX_PUBLISHED_BY_HOST: u32 = MAX_PUBLISHED - 80_000;

@@ -1,4 +1,4 @@
-//! The probes' key is replaced in steps, as the managers do it (`skep_control::core::probe_key`). Each step begins when every
+//! The probes' key is replaced in steps, as the managers do it (`skep_swarm::core::probe_key`). Each step begins when every
 //! node that is not down has taken the one before.
 
 use std::time::Duration;

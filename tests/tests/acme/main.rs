@@ -14,8 +14,8 @@ use skep_agent::certificates::core::certificate::{join, read};
 use skep_agent::certificates::core::names::{from_title, title};
 use skep_agent::certificates::core::shown::Row;
 use skep_agent::certificates::core::stock::{ACME, IMPORTED};
-use skep_control::core::gateway::CERTIFICATE;
-use skep_control::core::state::ClusterState;
+use skep_swarm::core::gateway::CERTIFICATE;
+use skep_swarm::core::state::ClusterState;
 use stage::Stage;
 
 const HTTPS: &str = "traefik.http.routers.web.tls";

@@ -16,7 +16,7 @@ use skep_agent::io::docker::Engine;
 use skep_agent::network::io::nft;
 use skep_agent::network::{self, Feed, Network, NetworkConfig};
 use skep_control::ca::Identity;
-use skep_control::model::{
+use skep_swarm::model::{
     AttachmentItem, EndpointItem, IngressAddressItem, IpamConfig, Items, NetworkAttachment, NetworkItem,
     PeerItem, PortConfig, Protocol, PublishedItem, PublishedTask, Role, RowsSpec, ServiceItem, SwarmItem,
     TunnelKey,

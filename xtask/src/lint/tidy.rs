@@ -146,10 +146,10 @@ mod tests {
     #[test]
     fn a_core_folder_must_be_pure() {
         let text = "//! Pure.\n// Instant in a comment is fine\nuse std::time::Instant;\nlet brand::x = 1;\n";
-        let wrong = check_source("control/src/core/plan.rs", text);
+        let wrong = check_source("swarm/src/core/plan.rs", text);
         assert_eq!(
             wrong,
-            ["control/src/core/plan.rs:3: Instant in a core/ folder, which is pure"]
+            ["swarm/src/core/plan.rs:3: Instant in a core/ folder, which is pure"]
         );
         assert!(check_source("control/src/io/plan.rs", text).is_empty());
     }

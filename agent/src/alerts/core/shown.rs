@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use skep_control::core::state::ClusterState;
+use skep_swarm::core::state::ClusterState;
 
 use super::memory::{Known, key};
 use super::message::time;

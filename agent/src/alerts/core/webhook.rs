@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use http::Uri;
 use serde::{Deserialize, Serialize};
-use skep_control::core::state::ClusterState;
-use skep_control::model::Payload;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::Payload;
 
 use super::memory::Memory;
 

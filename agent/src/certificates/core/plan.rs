@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_control::model::PayloadKind;
+use skep_swarm::model::PayloadKind;
 
 use super::certificate::Certificate;
 use super::names::Names;

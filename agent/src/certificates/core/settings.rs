@@ -5,8 +5,8 @@
 //! public.
 
 use bytes::Bytes;
-use skep_control::core::state::ClusterState;
-use skep_control::model::{Protocol, PublishMode, Service};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{Protocol, PublishMode, Service};
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Browsers do not believe its certificates.
@@ -88,7 +88,7 @@ fn is_published(gateway: &Service, port: u32) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use skep_control::model::{Payload, PayloadSpec, PortConfig};
+    use skep_swarm::model::{Payload, PayloadSpec, PortConfig};
 
     use super::*;
 

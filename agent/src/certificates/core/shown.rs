@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use skep_control::core::gateway::gateway;
-use skep_control::core::state::ClusterState;
+use skep_swarm::core::gateway::gateway;
+use skep_swarm::core::state::ClusterState;
 
 use super::names::title;
 use super::settings::{Policy, is_staging, policy};
@@ -162,7 +162,7 @@ fn time(unix_s: i64) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use skep_control::model::PayloadSpec;
+    use skep_swarm::model::PayloadSpec;
 
     use super::*;
     use crate::certificates::core::certificate::{Certificate, Unfit};

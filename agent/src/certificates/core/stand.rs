@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use skep_control::core::gateway::gateway;
-use skep_control::core::state::{ClusterState, is_wanted, serves};
+use skep_swarm::core::gateway::gateway;
+use skep_swarm::core::state::{ClusterState, is_wanted, serves};
 
 use super::names::Names;
 use super::stock::Answer;

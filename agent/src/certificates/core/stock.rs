@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_control::core::gateway::{CERTIFICATE, CHALLENGE, ORDER};
-use skep_control::core::state::ClusterState;
-use skep_control::model::{Payload, PayloadSpec};
+use skep_swarm::core::gateway::{CERTIFICATE, CHALLENGE, ORDER};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{Payload, PayloadSpec};
 
 use super::certificate::{Certificate, Unfit, read};
 use super::names::{Names, covers, from_title, wildcard};

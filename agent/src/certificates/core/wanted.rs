@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_control::core::gateway::routes;
-use skep_control::core::state::ClusterState;
 use skep_ingress::core::table::Table;
 use skep_ingress::feed::{Exposed, Feed};
+use skep_swarm::core::gateway::routes;
+use skep_swarm::core::state::ClusterState;
 
 use super::names::Names;
 
@@ -134,8 +134,8 @@ mod tests {
     use std::sync::Arc;
 
     use proptest::prelude::*;
-    use skep_control::core::gateway::IMAGE;
-    use skep_control::model::{Labels, Service};
+    use skep_swarm::core::gateway::IMAGE;
+    use skep_swarm::model::{Labels, Service};
 
     use super::*;
     use crate::certificates::core::names::title;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::json;
-use skep_control::core::gateway::{ACCOUNT, CERTIFICATE, CHALLENGE, ORDER};
-use skep_control::core::state::ClusterState;
 use skep_control::manager::{ControlError, Manager};
-use skep_control::model::id::object_id;
-use skep_control::model::*;
+use skep_swarm::core::gateway::{ACCOUNT, CERTIFICATE, CHALLENGE, ORDER};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::*;
 
 use crate::certificates::core::names::{Names, stored_as, title};
 use crate::certificates::core::progress::Progress;

@@ -13,7 +13,7 @@ use hyper::Method;
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_control::core::gateway::{CERTIFICATE, ORDER};
+use skep_swarm::core::gateway::{CERTIFICATE, ORDER};
 
 use crate::certificates::core::certificate::{Certificate, join};
 use crate::certificates::core::names::{stored_as, title};

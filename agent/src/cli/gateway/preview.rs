@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
-use skep_control::core::gateway::{STRICT, STRICT_LEVEL};
 use skep_ingress::core::report::{Report, Row};
 use skep_ingress::core::settings::Settings;
 use skep_ingress::core::table::Table;
 use skep_ingress::feed::Labels;
+use skep_swarm::core::gateway::{STRICT, STRICT_LEVEL};
 
 use super::routes::Page;
 

@@ -11,13 +11,13 @@ use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use serde::Deserialize;
 use serde_json::json;
-use skep_control::core::gateway::STRICT;
 use skep_ingress::core::chain::Step;
 use skep_ingress::core::problem::Grade;
 use skep_ingress::core::report::Report;
 use skep_ingress::core::request::Request;
 use skep_ingress::core::table::{Router, Table, Way};
 use skep_ingress::feed::Feed;
+use skep_swarm::core::gateway::STRICT;
 
 use super::{known, update};
 use crate::cli::ask::ask;

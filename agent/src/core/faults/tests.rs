@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skep_control::model::{
+use skep_swarm::model::{
     CronStatus, NodeDescription, PayloadSpec, ReplicatedMode, ServiceMode, ServiceSpec, Task, TaskStatus,
     UpdateStatus,
 };
@@ -264,7 +264,7 @@ fn a_certificate_that_ends_is_named() {
 
 #[test]
 fn a_level_that_rises_by_itself_is_announced_two_days_before() {
-    let cluster = skep_control::model::Cluster {
+    let cluster = skep_swarm::model::Cluster {
         level: 3,
         next_level_since: DAY * 1_000_000_000,
         ..Default::default()

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use skep_control::model::{AttachmentItem, DnsConfig};
 use skep_dns::core::answer::{Answer, Kind, Question, answer};
+use skep_swarm::model::{AttachmentItem, DnsConfig};
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skep_control::model::{
+use skep_swarm::model::{
     Annotations, ContainerSpec, EndedItem, Items, NetworkAttachment, PortConfig, TaskSpec,
 };
 

@@ -1,6 +1,6 @@
 //! Tests of the zones: who is named for a service as ports, nodes and ingress addresses come and go.
 
-use skep_control::model::{IngressAddressItem, PublishedTask, ZoneItem};
+use skep_swarm::model::{IngressAddressItem, PublishedTask, ZoneItem};
 
 use super::*;
 

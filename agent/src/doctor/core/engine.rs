@@ -102,7 +102,7 @@ fn parsed(version: &str) -> Option<(u32, u32)> {
 
 #[cfg(test)]
 mod tests {
-    use skep_control::model::NodeDescription;
+    use skep_swarm::model::NodeDescription;
 
     use super::*;
 

@@ -231,9 +231,10 @@ async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Add
 
 #[cfg(test)]
 mod tests {
+    use skep_control::ca::Authority;
     use skep_control::ca::authority::{KeyRequest, NODE_LIFE, make_request};
-    use skep_control::ca::{Authority, Subject};
-    use skep_control::model::Moment;
+    use skep_swarm::model::Moment;
+    use skep_swarm::model::Subject;
 
     use super::*;
     use crate::doctor::core::host::judge;

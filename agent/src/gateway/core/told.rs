@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use skep_control::core::gateway::no_network;
-use skep_control::model::{HostItem, Items, OnHost, v4, v6};
 use skep_ingress::feed::{Backend, Certificate, Challenge, Exposed, Feed, Host, Hosts};
+use skep_swarm::core::gateway::no_network;
+use skep_swarm::model::{HostItem, Items, OnHost, v4, v6};
 
 use crate::network::core::records::Local;
 
@@ -174,7 +174,7 @@ mod tests {
     use std::net::Ipv4Addr;
     use std::path::PathBuf;
 
-    use skep_control::model::*;
+    use skep_swarm::model::*;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_control::model::{Items, TaskState, TaskStatus};
+use skep_swarm::model::{Items, TaskState, TaskStatus};
 
 use crate::network::core::tables::task_hash;
 
@@ -20,7 +20,7 @@ pub fn ended(items: &Items, statuses: &BTreeMap<String, TaskStatus>, is_going_do
 
 #[cfg(test)]
 mod tests {
-    use skep_control::model::TaskItem;
+    use skep_swarm::model::TaskItem;
 
     use super::*;
 

@@ -10,8 +10,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ring::hmac;
-use skep_control::model::Dsr;
 use skep_ebpf_loader::{FOREIGN_LENGTH, FOREIGN_MAGIC};
+use skep_swarm::model::Dsr;
 
 /// Between two datagrams to a node.
 pub const PERIOD: Duration = Duration::from_secs(5);

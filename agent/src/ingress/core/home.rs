@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
-use skep_control::model::{IngressAddressItem, Items};
 use skep_ebpf_loader::IngressEntry;
+use skep_swarm::model::{IngressAddressItem, Items};
 
 use crate::network::core::links::{Link, NAME_PREFIX, Snapshot};
 

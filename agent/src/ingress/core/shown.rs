@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skep_control::model::Items;
 use skep_probe::Held;
+use skep_swarm::model::Items;
 
 use crate::ingress::core::home::Homes;
 
@@ -51,7 +51,7 @@ pub fn node_name(items: &Items, node: u32) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use skep_control::model::{IngressAddressItem, PeerItem};
+    use skep_swarm::model::{IngressAddressItem, PeerItem};
 
     use super::*;
     use skep_probe::Reason;

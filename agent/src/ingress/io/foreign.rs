@@ -10,9 +10,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::model::{Dsr, Items, ip_of};
 use skep_ebpf_loader::{DatapathError, ForeignPackets};
 use skep_probe::DEFAULT_PORT;
+use skep_swarm::model::{Dsr, Items, ip_of};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
 use bollard::models::*;
-use skep_control::core::sockets::Sockets;
-use skep_control::core::template::TemplateValues;
-use skep_control::core::template::spec::{ExpandError, expand_spec};
-use skep_control::model::{
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::core::template::TemplateValues;
+use skep_swarm::core::template::spec::{ExpandError, expand_spec};
+use skep_swarm::model::{
     AppArmorMode, ContainerSpec, GenericResource, NetworkAttachment, PortConfig, PublishMode, SeccompMode,
     TaskItem, Word, v4, v6,
 };
@@ -137,7 +137,7 @@ pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, Crea
 }
 
 /// What is absent is what the image says, else the Engine's default.
-fn health(config: &skep_control::model::HealthConfig) -> HealthConfig {
+fn health(config: &skep_swarm::model::HealthConfig) -> HealthConfig {
     let set = |value: i64| (value != 0).then_some(value);
     HealthConfig {
         test: Some(config.test.clone()).filter(|t| !t.is_empty()),

@@ -9,7 +9,7 @@ use bollard::models::{
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use ipnet::IpNet;
 use serde_json::json;
-use skep_control::model::{MTU_OPTION, NetworkItem};
+use skep_swarm::model::{MTU_OPTION, NetworkItem};
 
 use super::{CHANGE, Engine, EngineError, READ, gone_is_fine, within};
 use crate::network::core::records::{TWIN_NETWORK, TWIN_VNI};
@@ -219,7 +219,7 @@ fn node_local_request(network: &NetworkItem) -> NetworkCreateRequest {
     }
 }
 
-fn ipam_config(ipam: &skep_control::model::IpamConfig) -> IpamConfig {
+fn ipam_config(ipam: &skep_swarm::model::IpamConfig) -> IpamConfig {
     let given = |text: &str| Some(text.to_string()).filter(|text| !text.is_empty());
     IpamConfig {
         subnet: given(&ipam.subnet),
@@ -313,7 +313,7 @@ fn refuse_clash(network: &NetworkItem, others: &[Network]) -> Result<(), TwinErr
 mod tests {
     use super::*;
     use crate::network::core::records::DriverRecords;
-    use skep_control::model::IpamConfig as ModelIpam;
+    use skep_swarm::model::IpamConfig as ModelIpam;
 
     fn overlay(subnet: &str) -> NetworkItem {
         NetworkItem {

@@ -7,7 +7,7 @@ use bollard::body_full;
 use bollard::query_parameters::{CreateImageOptionsBuilder, RemoveImageOptions};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use skep_control::core::gateway;
+use skep_swarm::core::gateway;
 
 use super::create::Creation;
 use super::{CHANGE, Engine, EngineError, failed, within};

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use skep_control::core::level;
-use skep_control::core::trust::roster;
-use skep_control::model::id::object_id;
-use skep_control::model::{
-    Availability, CaConfig, Change, ClusterSpec, CreateNetwork, NetworkSpec, NodeDescription,
-};
 use skep_control::rpc::channel::Credentials;
 use skep_control::run::{InitParams, JoinParams};
+use skep_swarm::core::level;
+use skep_swarm::core::trust::roster;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::{
+    Availability, CaConfig, Change, ClusterSpec, CreateNetwork, NetworkSpec, NodeDescription,
+};
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
 

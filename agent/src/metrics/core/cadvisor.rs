@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use skep_control::api::service_status;
-use skep_control::core::state::ClusterState;
-use skep_control::model::{Service, TaskMeasure};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{Service, TaskMeasure};
 
 use super::exporter::Host;
 use super::swarm::{STACK, mode};

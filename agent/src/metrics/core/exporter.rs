@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_control::model::CardMeasure;
+use skep_swarm::model::CardMeasure;
 
 use super::text::Text;
 use crate::measure::core::Worked;

@@ -1,8 +1,8 @@
 //! `/metrics`: the metrics of one node. A new metric also belongs in `metrics/golden/node.txt`, which `UPDATE_GOLDEN=1 cargo test`
 //! writes.
 
-use skep_control::model::Measure;
 use skep_ebpf_loader::FlowUsage;
+use skep_swarm::model::Measure;
 
 use super::swarm::Life;
 use super::text::{Text, seconds};

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use skep_control::model::{Items, MetricsItem};
+use skep_swarm::model::{Items, MetricsItem};
 
 use crate::network::core::fixed::RESOLVER;
 

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_control::api::{ServiceStatus, service_status};
-use skep_control::core::cron::swarm_labels;
-use skep_control::core::state::{ClusterState, is_job, node_name};
 use skep_control::manager::LogFigures;
-use skep_control::model::{Availability, Node, NodeState, Service, ServiceMode, TaskState};
+use skep_swarm::core::cron::swarm_labels;
+use skep_swarm::core::state::{ClusterState, is_job, node_name};
+use skep_swarm::model::{Availability, Node, NodeState, Service, ServiceMode, TaskState};
 
 use super::readers::unique;
 use super::text::{Label, Text};

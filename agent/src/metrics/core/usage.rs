@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_control::model::TaskMeasure;
+use skep_swarm::model::TaskMeasure;
 
 /// What all tasks of one service use. Times are in nanoseconds, the others in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

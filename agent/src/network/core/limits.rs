@@ -1,14 +1,14 @@
 //! Enforces `skep.ingress.allow` beyond the swarm's ports on the uplinks. Makes the data plane's entries for ports that the node's
 //! Docker Engine publishes (`mode=host`). Also makes the firewall's rules for all packets that reach the node's stack, such as those
-//! from a VPN. Who may connect: `control/src/core/allow.rs`.
+//! from a VPN. Who may connect: `swarm/src/core/allow.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_control::model::{Address, Items, PublishMode, TaskItem};
 use skep_ebpf_loader::{IngressEntry, Protocol, PublishedEntry, PublishedTask, Tables, published, rows};
+use skep_swarm::model::{Address, Items, PublishMode, TaskItem};
 
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME};
 use crate::network::core::ports::{Port, protocol_name, protocol_of};
@@ -193,8 +193,8 @@ fn list_chain(list: usize, allowed: &[IpNet]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_control::model::{PortConfig, TaskState};
     use skep_ebpf_loader::UplinkEntry;
+    use skep_swarm::model::{PortConfig, TaskState};
 
     use super::*;
 

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use skep_control::model::{Items, Protocol as ModelProtocol, PublishMode};
 use skep_ebpf_loader::Protocol;
+use skep_swarm::model::{Items, Protocol as ModelProtocol, PublishMode};
 
 /// A port of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,7 +1,7 @@
 //! The keys that nodes sign their probes with, as the managers send them. When a key is replaced:
-//! `control/src/core/probe_key.rs`.
+//! `swarm/src/core/probe_key.rs`.
 
-use skep_control::model::Items;
+use skep_swarm::model::Items;
 
 use skep_probe::Keys;
 

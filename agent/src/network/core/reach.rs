@@ -1,6 +1,6 @@
 //! Keeps track of this node's tests of the network to other nodes. Decides how long a node may be silent before the network is blamed,
 //! and which faults are reported. A *way* is the path to one other node, plain or encrypted. How often a way is tested:
-//! `reach/check.rs`. The texts: `reach/words.rs`. Which nodes test each other: `control/src/core/reach.rs`.
+//! `reach/check.rs`. The texts: `reach/words.rs`. Which nodes test each other: `swarm/src/core/reach.rs`.
 
 pub mod check;
 pub mod dials;
@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use skep_control::core::reach::{neighbours, partners};
-use skep_control::model::{Items, PeerItem, ip_of};
 use skep_probe::{Silence, Trouble};
+use skep_swarm::core::reach::{neighbours, partners};
+use skep_swarm::model::{Items, PeerItem, ip_of};
 
 use self::check::{Broken, Check};
 use self::frame::{Test, Way, Word};

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
-use skep_control::model::{Items, MTU_OPTION, NetworkAttachment, v4};
+use skep_swarm::model::{Items, MTU_OPTION, NetworkAttachment, v4};
 
 use crate::network::core::links::NAME_PREFIX;
 use crate::network::core::wire;

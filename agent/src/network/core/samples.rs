@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use skep_control::model::{Items, PortConfig, PublishMode, TaskItem};
 use skep_ebpf_loader::{IngressEntry, NodeEntry, Protocol, Tables, UplinkEntry};
+use skep_swarm::model::{Items, PortConfig, PublishMode, TaskItem};
 
 use crate::network::core::firewall::{Dedicated, FirewallInputs, script};
 use crate::network::core::fixed::RESOLVER;

@@ -10,13 +10,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use ring::digest;
-use skep_control::model::{
-    Address, EndpointItem, IngressMode, IpamConfig, Items, MTU_OPTION, NetworkItem, PortConfig, PublishMode,
-    PublishedItem, ip_of, v4, v6,
-};
 use skep_ebpf_loader::{
     EndpointEntry, LocalEndpoint, NetworkEntry, NodeEntry, PublishedEntry, PublishedTask, ServiceEntry,
     Tables, UplinkEntry, published,
+};
+use skep_swarm::model::{
+    Address, EndpointItem, IngressMode, IpamConfig, Items, MTU_OPTION, NetworkItem, PortConfig, PublishMode,
+    PublishedItem, ip_of, v4, v6,
 };
 
 use crate::ingress::core::home::{self, Homes};

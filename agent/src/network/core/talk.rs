@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 
-use skep_control::model::{Flow, FlowEnd, Items, NetworkItem, PublishMode, Timestamp, ip_of};
 use skep_ebpf_loader::Seen;
+use skep_swarm::model::{Flow, FlowEnd, Items, NetworkItem, PublishMode, Timestamp, ip_of};
 
 use crate::network::core::ports::protocol_of;
 use crate::network::core::records::Local;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
-use skep_control::model::{Items, PeerItem, TunnelKey, ip_of};
 use skep_ebpf_loader::TUNNEL_ADDRESSES;
+use skep_swarm::model::{Items, PeerItem, TunnelKey, ip_of};
 use skep_tunnel::device::Peer;
 use skep_tunnel::key::{Bytes, PrivateKey};
 
@@ -214,7 +214,7 @@ impl Keys {
 
 #[cfg(test)]
 mod tests {
-    use skep_control::model::NetworkItem;
+    use skep_swarm::model::NetworkItem;
 
     use super::*;
 

@@ -11,8 +11,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use skep_control::ca::Identity;
-use skep_control::model::{CertificateItem, Items};
 use skep_dns::zones::SERVER;
+use skep_swarm::model::{CertificateItem, Items};
 
 use crate::certificates::core::certificate;
 use crate::certificates::core::names::{Names, covers};
@@ -113,7 +113,7 @@ fn key(chain: &[u8], key: &[u8]) -> anyhow::Result<Arc<CertifiedKey>> {
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, KeyPair};
-    use skep_control::model::ZoneItem;
+    use skep_swarm::model::ZoneItem;
 
     use super::*;
 
@@ -129,7 +129,7 @@ mod tests {
         let identity = Identity {
             node_id: "n1".to_string(),
             cluster_id: String::new(),
-            role: skep_control::model::Role::Worker,
+            role: skep_swarm::model::Role::Worker,
             raft_id: 0,
             cert_pem: own.clone(),
             key_pem: own_key,

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{Network, Node, Payload, PayloadKind, Service, ServiceMode, Timestamp, Word};
 
 use super::filter::Filters;
-use crate::core::state::ClusterState;
-use crate::model::{Network, Node, Payload, PayloadKind, Service, ServiceMode, Timestamp, Word};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
@@ -214,8 +214,9 @@ fn update_state(service: &Service) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use skep_swarm::model::{ReplicatedMode, UpdateStatus};
+
     use super::*;
-    use crate::model::{ReplicatedMode, UpdateStatus};
 
     fn web(replicas: u64, update: Option<&str>) -> Arc<Service> {
         let mut service = Service {

@@ -3,8 +3,8 @@
 //! `/var/run/docker.sock` with Skep's socket (label `skep.docker-socket`).
 
 use serde_json::{Map, Value};
+use skep_swarm::core::sockets::{self, Sockets};
 
-use crate::core::sockets::{self, Sockets};
 use crate::daemon::Addresses;
 
 /// A network that a create body names.

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::core::state::{ClusterState, task_name};
-use crate::model::*;
+use skep_swarm::core::state::{ClusterState, task_name};
+use skep_swarm::model::*;
 
 /// Texts of moby daemon/cluster/helpers.go.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

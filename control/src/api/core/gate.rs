@@ -3,8 +3,9 @@
 //!
 //! As moby does (daemon/server/router/swarm/helpers.go adjustForAPIVersion). Answers are the same for all versions.
 
+use skep_swarm::model::{ContainerSpec, Placement, ResourceRequirements, ServiceMode, ServiceSpec};
+
 use super::version::ApiVersion;
-use crate::model::{ContainerSpec, Placement, ResourceRequirements, ServiceMode, ServiceSpec};
 
 /// Resets a part of a spec, as if it were absent.
 type Drop = fn(&mut ServiceSpec);

@@ -222,9 +222,9 @@ pub fn with_member(body: &[u8], name: &str, value: Value) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use skep_swarm::model::{NodeSpec, ServiceSpec};
 
     use super::*;
-    use crate::model::{NodeSpec, ServiceSpec};
 
     #[test]
     fn names_mean_the_same_in_any_case_but_for_the_users_own() {

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skep_swarm::core::address::overlaps;
+use skep_swarm::core::dirty::is_up_to_date;
+use skep_swarm::core::encryption::is_encrypted;
+use skep_swarm::core::gateway::{is_exposed, is_strict};
+use skep_swarm::core::ingress::bare_text;
+use skep_swarm::core::state::{ClusterState, Place, has_ended, is_wanted, node_name, place_of};
+use skep_swarm::model::*;
 
 use super::objects::{self, Objects, kept, member, objects};
 use super::shape::node::message;
 use super::shape::service::status_of;
-use crate::core::address::overlaps;
-use crate::core::dirty::is_up_to_date;
-use crate::core::encryption::is_encrypted;
-use crate::core::gateway::{is_exposed, is_strict};
-use crate::core::ingress::bare_text;
-use crate::core::state::{ClusterState, Place, has_ended, is_wanted, node_name, place_of};
-use crate::model::*;
 
 #[cfg(test)]
 mod tests;
@@ -173,7 +173,7 @@ fn service(state: &ClusterState, service: &Service, tasks: &[&Task], is_strict: 
             "mode": port.publish_mode().word(),
         })
     });
-    let networks = crate::core::state::networks_of(spec).iter();
+    let networks = skep_swarm::core::state::networks_of(spec).iter();
     json!({
         "name": spec.name,
         "stack": spec.labels.get(STACK).map_or("", String::as_str),

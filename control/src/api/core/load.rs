@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
+use skep_swarm::model::{Measure, TaskMeasure};
 
 use super::objects::{Objects, changes, objects};
-use crate::model::{Measure, TaskMeasure};
 
 /// By node id.
 type All = BTreeMap<String, Measure>;

@@ -4,8 +4,9 @@
 //! A frame is one byte of stream (1 standard output, 2 standard error), three of zero, four of length (big-endian) and
 //! the payload, which is one line.
 
+use skep_swarm::model::{Task, Timestamp};
+
 use super::time::seconds;
-use crate::model::{Task, Timestamp};
 
 const HEADER: usize = 8;
 pub const STDOUT: u8 = 1;

@@ -1,7 +1,7 @@
 //! The JSON of the API's answers: what `ls` and `inspect` show. One file in `shape/` for each kind of object decides its
 //! fields. Here are only times, `Version`, `CreatedAt` and `UpdatedAt`.
 //!
-//! The types are moby's (api/types/swarm, api/types/network). The specs in them are those of [`crate::model`]. Empty members
+//! The types are moby's (api/types/swarm, api/types/network). The specs in them are those of [`skep_swarm::model`]. Empty members
 //! are left out where the Go structs leave them out, because tools compare what they get with what they sent.
 
 pub mod cluster;
@@ -15,8 +15,8 @@ pub mod task;
 
 use serde::Serialize;
 
-pub use crate::model::json::{Labels, is_empty};
-use crate::model::{Meta, Timestamp};
+pub use skep_swarm::model::json::{Labels, is_empty};
+use skep_swarm::model::{Meta, Timestamp};
 
 /// RFC 3339 with as many digits of nanoseconds as there are, as Go prints times.
 pub fn time(at: Timestamp) -> String {

@@ -1,7 +1,7 @@
 //! Reads times that clients send, such as `--since` and `--until`: Unix seconds or a date. Durations such as `1m30s`:
 //! `core/duration.rs`.
 
-use crate::model::Timestamp;
+use skep_swarm::model::Timestamp;
 
 /// Unix seconds with an optional fraction, which is what clients send whatever their users typed.
 pub fn seconds(text: &str) -> Option<Timestamp> {

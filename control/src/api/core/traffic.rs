@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use skep_swarm::model::Flow;
 
 use super::load::coarse;
 use super::objects::{Objects, changes, objects};
-use crate::model::Flow;
 
 /// Pairs of services. Further ones are left out.
 const EDGES: usize = 2000;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::Value;
+use skep_swarm::model::{NetworkItem, OVERLAY};
 
 use super::shape::network::driver_of;
-use crate::model::{NetworkItem, OVERLAY};
 
 /// The overlays this node knows, and their twins.
 pub struct Twins {

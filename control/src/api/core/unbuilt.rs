@@ -5,9 +5,9 @@
 
 use serde::Deserialize;
 use serde_json::Value;
+use skep_swarm::model::{NetworkSpec, OVERLAY};
 
 use super::json::read;
-use crate::model::{NetworkSpec, OVERLAY};
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

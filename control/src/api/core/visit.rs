@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use skep_swarm::core::state::{ClusterState, is_wanted};
+use skep_swarm::model::{Items, Node, Task, TaskState, Timestamp};
+
 use super::change::Event;
-use crate::core::state::{ClusterState, is_wanted};
-use crate::model::{Items, Node, Task, TaskState, Timestamp};
 
 /// The first level whose nodes open connections for such requests.
 const LEVEL: u32 = 3;
@@ -186,8 +187,9 @@ impl Access {
 
 #[cfg(test)]
 mod tests {
+    use skep_swarm::model::{ContainerStatus, Service, ServiceSpec, TaskItem};
+
     use super::*;
-    use crate::model::{ContainerStatus, Service, ServiceSpec, TaskItem};
 
     const NODE: &str = "nodeaaaaaaaaaaaaaaaaaaaaa";
     const ID: &str = "taskaaaaaaaaaaaaaaaaaaaaa";

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::{MountKind, Node, Task, TaskState, Timestamp};
 
 use super::change::Event;
-use crate::core::state::{ClusterState, node_name};
-use crate::model::{MountKind, Node, Task, TaskState, Timestamp};
 
 /// `volume`: as the node's Engine describes it.
 pub fn row(state: &ClusterState, node: &Node, volume: &Value) -> Value {
@@ -51,8 +51,9 @@ fn mounts(task: &Task, volume: &str) -> bool {
 mod tests {
     use std::sync::Arc;
 
+    use skep_swarm::model::Mount;
+
     use super::*;
-    use crate::model::Mount;
 
     #[test]
     fn services_use_what_their_tasks_mount_on_this_node() {

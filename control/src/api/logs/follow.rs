@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::core::state::{ClusterState, has_ended};
+use skep_swarm::model::{Task, TaskState, Timestamp};
 use tokio::time::Instant;
 
 use super::gather::Gather;
 use crate::api::core::log::Rewriter;
 use crate::api::core::query::Query;
-use crate::core::state::{ClusterState, has_ended};
 use crate::manager::LogError;
-use crate::model::{Task, TaskState, Timestamp};
 
 /// Before a log that ended or broke off is read again. It doubles while nothing comes of it.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -178,8 +178,9 @@ fn now() -> Timestamp {
 
 #[cfg(test)]
 mod tests {
+    use skep_swarm::model::{ContainerStatus, Node, NodeState};
+
     use super::*;
-    use crate::model::{ContainerStatus, Node, NodeState};
 
     fn task(state: TaskState, container: bool) -> Task {
         let mut task = Task {

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{Task, TaskState};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -14,9 +16,7 @@ use crate::api::Api;
 use crate::api::answer::BoxError;
 use crate::api::core::log::{Rewriter, STDERR, SYSTEM_ERROR, Style, details};
 use crate::api::core::query::Query;
-use crate::core::state::ClusterState;
 use crate::manager::{ControlError, LogError, Manager};
-use crate::model::{Task, TaskState};
 
 /// Whose logs.
 pub enum Selector {

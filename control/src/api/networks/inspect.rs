@@ -3,6 +3,7 @@
 
 use hyper::StatusCode;
 use serde_json::Value;
+use skep_swarm::model::{NetworkItem, predefined};
 
 use super::{by_prefix, surely, twins};
 use crate::api::Api;
@@ -14,7 +15,6 @@ use crate::api::core::twin::Twins;
 use crate::api::core::version::ApiVersion;
 use crate::api::pass::{Call, pass};
 use crate::daemon::{ApiError, Membership};
-use crate::model::{NetworkItem, predefined};
 
 pub async fn inspect(api: &Api, reference: &str, call: Call, query: &Query) -> Answer {
     let shown = Shown {

@@ -6,6 +6,7 @@
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use skep_swarm::model::{Code, NetworkSpec, OVERLAY};
 
 use super::{NO_SWARM, json_of, manager_for_scope};
 use crate::api::Api;
@@ -14,7 +15,6 @@ use crate::api::core::json::with_member;
 use crate::api::core::query::encode;
 use crate::api::pass::{Call, pass_with, stream};
 use crate::daemon::Membership;
-use crate::model::{Code, NetworkSpec, OVERLAY};
 
 /// How the Engine refuses the scope `local` for a driver of global scope, before it calls the driver.
 const IS_GLOBAL: &str = "cannot downgrade network scope";

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use skep_swarm::core::duration;
+use skep_swarm::model::{Change, RemoveNetwork, Timestamp};
 
 use super::{json_of, twins, used_networks};
 use crate::api::Api;
@@ -15,9 +17,7 @@ use crate::api::core::time::seconds;
 use crate::api::core::twin::Twins;
 use crate::api::events::now;
 use crate::api::pass::{Call, pass_with, stream};
-use crate::core::duration;
 use crate::daemon::{ApiError, Membership};
-use crate::model::{Change, RemoveNetwork, Timestamp};
 
 /// Prunes the Engine's networks one by one, so that twins nobody uses at the moment stay, and on a manager the
 /// overlays that nothing uses.

@@ -1,12 +1,12 @@
 //! Ingress addresses: the requests of the `skep` command, and the labels by which services ask for an address.
 
 use serde_json::{Value, json};
+use skep_swarm::model::{Change, Dsr, NodeDescription, RaiseLevel, ReportNode};
 
 use super::cli::docker;
 use super::swarm_stub::{DaemonStub, NODE};
 use super::{Served, inactive, manager};
 use crate::daemon::Membership;
-use crate::model::{Change, Dsr, NodeDescription, RaiseLevel, ReportNode};
 
 const ADDRESSES: &str = "/skep/ingress/addresses";
 

@@ -1,10 +1,10 @@
 //! Join tokens that expire, as `skep swarm token` asks for them.
 
 use serde_json::{Value, json};
+use skep_swarm::model::Role;
 
 use super::manager;
 use crate::ca::invitation::invitation;
-use crate::model::Role;
 
 const TOKENS: &str = "/skep/swarm/tokens";
 const YEARS: i64 = 25 * 365 * 86_400 * 1_000_000_000;

@@ -6,20 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use skep_swarm::core::check;
+use skep_swarm::core::failures::FailureMemory;
+use skep_swarm::core::plan::{Rest, plan};
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::id::{RaftId, object_id};
+use skep_swarm::model::*;
 use tokio::sync::{mpsc, watch};
 
 use crate::ca::UnlockKey;
-use crate::core::check;
-use crate::core::failures::FailureMemory;
-use crate::core::plan::{Rest, plan};
-use crate::core::sockets::Sockets;
-use crate::core::state::ClusterState;
 use crate::daemon::{
     Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member, Membership, NodeDaemon,
 };
 use crate::manager::{ControlError, Leader, LogError, Manager, Propose};
-use crate::model::id::{RaftId, object_id};
-use crate::model::*;
 use crate::rpc::line::Line;
 
 /// 2026-11-24T08:00:00Z and a bit; each entry is a millisecond later.

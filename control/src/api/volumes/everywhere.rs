@@ -8,6 +8,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::{Node, NodeState};
 use tokio::time::timeout;
 
 use crate::api::Api;
@@ -17,9 +19,7 @@ use crate::api::core::{find, volumes};
 use crate::api::events::now;
 use crate::api::io::engine::read;
 use crate::api::visits;
-use crate::core::state::{ClusterState, node_name};
 use crate::daemon::{ApiError, Membership};
-use crate::model::{Node, NodeState};
 
 const PATIENCE: Duration = Duration::from_secs(8);
 /// Nodes asked at a time.

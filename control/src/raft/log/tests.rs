@@ -5,10 +5,10 @@ use openraft::storage::RaftLogStorageExt;
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, RaftLogId};
 use proptest::prelude::*;
+use skep_swarm::core::level::NEWEST;
 use tempfile::TempDir;
 
 use super::*;
-use crate::core::level::NEWEST;
 use crate::raft::halt::Halt;
 use crate::raft::machine::Machine;
 

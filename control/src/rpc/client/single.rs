@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
+use skep_swarm::model::*;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
@@ -13,7 +14,6 @@ use tonic::{Code, Status};
 
 use crate::ca::Identity;
 use crate::ca::authority::{AuthorityError, make_request};
-use crate::model::*;
 use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described, within};
 use crate::rpc::gate::Gate;
 use crate::rpc::line::{End, Line, PIECES, line};
@@ -282,7 +282,7 @@ fn of_leader(
         Err(status) if status.code() == Code::AlreadyExists => Ok(Some(MembershipReply {
             done: true,
             refused: Some(Refused {
-                code: crate::model::Code::AlreadyExists as i32,
+                code: skep_swarm::model::Code::AlreadyExists as i32,
                 message: status.message().to_string(),
             }),
             is_catching_up: false,

@@ -4,6 +4,9 @@
 //! A certificate repeats what the state says about the node, and names the Raft index of that state. So a new node is added to
 //! the state before it gets its certificate.
 
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::core::{root, trust};
+use skep_swarm::model::*;
 use tonic::{Request, Response, Status};
 
 use super::guard::Caller;
@@ -11,10 +14,7 @@ use super::{Desk, joining};
 use crate::ca::authority::{AuthorityError, KeyRequest, certify};
 use crate::ca::invitation::Invitation;
 use crate::ca::token;
-use crate::core::state::ClusterState;
-use crate::core::{root, trust};
 use crate::manager::{ControlError, Propose};
-use crate::model::*;
 use crate::rpc::wire::service::ca_server::Ca;
 use crate::rpc::wire::*;
 

@@ -3,12 +3,12 @@
 //! know this command".
 
 use prost::Message;
+use skep_swarm::model::*;
 use tonic::{Request, Response, Status};
 
 use super::Desk;
 use super::guard::caller;
 use crate::manager::{ControlError, Propose};
-use crate::model::*;
 use crate::rpc::wire::service::control_server::Control;
 use crate::rpc::wire::*;
 

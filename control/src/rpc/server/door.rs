@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use skep_swarm::core::state::ClusterState;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Extensions;
 use tonic::transport::server::Connected;
 
-use crate::core::joins::Joins;
-use crate::core::state::ClusterState;
-use crate::core::strangers::{Number, Source, Strangers, node_sources};
+use crate::rpc::core::joins::Joins;
+use crate::rpc::core::strangers::{Number, Source, Strangers, node_sources};
 
 /// Bytes that a connection without a certificate may send in its life: a request to join has a few thousand. So nothing that
 /// it sends, however often, can fill the memory.

@@ -10,6 +10,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, Ready, ready};
+use skep_swarm::core::trust::{Access, Denied, View};
+use skep_swarm::model::{CertNames, Subject};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::http;
@@ -17,8 +19,6 @@ use tonic::{Request, Status};
 use tower::{Layer, Service};
 
 use super::Desk;
-use crate::ca::{CertNames, Subject};
-use crate::core::trust::{Access, Denied, View};
 use crate::rpc::gate::Peer;
 
 include!(concat!(env!("OUT_DIR"), "/access.rs"));

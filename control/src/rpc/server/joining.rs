@@ -1,14 +1,14 @@
 //! Accepts or refuses a joining node by its token: the errors "invalid join token" and "too many nodes have joined from
 //! this address or with this token". The limits themselves: `core/joins.rs`. Also makes the new node's id.
 
+use skep_swarm::model::Cluster;
+use skep_swarm::model::id::object_id;
 use tonic::{Extensions, Status};
 
 use super::Desk;
 use crate::ca::invitation::{Invitation, invitation, token_digest};
 use crate::ca::names::role_name;
 use crate::ca::token;
-use crate::model::Cluster;
-use crate::model::id::object_id;
 
 /// A joining node's id. It follows from the node's key, so that a node that asks again is the same one.
 pub fn node_id(csr_pem: &str) -> String {

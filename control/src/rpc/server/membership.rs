@@ -2,13 +2,13 @@
 //! them on, unless the caller is a copy of another node's disk. The rules, time limits and error texts:
 //! `leader/{joins,members}.rs`.
 
+use skep_swarm::model::{Code, Refused};
 use tonic::{Request, Response, Status};
 
 use super::Desk;
 use super::guard::{caller, source};
 use crate::leader::joins::Joining;
 use crate::leader::members::MemberError;
-use crate::model::{Code, Refused};
 use crate::rpc::wire::service::membership_server::Membership;
 use crate::rpc::wire::*;
 

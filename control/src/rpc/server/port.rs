@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::model::MAX_MESSAGE;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -29,7 +30,6 @@ use super::pulses;
 use crate::ca::Identity;
 use crate::rpc::gate::{Closable, Peer};
 use crate::rpc::tls::{self, TlsError};
-use crate::rpc::wire::MAX_MESSAGE;
 use crate::rpc::wire::service::{
     ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
     logs_server::LogsServer, membership_server::MembershipServer, raft_server::RaftServer,

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use openraft::Snapshot;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest as RaftVoteRequest};
+use skep_swarm::core::trust::Access;
+use skep_swarm::model::Subject;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Desk;
 use super::guard::{Caller, caller};
-use crate::ca::Subject;
-use crate::core::trust::Access;
 use crate::raft::admit::Admission;
 use crate::raft::types::*;
 use crate::rpc::wire::service::raft_server::Raft;

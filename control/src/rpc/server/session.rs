@@ -4,13 +4,13 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use skep_swarm::core::level;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Desk;
 use super::guard::{caller, source};
-use crate::core::level;
 use crate::rpc::contents;
 use crate::rpc::wire::service::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;

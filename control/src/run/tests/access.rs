@@ -311,7 +311,7 @@ async fn nobody_takes_a_former_manager_for_one() {
             ..credentials(&worker, Vec::new())
         })
     };
-    let roster = || crate::core::trust::roster(&one.running.manager.state().borrow());
+    let roster = || skep_swarm::core::trust::roster(&one.running.manager.state().borrow());
     at_former(roster()).prove(&worker).await.unwrap();
     one.demote(&node_id).await;
     let error = at_former(roster()).prove(&worker).await.unwrap_err().to_string();

@@ -1,7 +1,8 @@
 //! Clocks that are wrong by hours or months, on each kind of node. No node is cut off, then or later.
 
+use skep_swarm::core::clock::text;
+
 use super::*;
-use crate::core::clock::text;
 use crate::rpc::client::NodeClient;
 
 const HOUR: Nanos = 3_600_000_000_000;
@@ -61,7 +62,7 @@ fn managers_of(nodes: &[Node]) -> Managers {
     let leader = nodes.iter().find(|node| node.leads()).unwrap_or(&nodes[0]);
     Managers {
         addresses: nodes.iter().map(|node| node.listen.to_string()).collect(),
-        roster: crate::core::trust::roster(&leader.running.manager.state().borrow()),
+        roster: skep_swarm::core::trust::roster(&leader.running.manager.state().borrow()),
     }
 }
 
@@ -211,7 +212,7 @@ async fn a_clock_that_is_wrong_is_told() {
     let id = &ids[2];
     until("the node itself hears it", || {
         let state = node.running.manager.state().borrow().clone();
-        let items = crate::core::assign::assign(&state, id, &Default::default());
+        let items = skep_swarm::core::assign::assign(&state, id, &Default::default());
         items.swarm.is_some_and(|swarm| swarm.clock_ahead_s > 0)
     })
     .await;

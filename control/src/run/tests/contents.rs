@@ -1,7 +1,8 @@
 //! A node whose secrets and configs are larger than one message of its session.
 
+use skep_swarm::model::MAX_MESSAGE;
+
 use super::*;
-use crate::rpc::wire::MAX_MESSAGE;
 
 const SIZE: usize = 950 << 10;
 

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use prost::Message;
+use skep_swarm::core::level::NEWEST;
+use skep_swarm::core::newest::restored_text;
+use skep_swarm::core::snapshot::{decode, encode};
+use skep_swarm::core::state::ClusterState;
 
 use super::versions::started;
 use super::*;
-use crate::core::level::NEWEST;
-use crate::core::newest::restored_text;
-use crate::core::snapshot::{decode, encode};
-use crate::core::state::ClusterState;
 use crate::raft::record::{BodyRecord, SnapshotRecord};
 use crate::raft::seal::Sealer;
 

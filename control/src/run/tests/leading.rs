@@ -112,7 +112,7 @@ async fn a_task_is_released_when_every_connected_node_has_applied_its_withdrawal
     let service_id = create.id.clone();
     let created = Instant::now();
     manager.propose(Change::CreateService(create)).await.unwrap();
-    let all_running = |state: &crate::core::state::ClusterState| {
+    let all_running = |state: &skep_swarm::core::state::ClusterState| {
         let running = |task: &&Arc<Task>| task.status.state == TaskState::Running as i32;
         state.tasks.values().filter(running).count() == 3
     };

@@ -1,9 +1,10 @@
 //! Backups that are restored at another address: old backups, locked backups, and restores that fail or crash.
 
+use skep_swarm::core::backup::{Backup, BackupKey};
+use skep_swarm::core::restore::Host;
+use skep_swarm::core::state::ClusterState;
+
 use super::*;
-use crate::core::backup::{Backup, BackupKey};
-use crate::core::restore::Host;
-use crate::core::state::ClusterState;
 use crate::rpc::client::greet::{GreetError, greet};
 
 const YEAR: Nanos = 365 * 24 * 3600 * 1_000_000_000;
@@ -85,7 +86,7 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
     let of_later = credentials_of(&later.unwrap().identity, Roster::default(), &clock);
     let refused = greet(&of_later, &address).await;
     assert!(matches!(refused, Err(GreetError::Refused { .. })), "{refused:?}");
-    let roster = crate::core::trust::roster(&state_of(&new));
+    let roster = skep_swarm::core::trust::roster(&state_of(&new));
     assert_eq!(roster.managers.len(), 1);
     assert!(
         roster.takes(&lost.names().unwrap(), 0).is_err(),

@@ -1,8 +1,9 @@
 //! Workers that become managers and the other way round, a new root, locked managers, and a manager that goes on alone.
 
+use skep_swarm::core::root;
+
 use super::*;
 use crate::ca::UnlockKey;
-use crate::core::root;
 use crate::rpc::client::NodeClient;
 
 fn voters(node: &Node) -> Vec<u64> {
@@ -10,7 +11,7 @@ fn voters(node: &Node) -> Vec<u64> {
 }
 
 impl Node {
-    pub(super) fn record(&self, node_id: &str) -> Arc<crate::model::Node> {
+    pub(super) fn record(&self, node_id: &str) -> Arc<skep_swarm::model::Node> {
         self.running.manager.state().borrow().nodes[node_id].clone()
     }
 

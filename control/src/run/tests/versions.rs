@@ -1,12 +1,14 @@
 //! Managers of two versions in one swarm. They get the same state from the log, and a new level stops only the manager that does
 //! not know it.
 
-use super::*;
-use crate::core::level::{NEWEST, next};
-use crate::core::snapshot::encode;
+use skep_swarm::core::address::LOW_VNI_LEVEL;
+use skep_swarm::core::snapshot::encode;
 
-/// The later version in this swarm.
-const LATER: u32 = next::LEVEL;
+use super::*;
+
+/// The newest levels of the two versions in this swarm.
+const LATER: u32 = LOW_VNI_LEVEL;
+const EARLIER: u32 = LATER - 1;
 
 async fn joined(node: &Node, newest_level: u32) -> Result<Node, JoinError> {
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
@@ -58,19 +60,18 @@ async fn raise(node: &Node, level: u32) -> Result<Applied, ControlError> {
         .await
 }
 
-async fn create_config(node: &Node, name: &str, label: Option<&str>) -> Result<Applied, ControlError> {
-    let labels = label.map(|label| (label.to_string(), String::new()));
-    let create = CreatePayload {
-        kind: PayloadKind::Config as i32,
+/// Creates a network with a VNI that only the later level allows.
+async fn create_low_vni(node: &Node) -> Result<Applied, ControlError> {
+    let create = CreateNetwork {
         id: object_id(rand::random()),
-        spec: PayloadSpec {
-            name: name.to_string(),
-            labels: labels.into_iter().collect(),
-            data: b"data".to_vec().into(),
+        spec: NetworkSpec {
+            name: "low".to_string(),
+            driver: "overlay".to_string(),
+            options: [(VNI_OPTION.to_string(), "257".to_string())].into(),
             ..Default::default()
         },
     };
-    node.running.manager.propose(Change::CreatePayload(create)).await
+    node.running.manager.propose(Change::CreateNetwork(create)).await
 }
 
 /// All managers have the same bytes at the same index.
@@ -90,11 +91,11 @@ fn level(node: &Node) -> u32 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_versions_work_in_one_swarm() {
-    let one = first().await;
+    let one = first_at(EARLIER).await;
     let two = joined(&one, LATER).await.unwrap();
     let three = joined(&one, LATER).await.unwrap();
-    create_config(&two, "before", None).await.unwrap();
-    let early = create_config(&two, "early", Some(next::LABEL)).await;
+    two.write("before").await.unwrap();
+    let early = create_low_vni(&two).await;
     assert!(
         early
             .unwrap_err()
@@ -110,25 +111,25 @@ async fn two_versions_work_in_one_swarm() {
     let one = restarted(one, LATER).await;
     report_version(&one, LATER).await;
     raise(&three, LATER).await.unwrap();
-    create_config(&one, "late", Some(next::LABEL)).await.unwrap();
+    create_low_vni(&one).await.unwrap();
     let two = restarted(two, LATER).await;
     let four = joined(&one, LATER).await.unwrap();
     agree(&[&one, &two, &three, &four]).await;
     assert_eq!(level(&four), LATER);
 
-    let old = joined(&one, NEWEST).await.err().unwrap().to_string();
+    let old = joined(&one, EARLIER).await.err().unwrap().to_string();
     assert!(old.contains("install a newer version"), "{old}");
     stop_all([one, two, three, four]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_halts_at_a_level_that_it_does_not_know() {
-    let one = first().await;
+    let one = first_at(EARLIER).await;
     let two = joined(&one, LATER).await.unwrap();
     let three = joined(&one, LATER).await.unwrap();
     report_version(&one, LATER).await;
     // It goes back to the version before while the others go on.
-    let one = restarted(one, NEWEST).await;
+    let one = restarted(one, EARLIER).await;
     raise(&two, LATER).await.unwrap();
     let mut halted = one.running.manager.halted();
     timeout(PATIENCE, halted.wait_for(Option::is_some))
@@ -140,11 +141,11 @@ async fn a_manager_halts_at_a_level_that_it_does_not_know() {
         error.contains("has stopped") && error.contains(&format!("level {LATER}")),
         "{error}"
     );
-    assert_eq!(level(&one), NEWEST);
+    assert_eq!(level(&one), EARLIER);
     two.write("app").await.unwrap();
     // It does not start again before the newer version is there.
     one.running.stop().await;
-    assert!(started(&one.directory, NEWEST).await.is_err());
+    assert!(started(&one.directory, EARLIER).await.is_err());
     let one = Node {
         running: started(&one.directory, LATER).await.unwrap(),
         ..one

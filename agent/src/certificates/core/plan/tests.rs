@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skep_control::model::PayloadSpec;
+use skep_swarm::model::PayloadSpec;
 
 use super::*;
 use crate::certificates::core::names::{covers, from_title};

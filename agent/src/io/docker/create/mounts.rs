@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bollard::models::*;
-use skep_control::core::sockets;
-use skep_control::model::json::is_empty;
-use skep_control::model::{ContainerSpec, Mount as MountSpec, MountKind, Propagation, VolumeOptions, Word};
+use skep_swarm::core::sockets;
+use skep_swarm::model::json::is_empty;
+use skep_swarm::model::{ContainerSpec, Mount as MountSpec, MountKind, Propagation, VolumeOptions, Word};
 
 use super::{CreationError, NodeContext, text};
 

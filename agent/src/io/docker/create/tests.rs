@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use skep_control::core::sockets::{self, Sockets};
-use skep_control::model::{
+use skep_swarm::core::sockets::{self, Sockets};
+use skep_swarm::model::{
     Annotations, AppArmor, DnsConfig, Driver, Mount as MountSpec, MountKind, PortConfig, Privileges,
     ResourceRequirements, Seccomp, TaskSpec, TmpfsOption, TmpfsOptions,
 };

@@ -1,6 +1,6 @@
 //! Tests of whole nodes on a simulated network that drops chosen packets.
 
-use skep_control::model::{ManagerId, SwarmItem};
+use skep_swarm::model::{ManagerId, SwarmItem};
 
 use super::words::Hosts;
 use super::*;

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use skep_control::model::{Items, PeerItem, ip_of};
 use skep_probe::DEFAULT_PORT as PROBE_PORT;
+use skep_swarm::model::{Items, PeerItem, ip_of};
 
 use crate::core::finding::Finding;
 use crate::doctor::VXLAN_PORT;

@@ -1,7 +1,7 @@
 //! Tests of the driver's records.
 
 use super::*;
-use skep_control::model::{AttachmentItem, NetworkItem, TaskItem};
+use skep_swarm::model::{AttachmentItem, NetworkItem, TaskItem};
 
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
 

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use super::*;
 use proptest::prelude::*;
-use skep_control::model::{
+use skep_ebpf_loader::Protocol;
+use skep_swarm::model::{
     IpamConfig, MetricsItem, PeerItem, Protocol as ModelProtocol, PublishedTask as ModelTask, RowsSpec,
     ServiceItem, SwarmItem,
 };
-use skep_ebpf_loader::Protocol;
 
 const SELF: u32 = 1;
 

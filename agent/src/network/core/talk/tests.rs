@@ -1,9 +1,7 @@
 //! Tests which names packets get in `skep flows`.
 
-use skep_control::model::{
-    Address, EndpointItem, PeerItem, PortConfig, PublishedItem, ServiceItem, SwarmItem,
-};
 use skep_ebpf_loader::DropReason;
+use skep_swarm::model::{Address, EndpointItem, PeerItem, PortConfig, PublishedItem, ServiceItem, SwarmItem};
 
 use super::*;
 

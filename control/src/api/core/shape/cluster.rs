@@ -5,11 +5,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_swarm::core::address::DEFAULT_POOL;
+use skep_swarm::core::root;
+use skep_swarm::model::{self, ClusterSpec};
 
 use super::MetaShape;
-use crate::core::address::DEFAULT_POOL;
-use crate::core::root;
-use crate::model::{self, ClusterSpec};
 
 /// moby api/types/swarm/swarm.go ClusterInfo.
 #[derive(Clone, Debug, Serialize)]

@@ -4,11 +4,11 @@
 //! Swarm has no such objects, so the names follow Skep's other pages.
 
 use serde::{Deserialize, Serialize};
+use skep_swarm::core::ingress::Behind;
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::{IngressAddress, IngressAddressSpec, Service};
 
 use super::time;
-use crate::core::ingress::Behind;
-use crate::core::state::{ClusterState, node_name};
-use crate::model::{IngressAddress, IngressAddressSpec, Service};
 
 /// Body of a create. Members that nobody knows are refused: there are no older clients.
 #[derive(Clone, Debug, Deserialize)]

@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
-
-use crate::core::address::AddressBook;
-use crate::core::state::{ClusterState, has_ended, is_assigned, task_name, uses_ingress};
-use crate::model::{Address, Network, Node, NodeState, PublishMode, Service, Task, TaskState, Timestamp};
+use skep_swarm::core::address::AddressBook;
+use skep_swarm::core::state::{ClusterState, has_ended, is_assigned, task_name, uses_ingress};
+use skep_swarm::model::{
+    Address, Network, Node, NodeState, PublishMode, Service, Task, TaskState, Timestamp,
+};
 
 /// Adds the members that the network has to what is answered of it.
 pub fn add(state: &ClusterState, network: &Network, verbose: bool, answer: &mut Value) {

@@ -3,10 +3,10 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_swarm::core::encryption::OPTION;
+use skep_swarm::model::{Driver, IpamConfig, Network, NetworkItem, OVERLAY, VNI_OPTION};
 
 use super::{Labels, MetaShape, is_empty, time};
-use crate::core::encryption::OPTION;
-use crate::model::{Driver, IpamConfig, Network, NetworkItem, OVERLAY, VNI_OPTION};
 
 pub fn driver_of(network: &NetworkItem) -> &str {
     match network.driver.as_str() {

@@ -4,11 +4,11 @@
 
 use serde::Serialize;
 use serde_json::Value;
+use skep_swarm::core::{clock, reach, root};
+use skep_swarm::model::{self, NodeSpec, Platform, Resources, Word};
 
 use super::cluster::tls_info;
 use super::{Labels, MetaShape, is_empty};
-use crate::core::{clock, reach, root};
-use crate::model::{self, NodeSpec, Platform, Resources, Word};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use serde::Serialize;
+use skep_swarm::model::{Payload, PayloadKind, PayloadSpec};
 
 use super::MetaShape;
-use crate::model::{Payload, PayloadKind, PayloadSpec};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

@@ -3,10 +3,10 @@
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use skep_swarm::core::state::{ClusterState, is_completed, is_job, is_vip_mode, is_wanted, networks_of};
+use skep_swarm::model::{self, CronStatus, PortConfig, ServiceMode, ServiceSpec, TaskState};
 
 use super::{MetaShape, VersionShape, is_empty, time};
-use crate::core::state::{ClusterState, is_completed, is_job, is_vip_mode, is_wanted, networks_of};
-use crate::model::{self, CronStatus, PortConfig, ServiceMode, ServiceSpec, TaskState};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

@@ -2,11 +2,11 @@
 //! networks. The message also says on which node the data of its local volumes was left.
 
 use serde::Serialize;
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::{self, GenericResource, PortConfig, TaskSpec, TaskState, Word};
 
 use super::network::SwarmNetwork;
 use super::{Labels, MetaShape, VersionShape, is_empty, time};
-use crate::core::state::{ClusterState, node_name};
-use crate::model::{self, GenericResource, PortConfig, TaskSpec, TaskState, Word};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]

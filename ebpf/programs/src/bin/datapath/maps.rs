@@ -45,7 +45,7 @@ pub static LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue> = HashMap::pinne
 #[map]
 pub static PUBLISHED: HashMap<PublishedKey, PublishedValue> =
     HashMap::pinned(MAX_PUBLISHED, BPF_F_NO_PREALLOC);
-/// Memory comes with each entry. Room for all that the managers accept (`control/src/core/allow.rs`), twice: new sets are written
+/// Memory comes with each entry. Room for all that the managers accept (`swarm/src/core/allow.rs`), twice: new sets are written
 /// beside the old ones.
 #[map]
 pub static ALLOWED: LpmTrie<AllowedKey, u32> = LpmTrie::pinned(131_072, 0);

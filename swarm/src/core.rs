@@ -1,0 +1,52 @@
+//! Decides what managers do, in pure functions: no clock, random numbers, files, sockets or async tasks. `check` and
+//! `apply` refuse or apply changes. `plan` creates, places, replaces and removes tasks; `assign` selects what each
+//! node is told.
+//!
+//! [`template`] is expanded on nodes. [`level`] says by which rules commands are applied.
+
+pub mod address;
+pub mod affinity;
+pub mod allow;
+pub mod answers;
+pub mod apply;
+pub mod assign;
+pub mod backup;
+pub mod check;
+pub mod cipher;
+pub mod clock;
+pub mod constraint;
+pub mod cron;
+pub mod defaults;
+pub mod dirty;
+pub mod duration;
+pub mod encryption;
+pub mod explain;
+pub mod failures;
+pub mod gateway;
+mod generic;
+pub mod ingress;
+pub mod level;
+pub mod metrics;
+pub mod newcomers;
+pub mod newest;
+pub mod payload;
+mod placement;
+pub mod plan;
+mod ports;
+pub mod probe_key;
+pub mod reach;
+pub mod restore;
+pub mod rollout;
+pub mod root;
+pub mod snapshot;
+pub mod sockets;
+pub mod state;
+pub mod template;
+pub mod title;
+pub mod trust;
+pub mod ui;
+pub mod validate;
+pub mod zones;
+
+#[cfg(test)]
+mod tests;

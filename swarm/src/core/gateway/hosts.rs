@@ -1,0 +1,260 @@
+//! What a host name in a label means, such as `auth` in `forwardauth.address=http://auth:9091`. The name belongs to the networks of
+//! the service that has the label. The gateway's own resolver cannot answer this, because it sees the networks of all stacks at once.
+//!
+//! Names have the forms that DNS knows: a service, an alias or a container, also as `tasks.NAME` and `NAME.NETWORK`. The service's
+//! own stack comes first, then the full name of a service, then an alias in another stack. An alias in another stack never matches
+//! a name with a dot, because that may be a name outside of the swarm.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use http::Uri;
+
+use crate::core::state::{ClusterState, networks_of};
+use crate::model::*;
+
+const STACK: &str = "com.docker.stack.namespace";
+/// The end of the labels whose value is a URL that the gateway asks.
+const ADDRESS: &str = ".forwardauth.address";
+/// The most services that the error for an ambiguous name lists.
+const SHOWN: usize = 4;
+
+/// The name of the service's stack. Empty if the service is in no stack.
+pub fn stack_of(spec: &ServiceSpec) -> &str {
+    spec.labels.get(STACK).map_or("", String::as_str)
+}
+
+/// All names on overlay networks.
+pub struct Directory<'a> {
+    state: &'a ClusterState,
+    /// Ids of the networks that the gateway is on, or joins for a route.
+    joined: BTreeSet<&'a str>,
+    /// Who has each name, by the name in lower case and by network id. Built at the first look-up.
+    names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
+    /// All services, by their name in lower case. Built when first needed.
+    services: OnceCell<BTreeMap<String, &'a Service>>,
+}
+
+/// The services and containers that share a name on one network, by stack. The key is empty for plain containers and for services
+/// without a stack.
+type ByStack<'a> = BTreeMap<&'a str, Vec<Bearer<'a>>>;
+
+/// A service or a plain container.
+#[derive(Clone, Copy)]
+struct Bearer<'a> {
+    /// The id of the service or of the attachment.
+    id: &'a str,
+    name: &'a str,
+}
+
+/// One way to read a name: the name itself, and the network that follows it after a dot.
+type Reading<'n> = (&'n str, Option<&'n str>);
+
+impl<'a> Directory<'a> {
+    pub fn new(state: &'a ClusterState, joined: BTreeSet<&'a str>) -> Directory<'a> {
+        Directory {
+            state,
+            joined,
+            names: OnceCell::new(),
+            services: OnceCell::new(),
+        }
+    }
+
+    /// The host names in a service's labels. Names that are left to the DNS outside of the swarm are absent.
+    pub fn of_service(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
+        let hosts = named(&spec.labels).filter_map(|name| {
+            let networks = networks_of(spec).iter().map(|network| network.target.as_str());
+            let (networks, stack): (Vec<&str>, _) = (networks.collect(), stack_of(spec));
+            let host = self
+                .find(&name, networks.clone(), Some(stack))
+                .or_else(|| self.in_full(&name, &networks, stack))
+                .or_else(|| self.by_alias(&name, networks))
+                .or_else(|| self.elsewhere(&name, &spec.name))?;
+            Some((name, host))
+        });
+        hosts.collect()
+    }
+
+    /// The host names in the gateway's own labels. The gateway has no stack, and looks for aliases on the networks of all routes.
+    pub fn of_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
+        let hosts = named(&spec.labels).filter_map(|name| {
+            let host = self
+                .in_full(&name, &[], "")
+                .or_else(|| self.by_alias(&name, self.joined.iter().copied().collect()))
+                .or_else(|| self.elsewhere(&name, &spec.name))?;
+            Some((name, host))
+        });
+        hosts.collect()
+    }
+
+    /// The service whose full name this is, whatever aliases others have. `own` and `stack` are the asker's networks and stack.
+    ///
+    /// The service may be on any network. In two cases it must be on one of the `own` networks. First, `NAME.NETWORK` may be a name
+    /// outside of the swarm. Second, a stack that says `auth` may mean its own service that is not deployed yet, rather than a
+    /// service without a stack.
+    fn in_full(&self, name: &str, own: &[&str], stack: &str) -> Option<HostItem> {
+        let services = self.services.get_or_init(|| {
+            let services = self.state.services.values();
+            services
+                .map(|service| (service.spec.name.to_ascii_lowercase(), &**service))
+                .collect()
+        });
+        readings(name).into_iter().find_map(|(bare, network)| {
+            let service = services.get(bare)?;
+            let is_anywhere = network.is_none() && (stack.is_empty() || !stack_of(&service.spec).is_empty());
+            let theirs = networks_of(&service.spec)
+                .iter()
+                .map(|network| network.target.as_str());
+            let usable = theirs.filter(|id| {
+                !self.state.is_node_local(id)
+                    && self.is_called(id, network)
+                    && (is_anywhere || own.contains(id))
+            });
+            Some(HostItem {
+                network_id: usable.min_by_key(|id| !self.joined.contains(id))?.to_string(),
+                ids: vec![service.id.clone()],
+                meant: service.spec.name.clone(),
+                obstacle: String::new(),
+            })
+        })
+    }
+
+    /// An alias in any stack, for a name without a dot.
+    fn by_alias(&self, name: &str, networks: Vec<&'a str>) -> Option<HostItem> {
+        let is_short = !name.strip_prefix("tasks.").unwrap_or(name).contains('.');
+        is_short.then(|| self.find(name, networks, None))?
+    }
+
+    /// Looks a name up on these networks, in one stack or in all.
+    fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostItem> {
+        // Networks that the gateway has joined come first, so that it joins no other network without need.
+        networks.sort_by_key(|id| !self.joined.contains(id));
+        let groups = readings(name).into_iter().find_map(|(bare, network)| {
+            let known = self.names().get(bare)?;
+            let meant = networks.iter().filter(|id| self.is_called(id, network));
+            let mut groups: Vec<(&str, &Vec<Bearer<'_>>)> = Vec::new();
+            for (id, stacks) in meant.filter_map(|id| Some((*id, known.get(id)?))) {
+                match stack {
+                    Some(stack) => groups.extend(stacks.get(stack).map(|bearers| (id, bearers))),
+                    None => groups.extend(stacks.values().take(SHOWN).map(|bearers| (id, bearers))),
+                }
+            }
+            (!groups.is_empty()).then_some(groups)
+        })?;
+        let bearers = groups.iter().flat_map(|(_, bearers)| bearers.iter());
+        let all: BTreeSet<&str> = bearers.map(|bearer| bearer.name).collect();
+        let all = Vec::from_iter(all);
+        // Services of one stack that share an alias on one network answer together, as in DNS.
+        Some(
+            match groups.iter().find(|(_, bearers)| bearers.len() >= all.len()) {
+                Some((network_id, bearers)) => HostItem {
+                    network_id: network_id.to_string(),
+                    ids: bearers.iter().map(|bearer| bearer.id.to_string()).collect(),
+                    meant: all.join(", "),
+                    obstacle: String::new(),
+                },
+                None => unusable(format!(
+                    "the name `{name}` is ambiguous: it can mean {}. Write the full name of the service",
+                    all[..all.len().min(SHOWN)].join(" or ")
+                )),
+            },
+        )
+    }
+
+    /// An obstacle for a name that exists only on networks where it does not count. Such a name must not reach the gateway's
+    /// resolver. A name with a dot may still be a name outside of the swarm, unless the gateway is on a network that has the name.
+    fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
+        readings(name).into_iter().find_map(|(bare, network)| {
+            let mut known = self.names().get(bare)?.iter();
+            let (id, stacks) = known
+                .find(|(id, _)| self.is_called(id, network) && (!name.contains('.') || self.joined.contains(*id)))?;
+            let bearer = stacks.values().flatten().next()?.name;
+            let network = &self.state.networks.get(*id)?.spec.name;
+            if name.contains('.') {
+                return Some(unusable(format!(
+                    "the name `{name}` is ambiguous: it can be one outside of the swarm, or mean {bearer} on network {network}. Write the full name of the service, or take the alias away"
+                )));
+            }
+            Some(unusable(format!(
+                "no network of service {asker} has the name `{name}`; it means {bearer} only on network {network}"
+            )))
+        })
+    }
+
+    fn is_called(&self, network_id: &str, name: Option<&str>) -> bool {
+        name.is_none_or(|name| {
+            let network = self.state.networks.get(network_id);
+            network.is_some_and(|network| network.spec.name.eq_ignore_ascii_case(name))
+        })
+    }
+
+    fn names(&self) -> &BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
+        self.names.get_or_init(|| all_names(self.state))
+    }
+}
+
+fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>> {
+    let mut all: BTreeMap<String, BTreeMap<&str, ByStack<'_>>> = BTreeMap::new();
+    let mut add = |name: &str, network_id: &'a str, stack: &'a str, bearer: Bearer<'a>| {
+        if state.is_node_local(network_id) {
+            return;
+        }
+        let networks = all.entry(name.to_ascii_lowercase()).or_default();
+        let bearers = networks.entry(network_id).or_default().entry(stack).or_default();
+        if bearers.last().is_none_or(|last| last.id != bearer.id) {
+            bearers.push(bearer);
+        }
+    };
+    for service in state.services.values() {
+        let spec = &service.spec;
+        let bearer = Bearer {
+            id: &service.id,
+            name: &spec.name,
+        };
+        for network in networks_of(spec) {
+            for name in std::iter::once(&spec.name).chain(&network.aliases) {
+                add(name, &network.target, stack_of(spec), bearer);
+            }
+        }
+    }
+    for attachment in state.attachments.values() {
+        for name in &attachment.names {
+            let bearer = Bearer {
+                id: &attachment.id,
+                name: &attachment.names[0],
+            };
+            add(name, &attachment.network.network_id, "", bearer);
+        }
+    }
+    all
+}
+
+/// The host names in these labels, in lower case. The gateway reads them with the same parser.
+fn named(labels: &Labels) -> impl Iterator<Item = String> {
+    let addresses = labels.iter().filter(|(key, _)| {
+        let end = key.get(key.len().saturating_sub(ADDRESS.len())..);
+        end.is_some_and(|end| end.eq_ignore_ascii_case(ADDRESS))
+    });
+    addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
+}
+
+/// All ways to read a name, in the order of `dns/src/core/answer.rs`: the whole name, then split at each dot from the right.
+fn readings(name: &str) -> Vec<Reading<'_>> {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let split = name
+        .rmatch_indices('.')
+        .map(|(at, _)| (&name[..at], Some(&name[at + 1..])));
+    let mut all = Vec::new();
+    for (bare, network) in std::iter::once((name, None)).chain(split) {
+        all.push((bare, network));
+        all.extend(bare.strip_prefix("tasks.").map(|service| (service, network)));
+    }
+    all
+}
+
+fn unusable(obstacle: String) -> HostItem {
+    HostItem {
+        obstacle,
+        ..HostItem::default()
+    }
+}

@@ -1,0 +1,118 @@
+//! The swarm's level: the version of the rules by which managers apply changes. Decides which changes need a newer level,
+//! which nodes are too old to join, and when the level rises without `skep upgrade finish`.
+//!
+//! All managers apply the log by the same rules, whatever version each of them runs. A version that changes what `apply`
+//! refuses, allocates or stores has a new level, and keeps the old rules for as long as the swarm is at an earlier one.
+//!
+//! [`RaiseLevel`] raises the level once every node knows the next level, either at the operator's command or after a week. Until then,
+//! every node can go back to the previous version.
+
+use super::state::{ClusterState, node_name};
+use super::validate::refuse;
+use super::{address, affinity, allow, cron, gateway};
+use crate::model::*;
+
+/// The newest level that this version knows. A new swarm starts at it.
+pub const NEWEST: u32 = 4;
+/// The level rises by itself once all nodes have known the next level for this long.
+pub const PATIENCE: Nanos = 7 * 24 * 3600 * 1_000_000_000;
+
+/// The level that a command needs: the level that introduced the command, or a field that the command sets. List each new command or field
+/// here.
+pub fn needed(change: &Change) -> u32 {
+    match change {
+        Change::ReportNode(report) if report.is_cut_off.is_some() => 2,
+        Change::CreateNetwork(c) if has_low_vni(&c.spec) => address::LOW_VNI_LEVEL,
+        Change::InitCluster(_)
+        | Change::UpdateCluster(_)
+        | Change::CreateNode(_)
+        | Change::UpdateNode(_)
+        | Change::ReportNode(_)
+        | Change::RemoveNode(_)
+        | Change::CreateService(_)
+        | Change::UpdateService(_)
+        | Change::RemoveService(_)
+        | Change::CreateNetwork(_)
+        | Change::RemoveNetwork(_)
+        | Change::PlanTasks(_)
+        | Change::ReportTasks(_)
+        | Change::CreateAttachment(_)
+        | Change::UpdateAttachment(_)
+        | Change::CreateIngressAddress(_)
+        | Change::RemoveIngressAddress(_)
+        | Change::RankIngressAddresses(_)
+        | Change::MoveIngressAddress(_)
+        | Change::RaiseLevel(_)
+        | Change::ForceNewCluster(_)
+        | Change::FinishRootRotation(_)
+        | Change::CreatePayload(_)
+        | Change::UpdatePayload(_)
+        | Change::RemovePayload(_)
+        | Change::CreateJoinToken(_)
+        | Change::RemoveJoinToken(_)
+        | Change::TurnProbeKey(_) => 1,
+        Change::RunService(_) => cron::LEVEL,
+    }
+}
+
+fn has_low_vni(spec: &NetworkSpec) -> bool {
+    let list = spec.options.get(VNI_OPTION);
+    let mut vnis = list.into_iter().flat_map(|list| list.split(','));
+    vnis.any(|text| text.trim().parse().is_ok_and(|vni: u32| vni < address::FIRST_VNI))
+}
+
+/// # Errors
+/// The command needs a later level than the swarm has.
+pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
+    let needed = needed(change).max(allow::needed(state, change));
+    let needed = needed
+        .max(affinity::needed(state, change))
+        .max(gateway::needed(change))
+        .max(cron::needed(state, change));
+    let level = state.level();
+    // The first command of a swarm sets the level, so no level can be required yet.
+    if needed <= level || state.cluster.is_none() {
+        return Ok(());
+    }
+    Err(refuse(
+        Code::FailedPrecondition,
+        format!(
+            "this needs level {needed} of the swarm, which works at level {level}: install the new version on every node, then run 'skep upgrade finish'"
+        ),
+    ))
+}
+
+/// Whether a node can be in the swarm if `newest` is the newest level that its version knows.
+///
+/// # Errors
+/// The node's version is too old. The error says what to do.
+pub fn admits(state: &ClusterState, newest: u32) -> Result<(), Refused> {
+    let level = state.level();
+    if newest >= level {
+        return Ok(());
+    }
+    Err(refuse(
+        Code::FailedPrecondition,
+        format!(
+            "the swarm works at level {level}, and this node's version of Skep knows level {newest} at most: install a newer version on it"
+        ),
+    ))
+}
+
+/// Nodes that do not know a level, by name.
+pub fn behind(state: &ClusterState, level: u32) -> Vec<&str> {
+    let behind = state.nodes.values().filter(|node| node.newest_level < level);
+    behind.map(|node| node_name(node)).collect()
+}
+
+/// The newest level that every node knows.
+pub fn common(state: &ClusterState) -> u32 {
+    let known = state.nodes.values().map(|node| node.newest_level);
+    known.min().unwrap_or(0)
+}
+
+/// When the level will rise by itself; `None` while some node does not know the next level.
+pub fn due(state: &ClusterState) -> Option<Timestamp> {
+    let since = state.cluster.as_ref()?.next_level_since;
+    (since != 0).then(|| since + PATIENCE)
+}

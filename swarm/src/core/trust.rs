@@ -1,0 +1,175 @@
+//! Decides which nodes may call the managers, and for what, and whom nodes accept as a manager. Returns the errors "the node
+//! was removed from the swarm" and "the node's certificate ended on ...". The list of methods: `control/build.rs`.
+//!
+//! The replicated state decides, not the certificate. A certificate only proves which node is calling, and it still exists after the node
+//! was demoted or removed. There is one exception. A manager that is new or was offline has an old state, which may not contain the leader,
+//! and only the leader can bring it up to date. Every certificate therefore names the state in which it was issued ([`Subject::since`]). A
+//! manager trusts an unknown manager only if that certificate is newer than its own state.
+//!
+//! Expiry matters in only two cases, so that one wrong clock cannot cut nodes off. It matters when the state is too old to decide, and for
+//! certificates that the node has since replaced: a stolen copy of an old disk is useless once its certificate has expired. A node's latest
+//! certificate stays valid while the node is in the state. Whoever has its key could renew it anyway, and a swarm that was off for a year
+//! comes back by itself. The price is that anybody who finds a discarded disk can use the swarm until somebody runs `docker node rm` for
+//! that node.
+
+use super::state::ClusterState;
+use crate::model::*;
+
+/// Who may call a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// Everybody, also without a certificate.
+    Anyone,
+    /// All nodes, including those that have announced that they are leaving.
+    Leaver,
+    Node,
+    Manager,
+    /// Managers, including those that the called manager's state is too old to know.
+    Member,
+}
+
+/// Why a caller is refused, or an answer is not trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Denied {
+    #[error("the node was removed from the swarm: `docker swarm leave --force` there, then join again")]
+    Removed,
+    #[error("the node left the swarm: it can join again")]
+    Left,
+    #[error("this manager has not heard of the node yet")]
+    Early,
+    #[error("the node is no manager of this swarm, or no longer one")]
+    NoManager,
+    #[error(
+        "the node's certificate ended on {} and it is {} by the clock here: correct the wrong clock",
+        date(*.not_after),
+        date(*.now)
+    )]
+    Ended { not_after: i64, now: i64 },
+    #[error("the node's certificate ended on {}, and the node was given another since", date(*.0))]
+    Replaced(i64),
+}
+
+/// Formats Unix seconds for users.
+fn date(unix_s: i64) -> String {
+    jiff::Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
+}
+
+/// What a manager knows when it judges a caller.
+pub struct View<'a> {
+    pub state: &'a ClusterState,
+    /// The managers that this node was told about when it became a manager. This list counts until the node's own state is newer.
+    pub told: &'a Roster,
+    /// Whether the caller is a Raft member, as far as this manager knows.
+    pub is_member: bool,
+    /// Unix seconds.
+    pub now: i64,
+}
+
+/// The generation and Raft index of a state.
+pub fn moment(state: &ClusterState) -> Moment {
+    Moment {
+        generation: state.cluster.as_ref().map_or(0, |cluster| cluster.generation),
+        index: state.index,
+    }
+}
+
+/// The managers according to the state. A manager that is being demoted stays listed until it has left Raft, because it may still lead.
+pub fn manager_ids(state: &ClusterState) -> Vec<ManagerId> {
+    let managers = state.nodes.values().filter(|n| n.raft_id != 0 && !n.has_left);
+    managers
+        .map(|node| ManagerId {
+            node_id: node.id.clone(),
+            raft_id: node.raft_id,
+        })
+        .collect()
+}
+
+pub fn roster(state: &ClusterState) -> Roster {
+    Roster {
+        at: moment(state),
+        managers: manager_ids(state),
+    }
+}
+
+impl Roster {
+    /// Whether the holder of a certificate counts as a manager. A node that became a manager after this roster was made is trusted until
+    /// its certificate expires. `now` is in Unix seconds.
+    pub fn takes(&self, names: &CertNames, now: i64) -> Result<(), Denied> {
+        let subject = &names.subject;
+        let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
+        match subject.raft_id {
+            0 => Err(Denied::NoManager),
+            _ if self.managers.iter().any(is_listed) => Ok(()),
+            _ if subject.since > self.at => lasts(names, now),
+            _ => Err(Denied::NoManager),
+        }
+    }
+}
+
+fn lasts(names: &CertNames, now: i64) -> Result<(), Denied> {
+    let not_after = names.not_after;
+    if not_after < now {
+        Err(Denied::Ended { not_after, now })
+    } else {
+        Ok(())
+    }
+}
+
+impl View<'_> {
+    /// Whether the holder of a certificate of this swarm may call a method with this `access`.
+    pub fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
+        let is_news = names.subject.since > moment(self.state);
+        let node = self.state.nodes.get(&names.subject.node_id);
+        let node = node.ok_or(if is_news { Denied::Early } else { Denied::Removed });
+        match access {
+            Access::Anyone => Ok(()),
+            Access::Leaver => self.counts(node?, names),
+            Access::Node if node?.has_left => Err(Denied::Left),
+            Access::Node => self.counts(node?, names),
+            Access::Member if self.told.at > moment(self.state) => self.told.takes(names, self.now),
+            Access::Manager | Access::Member if node.is_ok_and(|n| self.is_manager(n, &names.subject)) => {
+                self.counts(node?, names)
+            }
+            Access::Manager if is_news => Err(Denied::Early),
+            Access::Member if is_news && names.subject.raft_id != 0 => lasts(names, self.now),
+            Access::Manager | Access::Member => Err(node.err().unwrap_or(Denied::NoManager)),
+        }
+    }
+
+    /// The highest access that the holder of a certificate has; `None` if the holder is no longer in the swarm.
+    pub fn level(&self, names: &CertNames) -> Option<Access> {
+        let levels = [Access::Member, Access::Node, Access::Leaver];
+        let served = levels.into_iter().find(|level| self.admit(names, *level).is_ok());
+        let is_early = || self.admit(names, Access::Node) == Err(Denied::Early);
+        served.or_else(|| is_early().then_some(Access::Anyone))
+    }
+
+    /// A manager that is being demoted or is leaving still counts as a manager while it is in Raft.
+    fn is_manager(&self, node: &Node, subject: &Subject) -> bool {
+        let stays = node.spec.role() == Role::Manager && !node.has_left;
+        subject.raft_id != 0 && node.raft_id == subject.raft_id && (stays || self.is_member)
+    }
+
+    /// Whether another host has taken this manager's place by `skep restore`, which gives the node a new Raft id in a new
+    /// generation. The lost host must not come back as the same node.
+    fn is_of_lost_host(&self, node: &Node, subject: &Subject) -> bool {
+        let is_older = subject.since.generation < moment(self.state).generation;
+        is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
+    }
+
+    /// Accepts the node's latest known certificate, a certificate newer than this state, and any other that has not expired.
+    fn counts(&self, node: &Node, names: &CertNames) -> Result<(), Denied> {
+        let is_last = names.key == node.key || names.key == node.former_key;
+        if !is_last && self.is_of_lost_host(node, &names.subject) {
+            return Err(Denied::Removed);
+        }
+        if is_last || names.subject.since > moment(self.state) || names.not_after >= self.now {
+            Ok(())
+        } else {
+            Err(Denied::Replaced(names.not_after))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,50 @@
+//! Types that are stored and sent, with one file for each subject. The options that users set are in `model/spec.rs` (services
+//! and nodes), `container.rs`, `network.rs` and `cluster.rs` (the swarm). What managers store besides them is in `object.rs`.
+//!
+//! A tag is part of the format on disks and wires: new fields get new tags, and no tag is used again. The specs, which users
+//! write, are also the JSON of the API ([`json`]): there is one type for both.
+
+pub mod address;
+pub mod assignment;
+pub mod certificate;
+pub mod cluster;
+pub mod command;
+pub mod container;
+pub mod cron;
+pub mod flow;
+pub mod id;
+pub mod ingress;
+pub mod join_token;
+pub mod json;
+pub mod measure;
+pub mod network;
+pub mod object;
+pub mod payload;
+pub mod predefined;
+pub mod probe_key;
+pub mod spec;
+#[cfg(test)]
+mod tests;
+pub mod trust;
+pub mod update;
+
+pub use address::*;
+pub use assignment::*;
+pub use certificate::*;
+pub use cluster::*;
+pub use command::*;
+pub use container::*;
+pub use cron::*;
+pub use flow::*;
+pub use ingress::*;
+pub use join_token::*;
+pub use json::{Labels, Word};
+pub use measure::*;
+pub use network::*;
+pub use object::*;
+pub use payload::*;
+pub use predefined::*;
+pub use probe_key::*;
+pub use spec::*;
+pub use trust::*;
+pub use update::*;

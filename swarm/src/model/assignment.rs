@@ -1,0 +1,574 @@
+//! The messages that tell a node its tasks, networks, services, the other nodes and the ingress addresses. Also the modes
+//! of published ports (`skep.ingress.mode`). Which of this a node gets: `core/assign.rs`.
+//!
+//! A node gets a set of items, streamed as one COMPLETE set and then INCREMENTAL changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bytes::Bytes;
+use prost::{Enumeration, Message};
+
+mod items;
+
+pub use items::{Item, ItemChanges, Items};
+
+use super::address::Address;
+use super::json::{Labels, Word};
+use super::network::IpamConfig;
+use super::object::*;
+use super::spec::*;
+use super::trust::ManagerId;
+
+/// Bytes of the largest message between nodes: an append of many entries, or a node's complete set of items.
+pub const MAX_MESSAGE: usize = 64 << 20;
+
+/// One message of the assignment stream. A node whose set is not at `applies_to` ends the stream and starts anew.
+#[derive(Clone, PartialEq, Message)]
+pub struct Assignments {
+    #[prost(enumeration = "AssignmentsKind", tag = "1")]
+    pub kind: i32,
+    /// Raft index of the set that the changes apply to; 0 for COMPLETE.
+    #[prost(uint64, tag = "2")]
+    pub applies_to: u64,
+    /// Raft index of the resulting set.
+    #[prost(uint64, tag = "3")]
+    pub results_in: u64,
+    #[prost(message, required, tag = "4")]
+    pub changes: ItemChanges,
+}
+
+/// How far the swarm was when a node heard of it last (see `control/src/ca/proof.rs`).
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Seen {
+    /// Raft index of a committed entry.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    pub seal: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum AssignmentsKind {
+    Complete = 0,
+    Incremental = 1,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SwarmItem {
+    #[prost(string, tag = "1")]
+    pub cluster_id: String,
+    /// Signs probes.
+    #[prost(bytes = "vec", tag = "2")]
+    pub probe_key: Vec<u8>,
+    #[prost(uint32, tag = "3")]
+    pub data_path_port: u32,
+    #[prost(string, tag = "4")]
+    pub self_node_id: String,
+    #[prost(uint32, tag = "5")]
+    pub self_index: u32,
+    #[prost(string, tag = "6")]
+    pub ingress_network_id: String,
+    /// `host:port` of every manager, so that a node finds one after any of them died.
+    #[prost(string, repeated, tag = "7")]
+    pub managers: Vec<String>,
+    /// What the node is to be: 0 a worker, else a manager with that Raft id. Absent: managers of an earlier version.
+    #[prost(uint64, optional, tag = "8")]
+    pub raft_id: Option<u64>,
+    /// SHA-256 of the PEM of the roots that nodes trust now: who has others renews its certificate.
+    #[prost(bytes = "vec", tag = "9")]
+    pub trust_digest: Vec<u8>,
+    /// Packets of published ports are encrypted between nodes.
+    #[prost(bool, tag = "10")]
+    pub mesh_encrypted: bool,
+    /// All managers at the index of the set: a node takes no other for one.
+    #[prost(message, repeated, tag = "11")]
+    pub manager_ids: Vec<ManagerId>,
+    /// Of the moment that the set belongs to.
+    #[prost(uint64, tag = "12")]
+    pub generation: u64,
+    /// Seconds that this node's clock is ahead of most others; see `Node`.
+    #[prost(int64, tag = "13")]
+    pub clock_ahead_s: i64,
+    /// Probes that are signed with this key are accepted, too; empty: none are.
+    #[prost(bytes = "vec", tag = "14")]
+    pub other_probe_key: Vec<u8>,
+    /// The swarm's level; 0: managers of an earlier version do not say it.
+    #[prost(uint32, tag = "15")]
+    pub level: u32,
+    /// Absent: nodes serve no metrics.
+    #[prost(message, optional, tag = "16")]
+    pub metrics: Option<MetricsItem>,
+}
+
+/// How every node serves metrics for Prometheus (`skep metrics on`).
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MetricsItem {
+    /// Address and port, such as `0.0.0.0:7946`.
+    #[prost(string, tag = "1")]
+    pub listen: String,
+    /// Networks of the clients that may read them, beside the swarm itself.
+    #[prost(message, repeated, tag = "2")]
+    pub allowed: Vec<Address>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PeerItem {
+    #[prost(string, tag = "1")]
+    pub node_id: String,
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    #[prost(string, tag = "3")]
+    pub underlay: String,
+    #[prost(string, tag = "4")]
+    pub hostname: String,
+    /// False once the managers call it down: its tasks are then gone from the tables anyway.
+    #[prost(bool, tag = "5")]
+    pub ready: bool,
+    /// See `NodeDescription`.
+    #[prost(uint32, tag = "6")]
+    pub mtu: u32,
+    /// Empty unless it shares an encrypted network with the node that is told; the newest last.
+    #[prost(message, repeated, tag = "7")]
+    pub tunnel_keys: Vec<TunnelKey>,
+    /// The newest level that its version of Skep knows; 0: managers of an earlier version do not say.
+    #[prost(uint32, tag = "8")]
+    pub newest_level: u32,
+    /// By which clients reach the node, if its label says so; empty: by `underlay`.
+    #[prost(message, repeated, tag = "9")]
+    pub client_addresses: Vec<Address>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PublishedItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(message, repeated, tag = "2")]
+    pub ports: Vec<PortConfig>,
+    #[prost(message, required, tag = "3")]
+    pub rows: RowsSpec,
+    #[prost(message, repeated, tag = "4")]
+    pub tasks: Vec<PublishedTask>,
+    #[prost(string, tag = "5")]
+    pub service_name: String,
+    /// VNI of the ingress network.
+    #[prost(uint32, tag = "6")]
+    pub ingress_vni: u32,
+    #[prost(enumeration = "IngressMode", tag = "7")]
+    pub mode: i32,
+    /// The ingress address that the ports answer on. If absent, they answer on the nodes' own addresses, and on all ingress
+    /// addresses that no service asks for by name.
+    #[prost(message, optional, tag = "8")]
+    pub ingress_address: Option<Address>,
+    /// The ingress network has IPv6: clients are answered there, even where no task runs.
+    #[prost(bool, tag = "9")]
+    pub has_ipv6: bool,
+    /// Networks of the clients that may connect from outside; empty: everybody may.
+    #[prost(message, repeated, tag = "10")]
+    pub allowed: Vec<Address>,
+    /// All connections of one client reach one task (`skep.ingress.affinity`).
+    #[prost(bool, tag = "11")]
+    pub by_client: bool,
+}
+
+/// How a published port's packets travel (`skep.ingress.mode`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
+#[repr(i32)]
+pub enum IngressMode {
+    /// Any task; replies go back through the node the client came in through.
+    Mesh = 0,
+    /// Any task; replies leave from the task's node.
+    Dsr = 1,
+    /// Tasks of the node the client came in through only.
+    Local = 2,
+}
+
+impl Word for IngressMode {
+    const NAME: &'static str = "ingress mode";
+    const WORDS: &'static [(Self, &'static str)] =
+        &[(Self::Mesh, "mesh"), (Self::Dsr, "dsr"), (Self::Local, "local")];
+    const MAY_BE_EMPTY: bool = false;
+    const IN_ANY_CASE: bool = false;
+}
+
+/// An address of the swarm: who may hold it, and who decides which of them does. The managers do not know who holds
+/// it now: the nodes agree on that by leases.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct IngressAddressItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    /// Committed, never reused: names the address in probes.
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    #[prost(message, required, tag = "3")]
+    pub address: Address,
+    /// Interface that carries it on every owner; empty: the one with an address of the same subnet, else the data path's.
+    #[prost(string, tag = "4")]
+    pub interface: String,
+    /// Rises with every change of owners or observers.
+    #[prost(uint64, tag = "5")]
+    pub epoch: u64,
+    /// Indexes of the nodes that may hold it, best first.
+    #[prost(uint32, repeated, tag = "6")]
+    pub owners: Vec<u32>,
+    /// Indexes of the nodes whose majority grants the lease.
+    #[prost(uint32, repeated, tag = "7")]
+    pub observers: Vec<u32>,
+    /// Only the ports of services that ask for it by name answer on it.
+    #[prost(bool, tag = "8")]
+    pub dedicated: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct PublishedTask {
+    #[prost(string, tag = "1")]
+    pub task_id: String,
+    /// In the ingress network, one for each address family.
+    #[prost(message, repeated, tag = "2")]
+    pub addresses: Vec<Address>,
+    #[prost(uint32, tag = "3")]
+    pub node_index: u32,
+    /// Keeps its known flows, takes no new ones.
+    #[prost(bool, tag = "4")]
+    pub draining: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct NetworkItem {
+    #[prost(string, tag = "1")]
+    pub network_id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(uint32, tag = "3")]
+    pub vni: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub ipam: Vec<IpamConfig>,
+    #[prost(bool, tag = "5")]
+    pub internal: bool,
+    #[prost(bool, tag = "6")]
+    pub attachable: bool,
+    #[prost(bool, tag = "7")]
+    pub ingress: bool,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub options: Labels,
+    #[prost(btree_map = "string, string", tag = "9")]
+    pub labels: Labels,
+    /// Its packets go from node to node through WireGuard, or not at all.
+    #[prost(bool, tag = "10")]
+    pub encrypted: bool,
+    #[prost(int64, tag = "11")]
+    pub created_at: Timestamp,
+    #[prost(btree_map = "string, string", tag = "12")]
+    pub ipam_options: Labels,
+    /// Of a network that the node makes for itself; empty: the network is an overlay.
+    #[prost(string, tag = "13")]
+    pub driver: String,
+    /// Name of the configuration network that the node has for it; empty: there is none.
+    #[prost(string, tag = "14")]
+    pub config_from: String,
+}
+
+impl NetworkItem {
+    pub fn new(network: &Network, encrypted: bool) -> NetworkItem {
+        let spec = &network.spec;
+        let is_node_local = spec.is_node_local();
+        NetworkItem {
+            network_id: network.id.clone(),
+            name: spec.name.clone(),
+            vni: network.vni,
+            // A node-local network has no allocated subnets, only those that the user asked for.
+            ipam: match is_node_local {
+                true => spec.subnets().to_vec(),
+                false => network.ipam.clone(),
+            },
+            internal: spec.internal,
+            attachable: spec.attachable,
+            ingress: spec.ingress,
+            options: spec.options.clone(),
+            labels: spec.labels.clone(),
+            encrypted,
+            created_at: network.meta.created_at,
+            ipam_options: spec
+                .ipam
+                .as_ref()
+                .map(|ipam| ipam.options.clone())
+                .unwrap_or_default(),
+            driver: match is_node_local {
+                true => spec.driver.clone(),
+                false => String::new(),
+            },
+            config_from: spec.config_from.network.clone(),
+        }
+    }
+
+    /// See [`super::NetworkSpec::is_node_local`].
+    pub fn is_node_local(&self) -> bool {
+        !self.driver.is_empty()
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ServiceItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(string, tag = "2")]
+    pub network_id: String,
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// One for each address family; none in dnsrr mode.
+    #[prost(message, repeated, tag = "4")]
+    pub vips: Vec<Address>,
+    /// Aliases of the service on this network: they resolve as its name does.
+    #[prost(string, repeated, tag = "5")]
+    pub aliases: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct EndpointItem {
+    /// Task or attachment id.
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub network_id: String,
+    /// Empty for an attachment.
+    #[prost(string, tag = "3")]
+    pub service_id: String,
+    /// One for each address family.
+    #[prost(message, repeated, tag = "4")]
+    pub addresses: Vec<Address>,
+    #[prost(uint32, tag = "5")]
+    pub node_index: u32,
+    /// Names of the container itself (container name, short id, an attachment's aliases).
+    #[prost(string, repeated, tag = "6")]
+    pub names: Vec<String>,
+    /// Withdrawn: stays reachable, is in no VIP and no name.
+    #[prost(bool, tag = "7")]
+    pub draining: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TaskItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub service_id: String,
+    #[prost(message, required, tag = "3")]
+    pub service: Annotations,
+    #[prost(uint64, tag = "4")]
+    pub slot: u64,
+    #[prost(message, required, tag = "5")]
+    pub spec: TaskSpec,
+    #[prost(enumeration = "TaskState", tag = "6")]
+    pub desired_state: i32,
+    #[prost(message, repeated, tag = "7")]
+    pub networks: Vec<NetworkAttachment>,
+    #[prost(message, repeated, tag = "8")]
+    pub ports: Vec<PortConfig>,
+    /// What the managers know of it: a node never reports less.
+    #[prost(enumeration = "TaskState", tag = "9")]
+    pub observed_state: i32,
+    /// Every node in reach runs tables without this task: its stop signal may be sent.
+    #[prost(bool, tag = "10")]
+    pub released: bool,
+    /// The node's own labels and names, for templates.
+    #[prost(string, tag = "11")]
+    pub node_hostname: String,
+    /// How long a stop signal waits at most for the connections that the task has; 0 where the service is gone.
+    #[prost(int64, tag = "12")]
+    pub drain: Nanos,
+    /// The task runs when it listens: another one serves until then (start-first without a health check).
+    #[prost(bool, tag = "13")]
+    pub runs_when_listening: bool,
+    /// Generic resources of the node that are the task's.
+    #[prost(message, repeated, tag = "14")]
+    pub generic: Vec<GenericResource>,
+    /// The swarm's own, for a task whose spec names none.
+    #[prost(message, optional, tag = "15")]
+    pub default_log_driver: Option<Driver>,
+    /// As in [`PublishedItem`], for its ports in host mode.
+    #[prost(message, repeated, tag = "16")]
+    pub allowed: Vec<Address>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct AttachmentItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(message, required, tag = "2")]
+    pub network: NetworkAttachment,
+    #[prost(string, tag = "3")]
+    pub container_id: String,
+}
+
+/// The gateway's own service. Labels of it are the gateway's settings.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct GatewayItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: Labels,
+    /// As in [`ExposedItem`].
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub hosts: BTreeMap<String, HostItem>,
+}
+
+/// A service with labels for the gateway.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ExposedItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// Those that the gateway reads.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub labels: Labels,
+    /// Where the gateway reaches its tasks; empty: it asks for no route, or is on no overlay network.
+    #[prost(string, tag = "4")]
+    pub network_id: String,
+    /// Empty: the service is in no stack.
+    #[prost(string, tag = "5")]
+    pub stack: String,
+    /// What the host names in its labels mean, by name in lower case. A name outside of the swarm is absent.
+    #[prost(btree_map = "string, message", tag = "6")]
+    pub hosts: BTreeMap<String, HostItem>,
+    /// Present if the service is on the network `host`.
+    #[prost(message, optional, tag = "7")]
+    pub on_host: Option<OnHost>,
+}
+
+/// What a host name in a label means.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct HostItem {
+    /// Where the gateway reaches what is meant.
+    #[prost(string, tag = "1")]
+    pub network_id: String,
+    /// Of services or attachments.
+    #[prost(string, repeated, tag = "2")]
+    pub ids: Vec<String>,
+    /// Their names, for users.
+    #[prost(string, tag = "3")]
+    pub meant: String,
+    /// Why the name cannot be used, for users; empty: it can.
+    #[prost(string, tag = "4")]
+    pub obstacle: String,
+}
+
+/// How the gateway reaches a service on the network `host`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct OnHost {
+    /// Those that take new requests.
+    #[prost(message, repeated, tag = "1")]
+    pub tasks: Vec<HostTask>,
+    /// Why the gateway must not ask them, for users; empty: it may.
+    #[prost(string, tag = "2")]
+    pub obstacle: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct HostTask {
+    #[prost(string, tag = "1")]
+    pub task_id: String,
+    #[prost(uint32, tag = "2")]
+    pub node_index: u32,
+    /// Of its node.
+    #[prost(message, required, tag = "3")]
+    pub address: Address,
+}
+
+/// A certificate with its key. Like secrets, it is never written to disk on a node.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+pub struct CertificateItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// The chain and the key.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub pem: Bytes,
+}
+
+/// Never the key: what is printed ends in logs.
+impl fmt::Debug for CertificateItem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "CertificateItem({}, {} bytes)", self.name, self.pem.len())
+    }
+}
+
+/// What the gateway answers an ACME server that asks for a domain.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ChallengeItem {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub domain: String,
+    #[prost(string, tag = "3")]
+    pub authorization: String,
+}
+
+/// A DNS zone that every node answers for.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ZoneItem {
+    /// In lower case, without a dot at its end.
+    #[prost(string, tag = "1")]
+    pub name: String,
+}
+
+/// What the zones say of a service beside its [`PublishedItem`].
+#[derive(Clone, PartialEq, Message)]
+pub struct NamedItem {
+    #[prost(string, tag = "1")]
+    pub service_id: String,
+    /// Its names in each zone.
+    #[prost(string, repeated, tag = "2")]
+    pub names: Vec<String>,
+    /// Published in host mode: only nodes with a task answer on them.
+    #[prost(message, repeated, tag = "3")]
+    pub host_ports: Vec<PortConfig>,
+    /// Indexes of the nodes that run a task of it.
+    #[prost(uint32, repeated, tag = "4")]
+    pub nodes: Vec<u32>,
+    #[prost(bool, tag = "5")]
+    pub is_gateway: bool,
+    /// Those that say which hosts the gateway answers for; on the gateway, its settings.
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub labels: Labels,
+}
+
+/// A task that has ended and is still in the swarm's history: its container stays, and the log with it.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct EndedItem {
+    #[prost(string, tag = "1")]
+    pub task_id: String,
+}
+
+impl TaskItem {
+    /// Whether it is on a network where the node's Engine gives the address.
+    pub fn has_node_local_network(&self) -> bool {
+        self.networks.iter().any(|network| network.addresses.is_empty())
+    }
+
+    pub fn network_ids(&self) -> BTreeSet<String> {
+        let networks = self.networks.iter();
+        networks.map(|network| network.network_id.clone()).collect()
+    }
+
+    /// Whether the task is to stop: tasks of jobs are wanted up to COMPLETE.
+    pub fn is_leaving(&self) -> bool {
+        self.desired_state > TaskState::Complete as i32
+    }
+
+    /// Its slot, or the node where it has none (swarmkit template/context.go, api/naming/naming.go).
+    pub fn place(&self, node_id: &str) -> String {
+        match self.slot {
+            0 => node_id.to_string(),
+            slot => slot.to_string(),
+        }
+    }
+
+    /// Swarm's name of the task's container.
+    pub fn name(&self, node_id: &str) -> String {
+        format!("{}.{}.{}", self.service.name, self.place(node_id), self.id)
+    }
+}

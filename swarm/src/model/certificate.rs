@@ -1,0 +1,36 @@
+//! What a node's certificate says: node id, swarm id, Raft id and time of issue. What its holder may do: `core/trust.rs`.
+
+use super::{Moment, Role};
+
+/// Whom a certificate is for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Subject {
+    pub node_id: String,
+    pub cluster_id: String,
+    /// 0 for a worker.
+    pub raft_id: u64,
+    /// A moment at which the swarm's state said all this.
+    pub since: Moment,
+}
+
+/// A node certificate, as far as anybody decides by it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertNames {
+    pub subject: Subject,
+    /// Unix seconds, by the swarm's clock.
+    pub issued: i64,
+    /// Unix seconds.
+    pub not_after: i64,
+    /// SHA-256 of its public key.
+    pub key: Vec<u8>,
+}
+
+impl Subject {
+    pub fn role(&self) -> Role {
+        if self.raft_id == 0 {
+            Role::Worker
+        } else {
+            Role::Manager
+        }
+    }
+}

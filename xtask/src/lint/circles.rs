@@ -1,0 +1,124 @@
+//! Checks that no files of a crate import each other in a circle, so that each crate can be read from its leaves upward.
+//!
+//! A file imports another file if it names something that is defined there. `mod child;`, re-exports and tests do not count.
+
+mod modules;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+
+use self::modules::Imports;
+
+/// `files`: all files of the repository, relative to `folder`.
+pub fn run(folder: &Path, files: &[String]) -> Result<()> {
+    let read = |file: &str| std::fs::read_to_string(folder.join(file)).with_context(|| file.to_string());
+    let is_root =
+        |file: &&String| file.contains("src/") && (file.ends_with("/lib.rs") || file.ends_with("/main.rs"));
+    let mut found = Vec::new();
+    for root in files.iter().filter(is_root) {
+        found.extend(circles(&modules::imports(root, &read)?));
+    }
+    if !found.is_empty() {
+        bail!(
+            "files import each other. Move what both need into a file that imports neither:\n{}",
+            found.join("\n")
+        );
+    }
+    Ok(())
+}
+
+/// Describes each group of files that all reach each other, with the imports inside the group.
+fn circles(imports: &Imports) -> Vec<String> {
+    let reach: BTreeMap<_, _> = imports
+        .keys()
+        .map(|file| (file, reached(imports, file)))
+        .collect();
+    let reaches = |from: &String, to: &String| reach.get(from).is_some_and(|files| files.contains(to));
+    let group_of = |file| {
+        reach[file]
+            .iter()
+            .copied()
+            .filter(|other| reaches(other, file))
+            .collect()
+    };
+    let groups: BTreeSet<BTreeSet<&String>> = imports.keys().map(group_of).collect();
+    let describe = |group: &BTreeSet<&String>| {
+        let mut text = format!("a circle of {} files", group.len());
+        for from in group {
+            for (to, names) in imports[*from].iter().filter(|(to, _)| group.contains(to)) {
+                let names = Vec::from_iter(names.iter().map(String::as_str)).join(", ");
+                text += &format!("\n  {from} -> {to}: {names}");
+            }
+        }
+        text
+    };
+    groups
+        .iter()
+        .filter(|group| !group.is_empty())
+        .map(describe)
+        .collect()
+}
+
+/// The files that `start` imports, directly or through others.
+fn reached<'a>(imports: &'a Imports, start: &'a String) -> BTreeSet<&'a String> {
+    let (mut seen, mut open) = (BTreeSet::new(), vec![start]);
+    while let Some(file) = open.pop() {
+        let next = imports.get(file).into_iter().flat_map(BTreeMap::keys);
+        open.extend(next.filter(|other| seen.insert(*other)));
+    }
+    seen
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The circles of a crate with the modules `a` and `b`.
+    fn found(lib: &str, a: &str, b: &str) -> Vec<String> {
+        let read = |file: &str| match file {
+            "src/lib.rs" => Ok(format!("mod a; mod b; {lib}")),
+            "src/a.rs" => Ok(a.to_string()),
+            "src/b.rs" => Ok(b.to_string()),
+            other => bail!("no file {other}"),
+        };
+        circles(&modules::imports("src/lib.rs", &read).unwrap())
+    }
+
+    const A_NEEDS_B: &str = "use crate::b::B; pub struct A(B); pub fn make() {}";
+
+    #[test]
+    fn a_circle_is_found_however_the_name_is_reached() {
+        for b in [
+            "use super::a::A; pub struct B(A);",
+            "use crate::{a::{A as Other}}; pub struct B(Other);",
+            "use crate::a; pub struct B(a::A);",
+            "use crate::*; pub struct B(A);",
+            "pub struct B(crate::A);",
+            "pub struct B; fn f() { use crate::a::A; }",
+            "pub struct B; fn f() { println!(\"{}\", crate::a::A::new()); }",
+        ] {
+            let circle = "a circle of 2 files\n  src/a.rs -> src/b.rs: B\n  src/b.rs -> src/a.rs: A";
+            assert_eq!(found("pub use a::*;", A_NEEDS_B, b), [circle], "{b}");
+        }
+    }
+
+    #[test]
+    fn a_parent_that_calls_its_child_may_not_be_imported_by_the_child() {
+        let lib = "pub struct Options; fn run() { a::run() }";
+        assert_eq!(found(lib, "pub fn run(_: super::Options) {}", "").len(), 1);
+    }
+
+    #[test]
+    fn re_exports_tests_and_local_names_are_no_imports() {
+        for b in [
+            "pub struct B; pub use crate::a::A;",
+            "pub struct B; #[cfg(test)] mod tests { use crate::a::A; }",
+            "pub struct B; #[cfg(test)] mod tests;",
+            "use crate::a::*; pub enum B { A } fn f(make: u8) -> u8 { make }",
+        ] {
+            assert_eq!(found("", A_NEEDS_B, b), [""; 0], "{b}");
+        }
+    }
+}

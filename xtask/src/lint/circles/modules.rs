@@ -1,0 +1,276 @@
+//! Reads the modules of one crate, and finds the file that defines each name that a file uses.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result};
+use proc_macro2::{TokenStream, TokenTree};
+use syn::visit::{self, Visit};
+use syn::{Item, UseTree, Visibility};
+
+/// For each file: the files that it imports, and the names that it takes from them.
+pub type Imports = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
+
+/// The segments of a path such as `crate::core::plan`.
+type Path = Vec<String>;
+
+/// Returns the text of a file.
+type Read<'a> = &'a dyn Fn(&str) -> Result<String>;
+
+/// Reads the crate whose first file is `root`.
+pub fn imports(root: &str, read: Read) -> Result<Imports> {
+    let mut modules = Modules::default();
+    let folder = root.rsplit_once('/').map_or("", |(folder, _)| folder);
+    modules.add(Vec::new(), root, folder, &parse(root, read)?, read)?;
+    let mut imports = Imports::new();
+    for (place, module) in &modules.0 {
+        for path in &module.named {
+            if let Some(Target::Item { file, name }) = modules.follow(place, path, false, &mut Vec::new())
+                && file != module.file
+            {
+                let of_file = imports.entry(module.file.clone()).or_default();
+                of_file.entry(file).or_default().insert(name);
+            }
+        }
+    }
+    Ok(imports)
+}
+
+fn parse(file: &str, read: Read) -> Result<Vec<Item>> {
+    Ok(syn::parse_file(&read(file)?)
+        .with_context(|| file.to_string())?
+        .items)
+}
+
+/// All modules by their path from the crate's root.
+#[derive(Default)]
+struct Modules(BTreeMap<Path, Module>);
+
+#[derive(Default)]
+struct Module {
+    file: String,
+    defined: BTreeSet<String>,
+    /// Names that `use` brings in. A module and a function may have the same name.
+    used: Vec<(String, Path)>,
+    /// The paths of `use path::*`.
+    globs: Vec<Path>,
+    /// All paths that the code names.
+    named: BTreeSet<Path>,
+}
+
+enum Target {
+    Module(Path),
+    Item { file: String, name: String },
+}
+
+impl Modules {
+    /// `folder`: where the files of child modules are.
+    fn add(&mut self, place: Path, file: &str, folder: &str, items: &[Item], read: Read) -> Result<()> {
+        let mut module = Module {
+            file: file.to_string(),
+            ..Module::default()
+        };
+        for item in items.iter().filter(|item| !is_test(item)) {
+            let Item::Mod(child) = item else {
+                module.defined.extend(defined(item));
+                module.visit_item(item);
+                continue;
+            };
+            let name = child.ident.to_string();
+            let folder = format!("{folder}/{name}");
+            let place = [&place[..], &[name]].concat();
+            let own_file = format!("{folder}.rs");
+            match &child.content {
+                Some((_, items)) => self.add(place, file, &folder, items, read)?,
+                None => self.add(place, &own_file, &folder, &parse(&own_file, read)?, read)?,
+            }
+        }
+        self.0.insert(place, module);
+        Ok(())
+    }
+
+    /// What `path` means in the module at `place`; `None` for names of other crates. `asked` holds the look-ups that are under way.
+    fn follow(
+        &self,
+        place: &Path,
+        path: &[String],
+        is_prefix: bool,
+        asked: &mut Vec<(Path, String)>,
+    ) -> Option<Target> {
+        let mut place = place.clone();
+        for (index, segment) in path.iter().enumerate() {
+            match segment.as_str() {
+                "crate" => place.clear(),
+                "self" => {}
+                "super" => drop(place.pop()),
+                name => match self.look_up(&place, name, is_prefix || index + 1 < path.len(), asked)? {
+                    Target::Module(child) => place = child,
+                    item => return Some(item),
+                },
+            }
+        }
+        Some(Target::Module(place))
+    }
+
+    /// `is_prefix`: more segments follow the name, so a module wins over a function of the same name.
+    fn look_up(
+        &self,
+        place: &Path,
+        name: &str,
+        is_prefix: bool,
+        asked: &mut Vec<(Path, String)>,
+    ) -> Option<Target> {
+        let module = self.0.get(place)?;
+        let child = [&place[..], &[name.to_string()]].concat();
+        let child = self.0.contains_key(&child).then_some(Target::Module(child));
+        if is_prefix && child.is_some() {
+            return child;
+        }
+        // Functions have no members, so a prefix in lower case is a module.
+        if module.defined.contains(name) && !(is_prefix && name.starts_with(char::is_lowercase)) {
+            let (file, name) = (module.file.clone(), name.to_string());
+            return Some(Target::Item { file, name });
+        }
+        let question = (place.clone(), name.to_string());
+        if asked.contains(&question) {
+            return None;
+        }
+        asked.push(question);
+        let used = module.used.iter().filter(|(alias, _)| alias == name);
+        let mut paths: Vec<Path> = used.map(|(_, path)| path.clone()).collect();
+        if paths.is_empty() && child.is_none() {
+            // The name itself is never the first segment of a glob that brings it in.
+            let globs = module.globs.iter().filter(|glob| glob[0] != name);
+            let globs = globs.filter_map(|glob| match self.follow(place, glob, true, asked)? {
+                Target::Module(from) => {
+                    Some([&["crate".to_string()], &from[..], &[name.to_string()]].concat())
+                }
+                Target::Item { .. } => None,
+            });
+            paths = globs.collect();
+        }
+        let found = paths
+            .iter()
+            .find_map(|path| self.follow(place, path, is_prefix, asked));
+        asked.pop();
+        found.or(child)
+    }
+}
+
+impl Module {
+    fn add_use(&mut self, mut path: Path, tree: &UseTree, is_re_export: bool) {
+        let (name, alias) = match tree {
+            UseTree::Path(next) => {
+                path.push(next.ident.to_string());
+                return self.add_use(path, &next.tree, is_re_export);
+            }
+            UseTree::Group(group) => {
+                let trees = group.items.iter();
+                return trees.for_each(|tree| self.add_use(path.clone(), tree, is_re_export));
+            }
+            UseTree::Glob(_) => return self.globs.push(path),
+            UseTree::Name(leaf) => (&leaf.ident, None),
+            UseTree::Rename(leaf) => (&leaf.ident, Some(leaf.rename.to_string())),
+        };
+        if name != "self" {
+            path.push(name.to_string());
+        }
+        if !is_re_export {
+            self.named.insert(path.clone());
+        }
+        self.used
+            .extend(alias.or(path.last().cloned()).map(|alias| (alias, path)));
+    }
+
+    /// Notes a path of the code. A single word in lower case is a variable, unless it is called.
+    fn add_path(&mut self, path: Path, is_called: bool) {
+        if is_called || path.len() > 1 || path.iter().any(|name| name.starts_with(char::is_uppercase)) {
+            self.named.insert(path);
+        }
+    }
+
+    /// Finds the paths in the arguments of a macro, which have no syntax tree.
+    fn add_tokens(&mut self, tokens: TokenStream) {
+        let (mut path, mut colons) = (Path::new(), 0);
+        for token in tokens {
+            match token {
+                TokenTree::Punct(mark) if mark.as_char() == ':' => {
+                    colons += 1;
+                    continue;
+                }
+                TokenTree::Ident(name) if colons == 2 => path.push(name.to_string()),
+                other => {
+                    self.add_path(std::mem::take(&mut path), false);
+                    match other {
+                        TokenTree::Ident(name) => path.push(name.to_string()),
+                        TokenTree::Group(group) => self.add_tokens(group.stream()),
+                        _ => {}
+                    }
+                }
+            }
+            colons = 0;
+        }
+        self.add_path(path, false);
+    }
+}
+
+impl Visit<'_> for Module {
+    fn visit_item_use(&mut self, item: &syn::ItemUse) {
+        self.add_use(
+            Path::new(),
+            &item.tree,
+            !matches!(item.vis, Visibility::Inherited),
+        );
+    }
+
+    fn visit_expr_call(&mut self, call: &syn::ExprCall) {
+        if let syn::Expr::Path(function) = &*call.func {
+            self.add_path(segments(&function.path), true);
+        }
+        visit::visit_expr_call(self, call);
+    }
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        self.add_path(segments(path), false);
+        visit::visit_path(self, path);
+    }
+
+    fn visit_macro(&mut self, call: &syn::Macro) {
+        self.add_tokens(call.tokens.clone());
+    }
+}
+
+fn segments(path: &syn::Path) -> Path {
+    path.segments
+        .iter()
+        .map(|segment| segment.ident.to_string())
+        .collect()
+}
+
+/// The name that an item defines.
+fn defined(item: &Item) -> Option<String> {
+    let name = match item {
+        Item::Const(item) => &item.ident,
+        Item::Enum(item) => &item.ident,
+        Item::Fn(item) => &item.sig.ident,
+        Item::Static(item) => &item.ident,
+        Item::Struct(item) => &item.ident,
+        Item::Trait(item) => &item.ident,
+        Item::Type(item) => &item.ident,
+        _ => return None,
+    };
+    Some(name.to_string())
+}
+
+fn is_test(item: &Item) -> bool {
+    let attributes = match item {
+        Item::Fn(item) => &item.attrs,
+        Item::Impl(item) => &item.attrs,
+        Item::Mod(item) => &item.attrs,
+        Item::Use(item) => &item.attrs,
+        _ => return false,
+    };
+    let mut lists = attributes
+        .iter()
+        .filter_map(|attribute| attribute.meta.require_list().ok());
+    lists.any(|list| list.path.is_ident("cfg") && list.tokens.to_string() == "test")
+}
