@@ -35,6 +35,7 @@ pub mod plan;
 mod ports;
 pub mod probe_key;
 pub mod reach;
+pub mod refusal;
 pub mod restore;
 pub mod rollout;
 pub mod root;

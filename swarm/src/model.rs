@@ -25,6 +25,7 @@ pub mod probe_key;
 pub mod spec;
 #[cfg(test)]
 mod tests;
+mod time;
 pub mod trust;
 pub mod update;
 
@@ -46,5 +47,6 @@ pub use payload::*;
 pub use predefined::*;
 pub use probe_key::*;
 pub use spec::*;
+pub use time::*;
 pub use trust::*;
 pub use update::*;

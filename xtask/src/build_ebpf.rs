@@ -15,6 +15,15 @@ const BINARIES: [&str; 2] = ["skep-repeat", "skep-datapath"];
 /// The second of them with programs that log every decision.
 const TRACED: &str = "skep-trace";
 const DEBIAN_RUSTC: &str = "/usr/bin/rustc";
+const FLAGS: [&str; 5] = [
+    "-Clinker=bpf-linker",
+    "-Clink-arg=--btf",
+    "-Cdebuginfo=2",
+    // Arithmetic and jumps on 32 bits (Linux 5.1) save a pair of shifts for most numbers.
+    "-Ctarget-cpu=v3",
+    // Otherwise LLVM clears each struct with a call of memset, which writes byte by byte.
+    "-Clink-arg=--disable-expand-memcpy-in-order",
+];
 
 /// Where a finished object lies, whatever CARGO_TARGET_DIR says.
 fn object_path(binary: &str) -> PathBuf {
@@ -179,10 +188,7 @@ fn compile(feature: &str, binaries: &[&str]) -> Result<PathBuf> {
         // rustup's cargo hands these to what it starts; Debian's compiler must not inherit them.
         .env_remove("RUSTUP_TOOLCHAIN")
         .env_remove("CARGO_TARGET_DIR")
-        .env(
-            "CARGO_ENCODED_RUSTFLAGS",
-            "-Clinker=bpf-linker\u{1f}-Clink-arg=--btf\u{1f}-Cdebuginfo=2",
-        );
+        .env("CARGO_ENCODED_RUSTFLAGS", FLAGS.join("\u{1f}"));
     if matches!(compiler, Compiler::RustSrc) {
         cargo.arg("-Zbuild-std=core");
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_swarm::core::validate::refuse;
+use skep_swarm::core::refusal::refuse;
 use skep_swarm::model::Code;
 use tokio::time::{Instant, sleep, timeout};
 

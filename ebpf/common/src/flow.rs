@@ -10,7 +10,6 @@
 //! try as well.
 
 use crate::Address;
-use crate::state::TCP;
 
 /// `FlowKey::kind`: a service's VIP; `server` is the VIP and the port dialed.
 pub const FLOW_VIP: u8 = 1;
@@ -44,31 +43,6 @@ pub const WARY: u8 = 16;
 pub const DOUBTED: u8 = 32;
 /// `forward` bit: a FIN had an unexpected sequence number. It counts once the task closes, too.
 pub const DOUBTED_FIN: u8 = 64;
-
-/// Flows that are not established, are over, or wait for room are in tables where the oldest gives way. Each kind of flow has its
-/// own, so that a flood of one kind evicts no flow of another.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HalfOpen {
-    /// TCP to published ports.
-    Connections,
-    /// UDP to published ports.
-    Datagrams,
-    /// From containers to virtual IPs.
-    Inside,
-}
-
-impl HalfOpen {
-    #[inline(always)]
-    pub const fn of(kind: u8, protocol: u8) -> Self {
-        if kind == FLOW_VIP {
-            Self::Inside
-        } else if protocol == TCP {
-            Self::Connections
-        } else {
-            Self::Datagrams
-        }
-    }
-}
 
 /// `FlowValue::origin`: the client came in by an uplink of the return node.
 pub const ORIGIN_UPLINK: u8 = 1;

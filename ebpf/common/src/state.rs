@@ -1,9 +1,10 @@
-//! When a TCP or UDP flow counts as established or closed, and after how long an idle flow is forgotten.
+//! When a TCP or UDP flow counts as established or closed, in which table it waits until then, and after how long an idle flow is
+//! forgotten.
 //!
 //! Anybody can forge a packet from an outside client. So such a packet counts only if it has a number that a stranger does not know. A
 //! task's packets always count, because the task's node has checked the sender.
 
-use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_ELSEWHERE, FlowValue, NUMBERED, RST, SEEN, WARY};
+use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_ELSEWHERE, FLOW_VIP, FlowValue, NUMBERED, RST, SEEN, WARY};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -162,6 +163,31 @@ pub const fn is_established(value: &FlowValue) -> bool {
 #[inline(always)]
 pub const fn is_open(value: &FlowValue) -> bool {
     is_established(value) && !is_over(value)
+}
+
+/// Flows that are not established, are over, or wait for room are in tables where the oldest gives way. Each kind of flow has its
+/// own, so that a flood of one kind evicts no flow of another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HalfOpen {
+    /// TCP to published ports.
+    Connections,
+    /// UDP to published ports.
+    Datagrams,
+    /// From containers to virtual IPs.
+    Inside,
+}
+
+impl HalfOpen {
+    #[inline(always)]
+    pub const fn of(kind: u8, protocol: u8) -> Self {
+        if kind == FLOW_VIP {
+            Self::Inside
+        } else if protocol == TCP {
+            Self::Connections
+        } else {
+            Self::Datagrams
+        }
+    }
 }
 
 /// Idle seconds after which a flow is forgotten. UDP as nf_conntrack (30 and 120), TCP longer than any application's

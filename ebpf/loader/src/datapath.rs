@@ -2,6 +2,7 @@
 //! and upgrades the programs, `publish` writes published ports, `flows` counts and expires flows, `liveness` marks dead nodes and
 //! holders of ingress addresses, `sockets` serves the node's own processes, and `watch` reports who talks to whom.
 
+mod before;
 mod flows;
 mod foreign;
 mod liveness;
@@ -23,20 +24,22 @@ use skep_ebpf_common::{Config, DropReason, LAYOUT};
 use crate::core::contents::{Contents, contents};
 use crate::core::slots::Written;
 use crate::core::sockets::local_addresses;
-use crate::io::attach::{self, AttachError, Hook, Place, Program};
+use crate::io::attach;
 use crate::io::bpffs::{self, BpffsError};
 use crate::io::cgroup::Group;
 use crate::io::device::{self, DeviceError};
 use crate::io::flows::ESTABLISHED;
 use crate::io::kernel;
-use crate::io::maps::{self, Maps, MapsError};
-use crate::io::object::{self, OBJECT, ObjectError, Source};
+use crate::io::maps::{self, Maps};
+use crate::io::object::{self, OBJECT, ObjectError, Program, Source};
+use crate::io::place::{AttachError, Hook, Place};
 use crate::io::raw_map::RawMapError;
+use crate::io::table::MapsError;
 use crate::io::test_run::{self, TestOutcome, TestPacket, TestRunError};
 use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
+use before::Before;
 pub use flows::FlowTables;
-use places::Before;
 pub use watch::{Seen, Watch};
 
 /// What can go wrong between the agent and the kernel.

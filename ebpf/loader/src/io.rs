@@ -12,7 +12,9 @@ mod link;
 pub mod maps;
 pub mod netns;
 pub mod object;
+pub mod place;
 pub mod raw_map;
+pub mod table;
 pub mod test_run;
 
 /// An error of aya with what caused it: its own words often stop at the name of the system call.

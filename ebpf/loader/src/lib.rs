@@ -12,9 +12,10 @@ pub use crate::core::rows;
 pub use crate::core::sizes::{BYTES_PER_FLOW, max_flows};
 pub use crate::core::sockets::stand_ins;
 pub use datapath::{Build, Datapath, DatapathError, FlowTables, ForeignPackets, Liveness, Seen, Watch};
-pub use io::attach::{Hook, Program};
 pub use io::cgroup::has_root as has_cgroup_root;
 pub use io::kernel::{check_kernel, hook as hook_of_kernel};
+pub use io::object::Program;
+pub use io::place::Hook;
 pub use io::test_run::{TestOutcome, TestPacket, Verdict};
 pub use skep_ebpf_common::{
     DropReason, ETHERTYPE_TEST, FOREIGN_LENGTH, FOREIGN_MAGIC, GATEWAY_MAC, GUARD_MARK, STAND_INS,

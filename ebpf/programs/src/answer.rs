@@ -3,7 +3,8 @@
 
 use crate::checksum::{finish, pseudo, sum};
 use crate::family::{Complaint, Ip};
-use crate::parse::{Arp, TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, Tuple};
+use crate::headers::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN, Tuple};
+use crate::parse::Arp;
 
 /// The frame that answers an ARP request with `mac`.
 #[inline(always)]

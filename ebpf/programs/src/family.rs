@@ -6,8 +6,8 @@ mod ipv6;
 
 use skep_ebpf_common::Address;
 
+use crate::headers::{Headers, Tuple};
 use crate::packet::{Packet, Refused};
-use crate::parse::{Headers, Tuple};
 
 /// The IP header that an ICMP error quotes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -52,12 +52,14 @@ pub trait Ranks {
 /// it would walk through the next column once for every way through the one before.
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(C)]
-pub struct Tally([u8; 4]);
+pub struct Tally([u8; 6]);
 
 const OPEN: usize = 0;
 const ONWARD: usize = 1;
 const OCCUPIED: usize = 2;
 const ASKS: usize = 3;
+const MAY_OPEN: usize = 4;
+const SEEN_LOCAL: usize = 5;
 
 impl Tally {
     /// One more than the column; 0: none yet.
@@ -115,33 +117,35 @@ pub fn choose<R: Ranks>(ranks: &mut R, hop: u8, opening: Opening) -> Choice {
         (ONWARD, 0),
         (OCCUPIED, 0),
         (ASKS, (opening == Opening::Asking) as u8),
+        (MAY_OPEN, (opening != Opening::No) as u8),
+        (SEEN_LOCAL, 0),
     ] {
         ranks.tally().set(slot, value);
     }
-    let mut seen_local = false;
     for column in 0..COLUMNS {
         let Some(rank) = ranks.rank(column) else { continue };
         if rank.local {
             match ranks.known(column) {
                 Known::Yes => return Choice::Deliver(column),
                 Known::Occupied => ranks.tally().set(OCCUPIED, 1),
+                _ if ranks.tally().get(MAY_OPEN) == 0 => {}
                 known => {
-                    if known == Known::Elsewhere && opening == Opening::Yes {
+                    if known == Known::Elsewhere {
                         ranks.tally().set(ASKS, 1);
                     }
-                    if opening != Opening::No && !rank.draining && ranks.tally().get(OPEN) == 0 {
+                    if !rank.draining && ranks.tally().get(OPEN) == 0 {
                         ranks.tally().set_column(OPEN, column);
                     }
                 }
             }
-            seen_local = true;
+            ranks.tally().set(SEEN_LOCAL, 1);
             continue;
         }
         // A draining task may know a flow, and opens none.
-        let may = !rank.draining || opening == Opening::No || ranks.tally().get(ASKS) != 0;
+        let may = !rank.draining || ranks.tally().get(MAY_OPEN) == 0 || ranks.tally().get(ASKS) != 0;
         if may && ranks.tally().get(ONWARD) == 0 && ranks.alive(column) && (hop == 0 || !ranks.asked(column))
         {
-            if hop == 0 && !seen_local {
+            if hop == 0 && ranks.tally().get(SEEN_LOCAL) == 0 {
                 return Choice::Forward(column);
             }
             ranks.tally().set_column(ONWARD, column);

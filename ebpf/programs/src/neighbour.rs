@@ -5,8 +5,8 @@ use skep_ebpf_common::Address;
 
 use crate::checksum::{finish, pseudo, sum};
 use crate::family::Ip;
+use crate::headers::{FORM_WHOLE, Headers, ICMPV6};
 use crate::packet::{L3, Packet, Refused};
-use crate::parse::{FORM_WHOLE, Headers, ICMPV6};
 
 pub const ROUTER_SOLICITATION: u8 = 133;
 pub const ROUTER_ADVERTISEMENT: u8 = 134;

@@ -5,7 +5,7 @@
 use skep_ebpf_common::DropReason;
 
 use crate::family::Ip;
-use crate::parse::{FORM_OVERLAPPING, Headers};
+use crate::headers::{FORM_OVERLAPPING, Headers};
 
 /// Why the packet is nobody's, whoever sent it; `None`: nothing is wrong with it as far as it tells itself.
 #[inline(always)]

@@ -4,8 +4,8 @@
 //! are segmented later.
 
 use crate::family::Ip;
+use crate::headers::{FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, Tuple, UDP};
 use crate::packet::{Packet, Refused};
-use crate::parse::{FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, Tuple, UDP};
 
 /// Makes a packet that is of the flow `headers.tuple` one of the flow `to`, in the same direction.
 #[inline(always)]

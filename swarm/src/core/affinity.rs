@@ -3,8 +3,8 @@
 //! affinity: `ebpf/programs/src/bin/datapath/row.rs`.
 
 use super::gateway;
+use super::refusal::invalid;
 use super::state::ClusterState;
-use super::validate::invalid;
 use crate::model::*;
 
 /// Label of a service: `client` or `none`.

@@ -7,8 +7,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use ipnet::IpNet;
 
 use super::ports;
+use super::refusal::{blocked, invalid, refuse};
 use super::state::{ClusterState, uses_ingress};
-use super::validate::{invalid, refuse};
 use crate::model::*;
 
 /// Label of a service, and of the swarm.
@@ -134,12 +134,9 @@ fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<
         return Ok(());
     }
     let most = MAX_OF_DEFAULTS / services;
-    Err(refuse(
-        Code::FailedPrecondition,
-        format!(
-            "the default of 'skep ingress allow' would have {networks} networks for {services} services, the limit is {most} networks: name fewer, or give services the label {LABEL}"
-        ),
-    ))
+    Err(blocked(format!(
+        "the default of 'skep ingress allow' would have {networks} networks for {services} services, the limit is {most} networks: name fewer, or give services the label {LABEL}"
+    )))
 }
 
 /// Checks a label and returns its networks. `service` names the service that has the label; `None` means the swarm.
@@ -158,15 +155,14 @@ fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result
     let of_swarm = service.map_or(0, |_| default(state).len());
     let count = networks.len() + of_swarm + others.map(|networks| networks.len()).sum::<usize>();
     if count > MAX {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!("the labels {LABEL} of the swarm would name {count} networks, the limit is {MAX}"),
-        ));
+        return Err(blocked(format!(
+            "the labels {LABEL} of the swarm would name {count} networks, the limit is {MAX}"
+        )));
     }
     Ok(networks)
 }
 
-/// What the label says, if there is one.
+/// Parses [`LABEL`], if it is among the labels.
 fn limit(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
     labels.get(LABEL).map(|text| parse(text))
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use prost::Message;
 
-use super::validate::refuse;
+use super::refusal::refuse;
 use crate::model::{Applied, Code, Ticket};
 
 /// The most proposers that are remembered. Each start of a manager creates a new proposer. Beyond the limit, the proposer that has been

@@ -1,5 +1,4 @@
-//! Applies a change from the Raft log to the swarm's state, or refuses the change. `apply/` has one file for each kind of object. This file
-//! has the errors "update out of sequence" and "name conflicts with an existing object".
+//! Applies a change from the Raft log to the swarm's state, or refuses the change. `apply/` has one file for each kind of object.
 //!
 //! Applying is deterministic, because time, ids and seeds come with the command. A refused command changes only the index, because each
 //! handler checks first and writes last.
@@ -7,6 +6,7 @@
 mod attachment;
 mod cluster;
 mod cron;
+mod entry;
 mod ingress;
 mod join_token;
 mod level;
@@ -14,39 +14,14 @@ pub(super) mod network;
 mod node;
 mod payload;
 mod probe_key;
+mod retire;
 mod service;
 mod task;
 
+use super::refusal::{blocked, refuse};
 use super::state::ClusterState;
-use super::validate::refuse;
 use crate::model::*;
-
-/// Text of swarmkit's store (manager/state/store/memory.go, `ErrSequenceConflict`); tools match it and retry.
-const OUT_OF_SEQUENCE: &str = "update out of sequence";
-
-/// The Raft index and the time of the command that is being applied.
-#[derive(Clone, Copy)]
-pub(crate) struct At {
-    index: u64,
-    now: Timestamp,
-}
-
-impl At {
-    fn created(self) -> Meta {
-        Meta {
-            version: self.index,
-            created_at: self.now,
-            updated_at: self.now,
-        }
-    }
-
-    fn touch(self, meta: &mut Meta) {
-        meta.version = self.index;
-        meta.updated_at = self.now;
-    }
-}
-
-type Answer = Result<Applied, Refused>;
+use entry::{Answer, At};
 
 impl ClusterState {
     /// Applies the entry at `index`. A command that was already applied only gets its first answer again.
@@ -87,7 +62,7 @@ impl ClusterState {
 
     fn change(&mut self, at: At, change: &Change) -> Answer {
         if self.cluster.is_none() && !matches!(change, Change::InitCluster(_)) {
-            return Err(refuse(Code::FailedPrecondition, "the swarm is not initialized"));
+            return Err(blocked("the swarm is not initialized"));
         }
         match change {
             Change::InitCluster(c) => cluster::init(self, at, c),
@@ -120,26 +95,5 @@ impl ClusterState {
             Change::TurnProbeKey(c) => probe_key::turn(self, at, c),
             Change::RunService(c) => cron::run(self, at, c),
         }
-    }
-}
-
-fn not_found(kind: &str, name: &str) -> Refused {
-    refuse(Code::NotFound, format!("{kind} {name} not found"))
-}
-
-fn exists(kind: &str, name: &str) -> Refused {
-    refuse(
-        Code::AlreadyExists,
-        format!("name conflicts with an existing object: {kind} {name} already exists"),
-    )
-}
-
-/// Checks the `version` that the author of an update saw. `asked` is the version of the last change by a user. Later writes by the swarm
-/// itself (a node's state, an update's progress) cause no conflict.
-fn in_sequence(meta: &Meta, asked: u64, version: u64) -> Result<(), Refused> {
-    if (asked..=meta.version).contains(&version) {
-        Ok(())
-    } else {
-        Err(refuse(Code::Unknown, OUT_OF_SEQUENCE))
     }
 }

@@ -7,6 +7,7 @@
 mod ingress;
 mod network;
 
+use super::refusal::invalid;
 use super::{cron, encryption, payload, validate};
 use crate::model::*;
 
@@ -16,7 +17,7 @@ pub fn change(change: &Change) -> Result<(), Refused> {
     match change {
         Change::InitCluster(c) => cluster(&c.cluster.spec),
         Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), cluster),
-        Change::CreateNode(c) if c.node.id.is_empty() => Err(validate::invalid("node id must be provided")),
+        Change::CreateNode(c) if c.node.id.is_empty() => Err(invalid("node id must be provided")),
         Change::CreateService(c) => service(&c.spec),
         // A rollback is not checked: its spec was accepted before.
         Change::UpdateService(c) if !c.rollback => service(&c.spec),
@@ -28,7 +29,7 @@ pub fn change(change: &Change) -> Result<(), Refused> {
 }
 
 fn cluster(spec: &ClusterSpec) -> Result<(), Refused> {
-    encryption::check_label(spec).map_err(validate::invalid)
+    encryption::check_label(spec).map_err(invalid)
 }
 
 fn service(spec: &ServiceSpec) -> Result<(), Refused> {

@@ -16,7 +16,7 @@ impl Cipher {
         Cipher(key)
     }
 
-    /// Seals `plain` and binds it to `associated`. `None`: it is too long for the cipher.
+    /// Seals `plain` and binds it to `associated`. `None`: `plain` is too long for the cipher.
     pub fn seal(&self, nonce: [u8; 24], associated: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         let (key, nonce) = self.derive(nonce)?;
         let mut sealed = Vec::with_capacity(plain.len() + CHACHA20_POLY1305.tag_len());
@@ -26,7 +26,7 @@ impl Cipher {
         Some(sealed)
     }
 
-    /// `None`: another key, nonce or `associated`, or damaged.
+    /// Decrypts `sealed`. `None`: the key, the nonce or `associated` differs, or the data is damaged.
     pub fn open(&self, nonce: [u8; 24], associated: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (key, nonce) = self.derive(nonce)?;
         let mut opened = sealed.to_vec();
@@ -38,7 +38,7 @@ impl Cipher {
         Some(opened)
     }
 
-    /// Section 2.3: the first 16 bytes make the key, the others are its nonce behind four zeros.
+    /// As in section 2.3 of the draft: the first 16 bytes of `nonce` derive a key. Four zeros and the last 8 bytes are that key's nonce.
     fn derive(&self, nonce: [u8; 24]) -> Option<(LessSafeKey, Nonce)> {
         let (of_key, rest) = nonce.split_at(16);
         let key = hchacha::<R20>(&(*self.0).into(), of_key.try_into().ok()?);

@@ -1,9 +1,8 @@
 //! Decides which node's clock is wrong when clocks differ, which time the managers use then, and which difference `docker node inspect`
 //! reports ("ahead of most others: set it").
 
-use crate::model::{Nanos, Timestamp};
+use crate::model::{Nanos, SECOND, Timestamp};
 
-const SECOND: Nanos = 1_000_000_000;
 /// A node uses its own clock if that is at most this far from the expected time.
 const TOLERANCE: Nanos = 5 * SECOND;
 /// The smallest difference that is reported, in seconds.

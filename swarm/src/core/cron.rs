@@ -7,8 +7,8 @@ pub mod schedule;
 mod tests;
 
 use super::duration;
+use super::refusal::invalid;
 use super::state::ClusterState;
-use super::validate::invalid;
 use crate::model::*;
 use schedule::Schedule;
 

@@ -6,7 +6,6 @@
 use super::rollout;
 use crate::model::*;
 
-const SECOND: Nanos = 1_000_000_000;
 /// The time from the stop signal until the container is killed.
 const STOP_GRACE_PERIOD: Nanos = 10 * SECOND;
 /// The time from the end of a task until its replacement starts.

@@ -8,8 +8,6 @@ use super::state::*;
 use super::{constraint, cron};
 use crate::model::*;
 
-const SECOND: Nanos = 1_000_000_000;
-
 /// One finding of `skep explain`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Explained {

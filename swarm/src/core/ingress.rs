@@ -45,7 +45,7 @@ pub fn scope_of(service: &Service) -> Option<IpAddr> {
 }
 
 impl ClusterState {
-    /// The record of that address.
+    /// The record of an ingress address.
     pub fn ingress_address(&self, address: IpAddr) -> Option<&std::sync::Arc<IngressAddress>> {
         self.ingress_addresses
             .values()

@@ -7,8 +7,8 @@
 //! [`RaiseLevel`] raises the level once every node knows the next level, either at the operator's command or after a week. Until then,
 //! every node can go back to the previous version.
 
+use super::refusal::blocked;
 use super::state::{ClusterState, node_name};
-use super::validate::refuse;
 use super::{address, affinity, allow, cron, gateway};
 use crate::model::*;
 
@@ -74,12 +74,9 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
     if needed <= level || state.cluster.is_none() {
         return Ok(());
     }
-    Err(refuse(
-        Code::FailedPrecondition,
-        format!(
-            "this needs level {needed} of the swarm, which works at level {level}: install the new version on every node, then run 'skep upgrade finish'"
-        ),
-    ))
+    Err(blocked(format!(
+        "this needs level {needed} of the swarm, which works at level {level}: install the new version on every node, then run 'skep upgrade finish'"
+    )))
 }
 
 /// Whether a node can be in the swarm if `newest` is the newest level that its version knows.
@@ -91,12 +88,9 @@ pub fn admits(state: &ClusterState, newest: u32) -> Result<(), Refused> {
     if newest >= level {
         return Ok(());
     }
-    Err(refuse(
-        Code::FailedPrecondition,
-        format!(
-            "the swarm works at level {level}, and this node's version of Skep knows level {newest} at most: install a newer version on it"
-        ),
-    ))
+    Err(blocked(format!(
+        "the swarm works at level {level}, and this node's version of Skep knows level {newest} at most: install a newer version on it"
+    )))
 }
 
 /// Nodes that do not know a level, by name.

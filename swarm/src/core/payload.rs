@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use super::refusal::invalid;
 use super::state::ClusterState;
-use super::validate::refuse;
 use crate::model::*;
 
 const MAX_NAME: usize = 64;
@@ -15,10 +15,6 @@ fn size_limit(kind: PayloadKind) -> usize {
         PayloadKind::Secret => 500 * 1024,
         PayloadKind::Config => 1000 * 1024,
     }
-}
-
-fn invalid(message: impl Into<String>) -> Refused {
-    refuse(Code::InvalidArgument, message)
 }
 
 /// Checks the name and size of a secret or config. Errors in a template are reported later, by the tasks that use it.
@@ -93,7 +89,7 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
         if !missing.is_empty() {
             let many = if missing.len() == 1 { "" } else { "s" };
             let text = format!("{}{many} not found: {}", kind.word(), missing.join(", "));
-            return Err(refuse(Code::InvalidArgument, text));
+            return Err(invalid(text));
         }
     }
     Ok(())

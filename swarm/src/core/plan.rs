@@ -1,5 +1,5 @@
-//! One round of planning by the leader, and the limits on a round's steps. In `plan/`, `orchestrate.rs` decides how many tasks a service
-//! has, `schedule.rs` which node gets a task, `restart.rs` and `update.rs` when a task is replaced, and `reap.rs` when a task is deleted.
+//! One round of planning by the leader. In `plan/`, `orchestrate.rs` decides how many tasks a service has, `schedule.rs` which node gets
+//! a task, `restart.rs` and `update.rs` when a task is replaced, and `reap.rs` when a task is deleted.
 //!
 //! A plan is only data. The leader proposes its steps, and plans again until no step is left.
 //!
@@ -14,7 +14,9 @@ mod reap;
 mod rebalance;
 mod rest;
 mod restart;
+mod round;
 pub(super) mod schedule;
+mod slot;
 mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,41 +27,8 @@ use super::state::*;
 use crate::model::*;
 use rest::News;
 pub use rest::Rest;
-
-/// The most steps in one log entry.
-const MAX_STEPS: usize = 2048;
-/// The most steps in one round. A long plan goes stale while its steps are committed, so the rest is left to the next round.
-const MAX_ROUND: usize = 8 * MAX_STEPS;
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Plan {
-    pub steps: Vec<TaskStep>,
-    /// Owners and observers of ingress addresses that changed.
-    pub ranks: Vec<IngressRank>,
-    /// The earliest time at which there is new work without any change of the state, such as the end of a restart delay or the release of a
-    /// lost task's address.
-    pub wake_at: Option<Timestamp>,
-    /// The time to wake for each service whose tasks wait for a time.
-    wakes: BTreeMap<String, Timestamp>,
-}
-
-impl Plan {
-    /// The changes to propose; empty if nothing is left to do. Ranks come first, so that ingress addresses leave a drained node before its
-    /// tasks do.
-    pub fn changes(&self) -> Vec<Change> {
-        let ranks = (!self.ranks.is_empty()).then(|| {
-            Change::RankIngressAddresses(RankIngressAddresses {
-                ranks: self.ranks.clone(),
-            })
-        });
-        let steps = self.steps.chunks(MAX_STEPS).map(|steps| {
-            Change::PlanTasks(PlanTasks {
-                steps: steps.to_vec(),
-            })
-        });
-        ranks.into_iter().chain(steps).collect()
-    }
-}
+pub use round::Plan;
+use round::{MAX_ROUND, Round, Services, Slots};
 
 /// Orchestrates, updates, schedules, reaps, and ranks the owners of ingress addresses. `new_id` makes object ids. `rest` says which
 /// services can be skipped; its default value skips none.
@@ -118,12 +87,6 @@ pub fn plan(
     round.plan
 }
 
-/// The tasks of each place, oldest first.
-type Slots<'a> = BTreeMap<Place<'a>, Vec<&'a Task>>;
-
-/// Tasks by service and place.
-struct Services<'a>(BTreeMap<&'a str, Slots<'a>>);
-
 /// Returns the tasks of the services in `news`, and the tasks of all services that wait for an address or a node.
 fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a Task>) {
     let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
@@ -141,68 +104,6 @@ fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a 
         slot.sort_by_key(|t| (t.meta.created_at, &t.id));
     }
     (Services(services), waiting)
-}
-
-impl<'a> Services<'a> {
-    fn slots(&self) -> impl Iterator<Item = (&'a str, &Vec<&'a Task>)> {
-        self.0
-            .iter()
-            .flat_map(|(id, slots)| slots.values().map(|slot| (*id, slot)))
-    }
-}
-
-/// The working state of one round.
-struct Round<'a, 'n> {
-    state: &'a ClusterState,
-    now: Timestamp,
-    new_id: &'n mut dyn FnMut() -> String,
-    plan: Plan,
-    /// Tasks that already have a step in this round, so their records in `state` are out of date.
-    touched: BTreeSet<&'a str>,
-    /// The service that is being planned; empty during steps that cover all services.
-    service_id: &'a str,
-    /// The run that is being planned, for a service that has several runs at a time.
-    job_iteration: Option<u64>,
-}
-
-impl<'a> Round<'a, '_> {
-    fn step(&mut self, action: TaskAction) {
-        self.plan.steps.push(TaskStep { action: Some(action) });
-    }
-
-    fn desire(&mut self, task: &'a Task, desired: TaskState) {
-        if task.desired_state < desired as i32 {
-            self.touched.insert(&task.id);
-            self.step(TaskAction::Desire(DesireTask {
-                id: task.id.clone(),
-                desired_state: desired as i32,
-            }));
-        }
-    }
-
-    /// Adds a step that creates the task, with a new id and the current run.
-    fn create(&mut self, task: CreateTask) {
-        let id = (self.new_id)();
-        let job_iteration = self.job_iteration;
-        self.step(TaskAction::Create(CreateTask {
-            id,
-            job_iteration,
-            ..task
-        }));
-    }
-
-    fn wake_at(&mut self, when: Timestamp) {
-        let soonest = self.plan.wake_at.map_or(when, |known| known.min(when));
-        self.plan.wake_at = Some(soonest);
-        if !self.service_id.is_empty() {
-            let known = self.plan.wakes.entry(self.service_id.to_string());
-            known.and_modify(|at| *at = when.min(*at)).or_insert(when);
-        }
-    }
-
-    fn node(&self, task: &Task) -> Option<&'a Node> {
-        self.state.nodes.get(&task.node_id).map(|n| &**n)
-    }
 }
 
 /// Allocates addresses for tasks that had to wait, as soon as their networks have room.

@@ -1,8 +1,8 @@
 //! Limits how many ports the swarm can publish through the routing mesh, and refuses a service that asks for more than are left. A service
 //! may always keep the number of ports that it has. Conflicts between ports: `core/apply/service.rs`.
 
+use super::refusal::blocked;
 use super::state::ClusterState;
-use super::validate::refuse;
 use crate::model::*;
 
 /// The level that introduced the limit.
@@ -33,12 +33,9 @@ pub fn check_room(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<
         let others = state.services.values().filter(|service| service.id != id);
         let taken: usize = others.map(|service| count(&service.ports, protocol)).sum();
         if taken + asked > MAX {
-            return Err(refuse(
-                Code::FailedPrecondition,
-                format!(
-                    "no room for {asked} published {name} ports: the limit of the swarm is {MAX}, and other services have {taken}. Publish fewer ports, or use mode=host"
-                ),
-            ));
+            return Err(blocked(format!(
+                "no room for {asked} published {name} ports: the limit of the swarm is {MAX}, and other services have {taken}. Publish fewer ports, or use mode=host"
+            )));
         }
     }
     Ok(())

@@ -17,7 +17,7 @@ const INDEX_GAP: u64 = 1_000_000_000;
 /// The host that a backup is restored on.
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// Without port.
+    /// The host's IP address, without a port.
     pub address: String,
     pub data_path_address: String,
     /// `host:port`.

@@ -17,7 +17,6 @@ const MAX_DRAIN: Nanos = 3600 * SECOND;
 
 /// The default of `--update-monitor` (swarmkit api/defaults/service.go).
 const DEFAULT_MONITOR: Nanos = 5 * SECOND;
-const SECOND: Nanos = 1_000_000_000;
 
 /// The settings of the current update or rollback.
 pub fn config(service: &Service) -> UpdateConfig {

@@ -14,8 +14,13 @@ mod run;
 pub mod spec;
 #[cfg(test)]
 mod tests;
+mod value;
 
 use std::collections::BTreeMap;
+
+pub use functions::PayloadFunctions;
+pub use lex::TemplateError;
+use value::Value;
 
 /// The values that a template can use (swarmkit template/context.go `Context`).
 #[derive(Clone, Debug, Default)]
@@ -30,36 +35,6 @@ pub struct TemplateValues<'a> {
     pub task_id: &'a str,
     pub task_name: &'a str,
     pub task_slot: String,
-}
-
-/// The extra functions for templates in secrets and configs (swarmkit template/context.go `PayloadContext`).
-pub trait PayloadFunctions {
-    /// Data of the task's secret with that target.
-    fn secret(&self, target: &str) -> Result<String, String>;
-    /// Data of the task's config with that target.
-    fn config(&self, target: &str) -> Result<String, String>;
-    /// A variable of the task's environment, as it stands in the service's spec; empty if there is none.
-    fn env(&self, name: &str) -> String;
-}
-
-/// Why a template cannot be expanded.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("template: expansion:{place}{reason}")]
-pub struct TemplateError {
-    /// `LINE: `, or `LINE:COLUMN: executing ... at <...>: `.
-    place: String,
-    reason: String,
-}
-
-/// What expressions evaluate to.
-#[derive(Clone, Debug, PartialEq)]
-enum Value {
-    Text(String),
-    Number(i64),
-    Bool(bool),
-    Map(BTreeMap<String, String>),
-    /// Go's name of the type, and its fields.
-    Struct(&'static str, Vec<(&'static str, Value)>),
 }
 
 /// Expands `text` as a template. Only secrets and configs have `functions`.
@@ -128,54 +103,4 @@ fn root(values: &TemplateValues, is_payload: bool) -> Value {
         "*template.Context"
     };
     Value::Struct(name, fields)
-}
-
-impl Value {
-    /// Go's name for the value's type.
-    fn type_name(&self) -> &'static str {
-        match self {
-            Value::Text(_) => "string",
-            Value::Number(_) => "int",
-            Value::Bool(_) => "bool",
-            Value::Map(_) => "map[string]string",
-            Value::Struct(name, _) => name,
-        }
-    }
-
-    /// The number of bytes of text in the value.
-    fn size(&self) -> usize {
-        match self {
-            Value::Text(text) => text.len(),
-            Value::Map(map) => map.iter().map(|(key, value)| key.len() + value.len()).sum(),
-            Value::Number(_) | Value::Bool(_) | Value::Struct(..) => 0,
-        }
-    }
-
-    /// Whether the value counts as true: it is neither empty nor Go's zero value.
-    fn is_true(&self) -> bool {
-        match self {
-            Value::Text(text) => !text.is_empty(),
-            Value::Number(number) => *number != 0,
-            Value::Bool(on) => *on,
-            Value::Map(map) => !map.is_empty(),
-            Value::Struct(..) => true,
-        }
-    }
-
-    /// Formats the value as Go's `%v` does.
-    fn print(&self) -> String {
-        match self {
-            Value::Text(text) => text.clone(),
-            Value::Number(number) => number.to_string(),
-            Value::Bool(on) => on.to_string(),
-            Value::Map(map) => {
-                let pairs: Vec<String> = map.iter().map(|(key, value)| format!("{key}:{value}")).collect();
-                format!("map[{}]", pairs.join(" "))
-            }
-            Value::Struct(_, fields) => {
-                let values: Vec<String> = fields.iter().map(|(_, value)| value.print()).collect();
-                format!("{{{}}}", values.join(" "))
-            }
-        }
-    }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use super::refusal::{invalid, refuse};
 use super::{constraint, cron, payload, rollout, template};
 use crate::model::*;
 
@@ -16,17 +17,6 @@ const MIN_NANO_CPUS: i64 = 1_000_000;
 /// The smallest memory limit or reservation, in bytes.
 const MIN_MEMORY: i64 = 4 * 1024 * 1024;
 const MAX_NAME: usize = 63;
-
-pub fn refuse(code: Code, message: impl Into<String>) -> Refused {
-    Refused {
-        code: code as i32,
-        message: message.into(),
-    }
-}
-
-pub fn invalid(message: impl Into<String>) -> Refused {
-    refuse(Code::InvalidArgument, message)
-}
 
 /// Names of services and networks: `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$`, at most 63 characters
 /// (swarmkit manager/controlapi/common.go).

@@ -26,7 +26,7 @@ impl Address {
         Ipv6Addr::from(u128::from(self.high) << 64 | u128::from(self.low)).to_canonical()
     }
 
-    /// The address with its prefix length. If that is too long, the longest possible one is used.
+    /// The address with its prefix length. A prefix length that is too long is cut to the length of the address.
     pub fn net(self) -> IpNet {
         let prefix_len = u8::try_from(self.prefix_len).unwrap_or(u8::MAX);
         IpNet::new(self.ip(), prefix_len).unwrap_or_else(|_| self.ip().into())

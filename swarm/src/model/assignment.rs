@@ -1,5 +1,5 @@
-//! The messages that tell a node its tasks, networks, services, the other nodes and the ingress addresses. Also the modes
-//! of published ports (`skep.ingress.mode`). Which of this a node gets: `core/assign.rs`.
+//! The items that tell a node its tasks, networks, services, the other nodes and the ingress addresses. Also the modes of published ports
+//! (`skep.ingress.mode`). Which items a node gets: `core/assign.rs`.
 //!
 //! A node gets a set of items, streamed as one COMPLETE set and then INCREMENTAL changes.
 
@@ -11,34 +11,21 @@ use prost::{Enumeration, Message};
 
 mod items;
 
-pub use items::{Item, ItemChanges, Items};
+pub use items::{Assignments, AssignmentsKind, Item, ItemChanges, Items};
 
 use super::address::Address;
+use super::container::Driver;
 use super::json::{Labels, Word};
 use super::network::IpamConfig;
 use super::object::*;
 use super::spec::*;
+use super::time::{Nanos, Timestamp};
 use super::trust::ManagerId;
 
 /// Bytes of the largest message between nodes: an append of many entries, or a node's complete set of items.
 pub const MAX_MESSAGE: usize = 64 << 20;
 
-/// One message of the assignment stream. A node whose set is not at `applies_to` ends the stream and starts anew.
-#[derive(Clone, PartialEq, Message)]
-pub struct Assignments {
-    #[prost(enumeration = "AssignmentsKind", tag = "1")]
-    pub kind: i32,
-    /// Raft index of the set that the changes apply to; 0 for COMPLETE.
-    #[prost(uint64, tag = "2")]
-    pub applies_to: u64,
-    /// Raft index of the resulting set.
-    #[prost(uint64, tag = "3")]
-    pub results_in: u64,
-    #[prost(message, required, tag = "4")]
-    pub changes: ItemChanges,
-}
-
-/// How far the swarm was when a node heard of it last (see `control/src/ca/proof.rs`).
+/// The newest log entry that a node has heard of, sealed by a manager (see `control/src/ca/proof.rs`).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Seen {
     /// Raft index of a committed entry.
@@ -48,18 +35,11 @@ pub struct Seen {
     pub seal: Vec<u8>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
-#[repr(i32)]
-pub enum AssignmentsKind {
-    Complete = 0,
-    Incremental = 1,
-}
-
 #[derive(Clone, PartialEq, Message)]
 pub struct SwarmItem {
     #[prost(string, tag = "1")]
     pub cluster_id: String,
-    /// Signs probes.
+    /// The key that nodes sign their probes with.
     #[prost(bytes = "vec", tag = "2")]
     pub probe_key: Vec<u8>,
     #[prost(uint32, tag = "3")]
@@ -73,28 +53,28 @@ pub struct SwarmItem {
     /// `host:port` of every manager, so that a node finds one after any of them died.
     #[prost(string, repeated, tag = "7")]
     pub managers: Vec<String>,
-    /// What the node is to be: 0 a worker, else a manager with that Raft id. Absent: managers of an earlier version.
+    /// The role that the node should have: 0 for a worker, else its Raft id as a manager. Absent if the managers have an earlier version.
     #[prost(uint64, optional, tag = "8")]
     pub raft_id: Option<u64>,
-    /// SHA-256 of the PEM of the roots that nodes trust now: who has others renews its certificate.
+    /// SHA-256 of the PEM of the roots that nodes trust now. A node that has other roots renews its certificate.
     #[prost(bytes = "vec", tag = "9")]
     pub trust_digest: Vec<u8>,
     /// Packets of published ports are encrypted between nodes.
     #[prost(bool, tag = "10")]
     pub mesh_encrypted: bool,
-    /// All managers at the index of the set: a node takes no other for one.
+    /// All managers at the Raft index of this set of items. The node accepts no other node as a manager.
     #[prost(message, repeated, tag = "11")]
     pub manager_ids: Vec<ManagerId>,
-    /// Of the moment that the set belongs to.
+    /// The swarm's generation at the Raft index of this set of items.
     #[prost(uint64, tag = "12")]
     pub generation: u64,
     /// Seconds that this node's clock is ahead of most others; see `Node`.
     #[prost(int64, tag = "13")]
     pub clock_ahead_s: i64,
-    /// Probes that are signed with this key are accepted, too; empty: none are.
+    /// A second key whose probes are accepted. Empty if there is no second key.
     #[prost(bytes = "vec", tag = "14")]
     pub other_probe_key: Vec<u8>,
-    /// The swarm's level; 0: managers of an earlier version do not say it.
+    /// The swarm's level. 0 if the managers have an earlier version that does not send the level.
     #[prost(uint32, tag = "15")]
     pub level: u32,
     /// Absent: nodes serve no metrics.
@@ -108,7 +88,7 @@ pub struct MetricsItem {
     /// Address and port, such as `0.0.0.0:7946`.
     #[prost(string, tag = "1")]
     pub listen: String,
-    /// Networks of the clients that may read them, beside the swarm itself.
+    /// Networks of the clients that may read the metrics, besides the swarm itself.
     #[prost(message, repeated, tag = "2")]
     pub allowed: Vec<Address>,
 }
@@ -123,19 +103,19 @@ pub struct PeerItem {
     pub underlay: String,
     #[prost(string, tag = "4")]
     pub hostname: String,
-    /// False once the managers call it down: its tasks are then gone from the tables anyway.
+    /// False while the managers consider the node down. The node's tasks are then in no table.
     #[prost(bool, tag = "5")]
     pub ready: bool,
-    /// See `NodeDescription`.
+    /// See [`NodeDescription::mtu`].
     #[prost(uint32, tag = "6")]
     pub mtu: u32,
-    /// Empty unless it shares an encrypted network with the node that is told; the newest last.
+    /// The peer's WireGuard keys, newest last. Empty unless the peer shares an encrypted network with the node that gets this item.
     #[prost(message, repeated, tag = "7")]
     pub tunnel_keys: Vec<TunnelKey>,
-    /// The newest level that its version of Skep knows; 0: managers of an earlier version do not say.
+    /// The newest level that the peer's version of Skep knows. 0 if the managers have an earlier version that does not send it.
     #[prost(uint32, tag = "8")]
     pub newest_level: u32,
-    /// By which clients reach the node, if its label says so; empty: by `underlay`.
+    /// The addresses at which clients reach the node, from its label `skep.dns.address`. If empty, clients use `underlay`.
     #[prost(message, repeated, tag = "9")]
     pub client_addresses: Vec<Address>,
 }
@@ -161,7 +141,7 @@ pub struct PublishedItem {
     /// addresses that no service asks for by name.
     #[prost(message, optional, tag = "8")]
     pub ingress_address: Option<Address>,
-    /// The ingress network has IPv6: clients are answered there, even where no task runs.
+    /// The ingress network has IPv6, so IPv6 clients get an answer even while no task runs.
     #[prost(bool, tag = "9")]
     pub has_ipv6: bool,
     /// Networks of the clients that may connect from outside; empty: everybody may.
@@ -180,7 +160,7 @@ pub enum IngressMode {
     Mesh = 0,
     /// Any task; replies leave from the task's node.
     Dsr = 1,
-    /// Tasks of the node the client came in through only.
+    /// Only the tasks on the node that the client connected to.
     Local = 2,
 }
 
@@ -192,30 +172,31 @@ impl Word for IngressMode {
     const IN_ANY_CASE: bool = false;
 }
 
-/// An address of the swarm: who may hold it, and who decides which of them does. The managers do not know who holds
-/// it now: the nodes agree on that by leases.
+/// An ingress address, with the nodes that may hold it and the nodes that grant its lease. The managers do not know the current holder,
+/// because the nodes agree on that among themselves.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct IngressAddressItem {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// Committed, never reused: names the address in probes.
+    /// The number that names the address in probes. Numbers are never reused.
     #[prost(uint32, tag = "2")]
     pub index: u32,
     #[prost(message, required, tag = "3")]
     pub address: Address,
-    /// Interface that carries it on every owner; empty: the one with an address of the same subnet, else the data path's.
+    /// The interface that carries the address on every owner. If empty, each owner takes its interface in the same subnet, or else the
+    /// data path's interface.
     #[prost(string, tag = "4")]
     pub interface: String,
     /// Rises with every change of owners or observers.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
-    /// Indexes of the nodes that may hold it, best first.
+    /// Indexes of the nodes that may hold the address, best first.
     #[prost(uint32, repeated, tag = "6")]
     pub owners: Vec<u32>,
     /// Indexes of the nodes whose majority grants the lease.
     #[prost(uint32, repeated, tag = "7")]
     pub observers: Vec<u32>,
-    /// Only the ports of services that ask for it by name answer on it.
+    /// Only services that name this address in their label answer on it.
     #[prost(bool, tag = "8")]
     pub dedicated: bool,
 }
@@ -224,12 +205,12 @@ pub struct IngressAddressItem {
 pub struct PublishedTask {
     #[prost(string, tag = "1")]
     pub task_id: String,
-    /// In the ingress network, one for each address family.
+    /// The task's addresses in the ingress network, one for each address family.
     #[prost(message, repeated, tag = "2")]
     pub addresses: Vec<Address>,
     #[prost(uint32, tag = "3")]
     pub node_index: u32,
-    /// Keeps its known flows, takes no new ones.
+    /// The task keeps its known connections, but gets no new ones.
     #[prost(bool, tag = "4")]
     pub draining: bool,
 }
@@ -254,17 +235,17 @@ pub struct NetworkItem {
     pub options: Labels,
     #[prost(btree_map = "string, string", tag = "9")]
     pub labels: Labels,
-    /// Its packets go from node to node through WireGuard, or not at all.
+    /// The network's packets travel between nodes through WireGuard, or not at all.
     #[prost(bool, tag = "10")]
     pub encrypted: bool,
     #[prost(int64, tag = "11")]
     pub created_at: Timestamp,
     #[prost(btree_map = "string, string", tag = "12")]
     pub ipam_options: Labels,
-    /// Of a network that the node makes for itself; empty: the network is an overlay.
+    /// The driver of a node-local network. Empty for an overlay network.
     #[prost(string, tag = "13")]
     pub driver: String,
-    /// Name of the configuration network that the node has for it; empty: there is none.
+    /// The name of the node's configuration network (`--config-from`). Empty if there is none.
     #[prost(string, tag = "14")]
     pub config_from: String,
 }
@@ -316,10 +297,10 @@ pub struct ServiceItem {
     pub network_id: String,
     #[prost(string, tag = "3")]
     pub name: String,
-    /// One for each address family; none in dnsrr mode.
+    /// The virtual IPs, one for each address family. Empty in dnsrr mode.
     #[prost(message, repeated, tag = "4")]
     pub vips: Vec<Address>,
-    /// Aliases of the service on this network: they resolve as its name does.
+    /// Aliases of the service on this network. An alias resolves like the service's name.
     #[prost(string, repeated, tag = "5")]
     pub aliases: Vec<String>,
 }
@@ -342,7 +323,7 @@ pub struct EndpointItem {
     /// Names of the container itself (container name, short id, an attachment's aliases).
     #[prost(string, repeated, tag = "6")]
     pub names: Vec<String>,
-    /// Withdrawn: stays reachable, is in no VIP and no name.
+    /// The endpoint stays reachable at its address, but no virtual IP and no name leads to it.
     #[prost(bool, tag = "7")]
     pub draining: bool,
 }
@@ -365,28 +346,28 @@ pub struct TaskItem {
     pub networks: Vec<NetworkAttachment>,
     #[prost(message, repeated, tag = "8")]
     pub ports: Vec<PortConfig>,
-    /// What the managers know of it: a node never reports less.
+    /// The task's state as the managers know it. The node never reports an earlier state.
     #[prost(enumeration = "TaskState", tag = "9")]
     pub observed_state: i32,
-    /// Every node in reach runs tables without this task: its stop signal may be sent.
+    /// Every reachable node has taken the task out of its tables, so the stop signal may be sent.
     #[prost(bool, tag = "10")]
     pub released: bool,
-    /// The node's own labels and names, for templates.
+    /// The node's host name, for templates.
     #[prost(string, tag = "11")]
     pub node_hostname: String,
-    /// How long a stop signal waits at most for the connections that the task has; 0 where the service is gone.
+    /// The longest time that the stop signal waits for the task's open connections. 0 if the service is gone.
     #[prost(int64, tag = "12")]
     pub drain: Nanos,
-    /// The task runs when it listens: another one serves until then (start-first without a health check).
+    /// The task counts as running only once it listens on a port. See `runs_when_listening` in `core/rollout.rs`.
     #[prost(bool, tag = "13")]
     pub runs_when_listening: bool,
-    /// Generic resources of the node that are the task's.
+    /// The node's generic resources that the task was given.
     #[prost(message, repeated, tag = "14")]
     pub generic: Vec<GenericResource>,
-    /// The swarm's own, for a task whose spec names none.
+    /// The swarm's default log driver, for a task whose spec names no driver.
     #[prost(message, optional, tag = "15")]
     pub default_log_driver: Option<Driver>,
-    /// As in [`PublishedItem`], for its ports in host mode.
+    /// Networks of the clients that may connect to the task's ports in host mode. If empty, everybody may.
     #[prost(message, repeated, tag = "16")]
     pub allowed: Vec<Address>,
 }
@@ -401,14 +382,14 @@ pub struct AttachmentItem {
     pub container_id: String,
 }
 
-/// The gateway's own service. Labels of it are the gateway's settings.
+/// The gateway's own service, whose labels are the gateway's settings.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct GatewayItem {
     #[prost(string, tag = "1")]
     pub service_id: String,
     #[prost(btree_map = "string, string", tag = "2")]
     pub labels: Labels,
-    /// As in [`ExposedItem`].
+    /// What the host names in the gateway's labels mean. See [`ExposedItem::hosts`].
     #[prost(btree_map = "string, message", tag = "3")]
     pub hosts: BTreeMap<String, HostItem>,
 }
@@ -420,16 +401,16 @@ pub struct ExposedItem {
     pub service_id: String,
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Those that the gateway reads.
+    /// The service's labels that the gateway reads.
     #[prost(btree_map = "string, string", tag = "3")]
     pub labels: Labels,
-    /// Where the gateway reaches its tasks; empty: it asks for no route, or is on no overlay network.
+    /// The network on which the gateway reaches the service's tasks. Empty if the service has no route or no overlay network.
     #[prost(string, tag = "4")]
     pub network_id: String,
     /// Empty: the service is in no stack.
     #[prost(string, tag = "5")]
     pub stack: String,
-    /// What the host names in its labels mean, by name in lower case. A name outside of the swarm is absent.
+    /// What the host names in the labels mean, by name in lower case. Names outside of the swarm are absent.
     #[prost(btree_map = "string, message", tag = "6")]
     pub hosts: BTreeMap<String, HostItem>,
     /// Present if the service is on the network `host`.
@@ -440,16 +421,16 @@ pub struct ExposedItem {
 /// What a host name in a label means.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct HostItem {
-    /// Where the gateway reaches what is meant.
+    /// The network on which the gateway reaches the services or containers with this name.
     #[prost(string, tag = "1")]
     pub network_id: String,
-    /// Of services or attachments.
+    /// The ids of the services or attachments with this name.
     #[prost(string, repeated, tag = "2")]
     pub ids: Vec<String>,
-    /// Their names, for users.
+    /// The names of the services or containers in `ids`, for users.
     #[prost(string, tag = "3")]
     pub meant: String,
-    /// Why the name cannot be used, for users; empty: it can.
+    /// Why the name cannot be used, for users. Empty if the name can be used.
     #[prost(string, tag = "4")]
     pub obstacle: String,
 }
@@ -457,10 +438,10 @@ pub struct HostItem {
 /// How the gateway reaches a service on the network `host`.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct OnHost {
-    /// Those that take new requests.
+    /// The tasks that take new requests.
     #[prost(message, repeated, tag = "1")]
     pub tasks: Vec<HostTask>,
-    /// Why the gateway must not ask them, for users; empty: it may.
+    /// Why the gateway must not send requests to the tasks, for users. Empty if nothing forbids that.
     #[prost(string, tag = "2")]
     pub obstacle: String,
 }
@@ -471,7 +452,7 @@ pub struct HostTask {
     pub task_id: String,
     #[prost(uint32, tag = "2")]
     pub node_index: u32,
-    /// Of its node.
+    /// The address of the task's node.
     #[prost(message, required, tag = "3")]
     pub address: Address,
 }
@@ -489,7 +470,7 @@ pub struct CertificateItem {
     pub pem: Bytes,
 }
 
-/// Never the key: what is printed ends in logs.
+/// Leaves out the key, because debug output ends up in logs.
 impl fmt::Debug for CertificateItem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "CertificateItem({}, {} bytes)", self.name, self.pem.len())
@@ -515,28 +496,28 @@ pub struct ZoneItem {
     pub name: String,
 }
 
-/// What the zones say of a service beside its [`PublishedItem`].
+/// What the DNS zones need to know about a service, besides its [`PublishedItem`].
 #[derive(Clone, PartialEq, Message)]
 pub struct NamedItem {
     #[prost(string, tag = "1")]
     pub service_id: String,
-    /// Its names in each zone.
+    /// The service's names in each zone.
     #[prost(string, repeated, tag = "2")]
     pub names: Vec<String>,
-    /// Published in host mode: only nodes with a task answer on them.
+    /// The ports that are published in host mode. Only nodes with a task answer on these ports.
     #[prost(message, repeated, tag = "3")]
     pub host_ports: Vec<PortConfig>,
-    /// Indexes of the nodes that run a task of it.
+    /// Indexes of the nodes that run a task of the service.
     #[prost(uint32, repeated, tag = "4")]
     pub nodes: Vec<u32>,
     #[prost(bool, tag = "5")]
     pub is_gateway: bool,
-    /// Those that say which hosts the gateway answers for; on the gateway, its settings.
+    /// The labels that decide which hosts the gateway answers for: a service's routes, or the gateway's settings.
     #[prost(btree_map = "string, string", tag = "6")]
     pub labels: Labels,
 }
 
-/// A task that has ended and is still in the swarm's history: its container stays, and the log with it.
+/// A task that has ended and is still in the swarm's history. The node keeps the task's container and log.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct EndedItem {
     #[prost(string, tag = "1")]
@@ -544,7 +525,7 @@ pub struct EndedItem {
 }
 
 impl TaskItem {
-    /// Whether it is on a network where the node's Engine gives the address.
+    /// Whether the task is on a network where the node's Engine gives out the address.
     pub fn has_node_local_network(&self) -> bool {
         self.networks.iter().any(|network| network.addresses.is_empty())
     }
@@ -554,12 +535,12 @@ impl TaskItem {
         networks.map(|network| network.network_id.clone()).collect()
     }
 
-    /// Whether the task is to stop: tasks of jobs are wanted up to COMPLETE.
+    /// Whether the task should stop. The desired state COMPLETE does not mean that: tasks of jobs have it while they run.
     pub fn is_leaving(&self) -> bool {
         self.desired_state > TaskState::Complete as i32
     }
 
-    /// Its slot, or the node where it has none (swarmkit template/context.go, api/naming/naming.go).
+    /// The task's slot, or the node's id for a task without a slot (swarmkit template/context.go, api/naming/naming.go).
     pub fn place(&self, node_id: &str) -> String {
         match self.slot {
             0 => node_id.to_string(),

@@ -9,11 +9,11 @@ pub struct Subject {
     pub cluster_id: String,
     /// 0 for a worker.
     pub raft_id: u64,
-    /// A moment at which the swarm's state said all this.
+    /// A moment at which the swarm's state had this node with this Raft id.
     pub since: Moment,
 }
 
-/// A node certificate, as far as anybody decides by it.
+/// The fields of a node certificate on which decisions depend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertNames {
     pub subject: Subject,
@@ -21,7 +21,7 @@ pub struct CertNames {
     pub issued: i64,
     /// Unix seconds.
     pub not_after: i64,
-    /// SHA-256 of its public key.
+    /// SHA-256 of the certificate's public key.
     pub key: Vec<u8>,
 }
 

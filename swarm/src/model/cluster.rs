@@ -6,8 +6,9 @@
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::container::Driver;
 use super::json::{Labels, is_empty};
-use super::spec::{Driver, Nanos};
+use super::time::{Nanos, SECOND};
 
 /// A member that is absent or 0 has Swarm's default value ([`ClusterSpec::with_defaults`]).
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
@@ -55,8 +56,8 @@ pub struct RaftConfig {
     #[prost(uint64, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub log_entries_for_slow_followers: u64,
-    /// Skep's Raft has no ticks. This member and the next are only stored for tools that compare what they read with what they
-    /// sent.
+    /// Skep's Raft has no ticks. `election_tick` and `heartbeat_tick` are stored only for tools that compare what they read with what
+    /// they sent.
     #[prost(int64, tag = "4")]
     pub election_tick: i64,
     #[prost(int64, tag = "5")]
@@ -77,7 +78,7 @@ pub struct CaConfig {
     #[prost(int64, tag = "1")]
     #[serde(skip_serializing_if = "is_empty")]
     pub node_cert_expiry: Nanos,
-    /// Another number than before asks for a new root certificate.
+    /// Changing this number asks for a new root certificate.
     #[prost(uint64, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
     pub force_rotate: u64,
@@ -99,10 +100,8 @@ pub struct EncryptionConfig {
 }
 
 impl ClusterSpec {
-    /// The same settings with the defaults written out, as the API shows them (swarmkit manager/state/raft/raft.go,
-    /// api/defaults).
+    /// These settings with the defaults written out, as the API shows them (swarmkit manager/state/raft/raft.go, api/defaults).
     pub fn with_defaults(&self) -> ClusterSpec {
-        const SECOND: Nanos = 1_000_000_000;
         let mut spec = self.clone();
         spec.orchestration.task_history_limit.get_or_insert(5);
         spec.raft.keep_old_snapshots.get_or_insert(0);

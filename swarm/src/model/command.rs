@@ -15,6 +15,7 @@ use super::object::*;
 use super::payload::*;
 use super::probe_key::*;
 use super::spec::*;
+use super::time::Timestamp;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
@@ -26,7 +27,7 @@ pub struct Command {
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31"
     )]
     pub change: Option<Change>,
-    /// Tells a command that is proposed again from another of the same content.
+    /// Distinguishes a repeated command from a new command with the same content.
     #[prost(message, optional, tag = "30")]
     pub ticket: Option<Ticket>,
 }
@@ -34,13 +35,13 @@ pub struct Command {
 /// The number of a command.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Ticket {
-    /// Random: a manager, from one start to the next.
+    /// A random number that a manager draws at each start.
     #[prost(fixed64, tag = "1")]
     pub proposer: u64,
     /// Counts the proposer's commands.
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// The proposer has no use any more for the answers to commands before this one.
+    /// The proposer no longer needs the answers to commands with a lower number.
     #[prost(uint64, tag = "3")]
     pub first_waiting: u64,
 }
@@ -103,18 +104,18 @@ pub enum Change {
     RemoveJoinToken(RemoveJoinToken),
     #[prost(message, tag = "29")]
     TurnProbeKey(TurnProbeKey),
-    /// Needs level 3, as does the same step of a plan.
+    /// Needs level 3, like [`TaskAction::Run`].
     #[prost(message, tag = "31")]
     RunService(RunService),
 }
 
-/// The first command of a swarm: cluster, first node and ingress network in one.
+/// The first command of a swarm. Creates the swarm's record, the first node and the ingress network.
 #[derive(Clone, PartialEq, Message)]
 pub struct InitCluster {
-    /// Complete but for meta.
+    /// `apply` fills in `meta`.
     #[prost(message, required, tag = "1")]
     pub cluster: Cluster,
-    /// Complete but for meta, index and raft id.
+    /// `apply` fills in `meta`, `index` and `raft_id`.
     #[prost(message, required, tag = "2")]
     pub node: Node,
     #[prost(string, tag = "3")]
@@ -135,17 +136,17 @@ pub struct UpdateCluster {
     pub worker_token: Option<String>,
     #[prost(string, optional, tag = "4")]
     pub manager_token: Option<String>,
-    /// Used when the spec locks managers and they are not locked yet, or `rotate_unlock_key`.
+    /// The new unlock key. Used only if this change turns autolock on, or sets `rotate_unlock_key`.
     #[prost(string, optional, tag = "5")]
     pub unlock_key: Option<String>,
     #[prost(bool, tag = "6")]
     pub rotate_unlock_key: bool,
-    /// Begins a rotation, in place of one that is under way.
+    /// Begins a rotation of the root certificate, and cancels any rotation that is under way.
     #[prost(message, optional, tag = "7")]
     pub root_rotation: Option<RootRotation>,
 }
 
-/// This manager's Raft group goes on alone: the other managers are none any more.
+/// Makes one manager the only manager. All other managers become workers.
 #[derive(Clone, PartialEq, Message)]
 pub struct ForceNewCluster {
     #[prost(string, tag = "1")]
@@ -153,15 +154,15 @@ pub struct ForceNewCluster {
     /// `host:port`.
     #[prost(string, tag = "2")]
     pub manager_address: String,
-    /// Replaces [`Cluster::seen_key`]: nodes may have seen more than this manager knows.
+    /// Replaces [`Cluster::seen_key`], because nodes may have seen more of the log than this manager has.
     #[prost(bytes = "vec", tag = "3")]
     pub seen_key: Vec<u8>,
-    /// The new generation is above this one: that of a swarm that went on without this manager.
+    /// The generation of a swarm that continued without this manager. The new generation is higher.
     #[prost(uint64, tag = "4")]
     pub after: u64,
 }
 
-/// Every node has a certificate of the new root. Refused when one has not, or another rotation began.
+/// Ends a rotation of the root certificate. Refused while a node lacks a certificate from the new root, or if another rotation has begun.
 #[derive(Clone, PartialEq, Message)]
 pub struct FinishRootRotation {
     /// PEM of the root that takes over.
@@ -176,7 +177,7 @@ pub struct FinishRootRotation {
 /// Answered with the numbers in [`Applied::node_index`] and [`Applied::raft_id`].
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateNode {
-    /// Complete but for meta, index and raft id (a manager gets one).
+    /// `apply` fills in `meta`, `index` and, for a manager, `raft_id`.
     #[prost(message, required, tag = "1")]
     pub node: Node,
 }
@@ -191,7 +192,7 @@ pub struct UpdateNode {
     pub spec: NodeSpec,
 }
 
-/// Observed by the leader or told by the node. Absent = unchanged. Raises no version when nothing changes.
+/// Facts that the leader observed or the node reported. Absent fields stay unchanged. The node's version rises only if a fact changes.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportNode {
     #[prost(string, tag = "1")]
@@ -208,7 +209,7 @@ pub struct ReportNode {
     pub data_path_address: Option<String>,
     #[prost(string, optional, tag = "7")]
     pub manager_address: Option<String>,
-    /// It is no Raft member any more: a node that is to be a worker now is one.
+    /// The node has left Raft, which completes its demotion to a worker.
     #[prost(bool, tag = "8")]
     pub demoted: bool,
     #[prost(bytes = "vec", optional, tag = "9")]
@@ -229,19 +230,19 @@ pub struct ReportNode {
     pub is_cut_off: Option<bool>,
 }
 
-/// Commands are applied by the rules of this level from now on. Refused while a node does not know it.
+/// Applies later commands by the rules of this level. Refused while some node does not know the level.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RaiseLevel {
     #[prost(uint32, tag = "1")]
     pub level: u32,
 }
 
-/// The node was given a certificate. Keys by the SHA-256 of their public half.
+/// The node got a new certificate. Both fields are the SHA-256 of a public key.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Renewed {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
-    /// Of the certificate that it asked with.
+    /// The key of the certificate with which the node asked for renewal.
     #[prost(bytes = "vec", tag = "2")]
     pub former_key: Vec<u8>,
 }
@@ -295,7 +296,7 @@ pub struct RemoveNetwork {
     pub id: String,
 }
 
-/// What the leader's planners decided, applied as one. Steps whose premise is gone are skipped: the next round plans anew.
+/// The steps that the leader has planned. A step whose premise no longer holds is skipped, and the next round plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanTasks {
     #[prost(message, repeated, tag = "1")]
@@ -310,7 +311,7 @@ pub struct TaskStep {
 
 #[derive(Clone, PartialEq, Oneof)]
 pub enum TaskAction {
-    /// Apply allocates its addresses; without one the task stays NEW, with the reason.
+    /// `apply` allocates the task's addresses. If a network is full, the task stays NEW and shows the reason.
     #[prost(message, tag = "1")]
     Create(CreateTask),
     #[prost(message, tag = "2")]
@@ -324,7 +325,7 @@ pub enum TaskAction {
     Delete(String),
     #[prost(message, tag = "6")]
     UpdateStatus(SetUpdateStatus),
-    /// Tries again to give a task its addresses that got none when it was made.
+    /// Tries again to allocate addresses for a task that got none when it was created.
     #[prost(string, tag = "7")]
     Allocate(String),
     /// Gives up a task whose node has been down too long.
@@ -352,19 +353,19 @@ pub struct CreateTask {
     pub desired_state: i32,
     #[prost(int64, tag = "5")]
     pub start_not_before: Timestamp,
-    /// The service's update watches it: an early end is the update's failure.
+    /// The service's update watches the task, and counts an early end as a failure.
     #[prost(bool, tag = "6")]
     pub by_update: bool,
-    /// A task of the slot that runs stays until this one does (start-first).
+    /// The slot's running task stays until the new task runs (start-first).
     #[prost(bool, tag = "7")]
     pub beside: bool,
-    /// The node that the task is made for, if it is one of a service that has one on each; it has no slot then.
+    /// The task's node, for a service that has one task on each node. Such a task has no slot.
     #[prost(string, tag = "8")]
     pub node_id: String,
-    /// Made for the sake of the spread.
+    /// The task replaces a running task on a crowded node (`skep.rebalance`).
     #[prost(bool, tag = "9")]
     pub moves: bool,
-    /// The run that it is part of, where a service has several at a time; else the newest.
+    /// The task's run, for a service with several runs at a time. If absent, the task belongs to the newest run.
     #[prost(uint64, optional, tag = "10")]
     pub job_iteration: Option<u64>,
 }
@@ -375,7 +376,7 @@ pub struct AssignTask {
     pub id: String,
     #[prost(string, tag = "2")]
     pub node_id: String,
-    /// Generic resources of the node that become the task's.
+    /// The node's generic resources that the task gets.
     #[prost(message, repeated, tag = "3")]
     pub generic: Vec<GenericResource>,
 }
@@ -413,13 +414,13 @@ pub struct SetUpdateStatus {
     pub service_id: String,
     #[prost(message, optional, tag = "2")]
     pub status: Option<UpdateStatus>,
-    /// Skipped if the service is no longer of this version; 0 = whatever it is.
+    /// The step is skipped unless the service has this version. 0 matches any version.
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// An update of so many slots begins.
+    /// Set when an update begins: the number of slots to replace.
     #[prost(uint64, optional, tag = "4")]
     pub begins: Option<u64>,
-    /// Back to the previous spec, which is then gone.
+    /// Restores the previous spec. The service has no previous spec afterwards.
     #[prost(bool, tag = "5")]
     pub rollback: bool,
 }
@@ -453,10 +454,10 @@ pub struct CreateAttachment {
     pub network: String,
     #[prost(string, repeated, tag = "4")]
     pub names: Vec<String>,
-    /// A wished IPv4 address (`docker run --ip`), else empty.
+    /// The requested IPv4 address (`docker run --ip`), or empty.
     #[prost(string, tag = "5")]
     pub address: String,
-    /// The same for IPv6 (`--ip6`).
+    /// The requested IPv6 address (`docker run --ip6`), or empty.
     #[prost(string, tag = "6")]
     pub address_v6: String,
 }

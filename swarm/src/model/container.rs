@@ -1,6 +1,5 @@
-//! The container options of a service, as in the API and as stored: environment, mounts, capabilities, ulimits, DNS
-//! and so on. A new option begins here. Other options are in `model/spec.rs` (resources, restart, placement) and
-//! `model/update.rs` (health checks).
+//! The container options of a service, as in the API and as stored: environment, mounts, capabilities, ulimits, DNS, health check and so
+//! on. A new option begins here. Resources, restart policy and placement are in `model/spec.rs`.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};
@@ -8,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::json::{Labels, Word, Words, base64, is_empty};
 use super::payload::{PayloadReference, configs, secrets};
-use super::spec::{Driver, Nanos};
-use super::update::HealthConfig;
+use super::time::Nanos;
 
 /// moby api/types/swarm/container.go.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
@@ -70,7 +68,7 @@ pub struct ContainerSpec {
     #[prost(message, optional, tag = "18")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthcheck: Option<HealthConfig>,
-    /// `IP name alias...`, as the API has them.
+    /// Lines for /etc/hosts, in the API's form `IP name alias...`.
     #[prost(string, repeated, tag = "19")]
     #[serde(skip_serializing_if = "is_empty")]
     pub hosts: Vec<String>,
@@ -108,7 +106,7 @@ pub struct ContainerSpec {
     pub registry_auth: Option<String>,
 }
 
-/// Security options; what is absent is the Engine's default.
+/// Security options. An absent option has the Engine's default.
 #[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Privileges {
@@ -272,7 +270,7 @@ pub struct BindOptions {
     #[prost(bool, tag = "2")]
     #[serde(skip_serializing_if = "is_empty")]
     pub non_recursive: bool,
-    /// Make the source if it is not there.
+    /// Creates the source if it does not exist.
     #[prost(bool, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub create_mountpoint: bool,
@@ -365,4 +363,41 @@ pub struct Ulimit {
     #[prost(int64, tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub hard: i64,
+}
+
+/// A driver for logs, volumes or templates, with its options.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Driver {
+    #[prost(string, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub name: String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub options: Labels,
+}
+
+/// moby api/types/container HealthConfig. A member that is zero or empty has the image's value, or else the Engine's default.
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct HealthConfig {
+    /// `NONE`, or `CMD` with arguments, or `CMD-SHELL` with a line.
+    #[prost(string, repeated, tag = "1")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub test: Vec<String>,
+    #[prost(int64, tag = "2")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub interval: Nanos,
+    #[prost(int64, tag = "3")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub timeout: Nanos,
+    #[prost(int64, tag = "4")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub retries: i64,
+    #[prost(int64, tag = "5")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub start_period: Nanos,
+    #[prost(int64, tag = "6")]
+    #[serde(skip_serializing_if = "is_empty")]
+    pub start_interval: Nanos,
 }

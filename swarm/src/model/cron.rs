@@ -4,13 +4,13 @@
 use prost::{Enumeration, Message};
 
 use super::json::Word;
-use super::object::Timestamp;
+use super::time::Timestamp;
 
 /// Only for services with a schedule.
 #[derive(Clone, PartialEq, Message)]
 pub struct CronStatus {
-    /// The newest time of the schedule that was decided on: nothing is decided for it or an earlier one again. Before the first
-    /// it is when the schedule came into force.
+    /// The newest scheduled time that was decided. No later decision may concern this time or an earlier time. Until the first decision,
+    /// this is the time at which the schedule came into force.
     #[prost(int64, tag = "1")]
     pub decided: Timestamp,
     /// Oldest first.
@@ -19,35 +19,35 @@ pub struct CronStatus {
 }
 
 impl CronStatus {
-    /// Runs that go on.
+    /// The runs that have not ended.
     pub fn running(&self) -> impl DoubleEndedIterator<Item = &Run> {
         self.runs.iter().filter(|run| run.state() == RunState::Running)
     }
 }
 
-/// A run, or times at which there was none.
+/// A run, or a series of scheduled times without a run.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Run {
-    /// The time of the schedule; when it was asked for, if somebody did that by hand.
+    /// The scheduled time. For a run that was started by hand, the time of the request.
     #[prost(int64, tag = "1")]
     pub tick: Timestamp,
-    /// The first of several times in a row at which there was no run. `tick` is the last of them.
+    /// The first of several consecutive times without a run. `tick` is the last of these times.
     #[prost(int64, tag = "2")]
     pub first_tick: Timestamp,
     #[prost(bool, tag = "3")]
     pub by_hand: bool,
     #[prost(enumeration = "RunState", tag = "4")]
     pub state: i32,
-    /// 0 if it never was.
+    /// 0 if the run never started.
     #[prost(int64, tag = "5")]
     pub started_at: Timestamp,
-    /// 0 while it goes on.
+    /// 0 until the run has ended.
     #[prost(int64, tag = "6")]
     pub ended_at: Timestamp,
-    /// The reason, if it did not complete.
+    /// Why the run did not complete.
     #[prost(string, tag = "7")]
     pub text: String,
-    /// Its tasks have this iteration.
+    /// The `job_iteration` of the run's tasks.
     #[prost(uint64, tag = "8")]
     pub iteration: u64,
 }
@@ -58,11 +58,11 @@ pub enum RunState {
     Running = 0,
     Complete = 1,
     Failed = 2,
-    /// The next run took its place.
+    /// The next run stopped this run.
     Replaced = 3,
-    /// There was none, because the one before went on.
+    /// No run started, because the previous run had not ended.
     Skipped = 4,
-    /// There was none, because no manager led the swarm in time.
+    /// No run started, because no manager led the swarm in time.
     Missed = 5,
 }
 
@@ -78,7 +78,7 @@ impl Word for RunState {
     ];
 }
 
-/// Starts a run, says that there is none at a time of the schedule, or says how a run ended.
+/// Starts a run, records that a scheduled time has no run, or records how a run ended.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RunService {
     #[prost(string, tag = "1")]
@@ -86,18 +86,18 @@ pub struct RunService {
     /// RUNNING starts a run.
     #[prost(enumeration = "RunState", tag = "2")]
     pub state: i32,
-    /// The time of the schedule that this decides on, later than any before. 0: somebody asks for a run by hand.
+    /// The scheduled time to decide, which must be later than all decided times. 0 for a run that is started by hand.
     #[prost(int64, tag = "3")]
     pub tick: Timestamp,
     /// The first of several times without a run.
     #[prost(int64, tag = "4")]
     pub first_tick: Timestamp,
-    /// Of the run that ended.
+    /// The iteration of the run that ended.
     #[prost(uint64, tag = "5")]
     pub iteration: u64,
     #[prost(string, tag = "6")]
     pub text: String,
-    /// What becomes of a run that goes on when another is to start.
+    /// What happens to an unfinished run when the next run is due.
     #[prost(enumeration = "Concurrency", tag = "7")]
     pub concurrency: i32,
     /// How many runs the history keeps.
@@ -108,11 +108,11 @@ pub struct RunService {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum Concurrency {
-    /// It goes on, and no other starts.
+    /// The old run continues, and no new run starts.
     Forbid = 0,
-    /// It goes on beside the other.
+    /// The old run continues beside the new run.
     Allow = 1,
-    /// It ends.
+    /// The old run is stopped.
     Replace = 2,
 }
 

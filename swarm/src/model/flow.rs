@@ -11,35 +11,35 @@ use super::Timestamp;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Flow {
-    /// Of the last packet.
+    /// The time of the last packet.
     pub at: Timestamp,
-    /// Name of the node that saw them.
+    /// Name of the node that saw the packets.
     pub node: String,
     pub from: FlowEnd,
     pub to: FlowEnd,
-    /// `tcp`, `udp`, `icmp`, or the number of another.
+    /// `tcp`, `udp`, `icmp`, or the number of another protocol.
     pub protocol: String,
     /// Name of the overlay network; empty for published ports.
     pub network: String,
-    /// Why they were dropped: the reason as `skep net drops` names it. Empty: they were not.
+    /// Why the packets were dropped, as `skep net drops` names the reason. Empty if they were not dropped.
     pub dropped: String,
-    /// Nobody listens on the port of `to`, whose host said so. These packets are its answers.
+    /// Nothing listens on the port of `to`. The counted packets are the answers with which `to` refused the connection.
     pub refused: bool,
     /// Estimated from samples.
     pub packets: u64,
     pub bytes: u64,
 }
 
-/// What is not known is empty.
+/// One end of a flow. Unknown fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FlowEnd {
     pub address: String,
     pub port: u16,
-    /// Name of the service: of its task, or of its virtual IP or published port.
+    /// Name of the service that the task, virtual IP or published port belongs to.
     pub service: String,
     /// Name of the task, such as `web.3`, or of a plain container.
     pub task: String,
-    /// Name of the node where it runs.
+    /// Name of the node where the task or container runs.
     pub node: String,
 }

@@ -1,5 +1,5 @@
-//! What managers store about an ingress address: address, interface, constraints, and the nodes that may hold it or grant its
-//! lease. How those are chosen: `core/plan/ingress.rs`.
+//! What managers store about an ingress address: address, interface, constraints, and the nodes that may hold it or grant its lease. How
+//! these nodes are chosen: `core/plan/ingress.rs`.
 //!
 //! Such an address outlives the node that holds it. Which node holds it now is agreed among the nodes, and not stored.
 
@@ -13,7 +13,7 @@ pub struct IngressAddressSpec {
     /// CIDR text, e.g. `192.168.50.100/24`.
     #[prost(string, tag = "1")]
     pub address: String,
-    /// Interface that carries it on every owner; empty: each node looks for the fitting one.
+    /// The interface that carries the address on every owner. If empty, each owner chooses an interface.
     #[prost(string, tag = "2")]
     pub interface: String,
     /// Placement constraints that an owner meets.
@@ -29,20 +29,20 @@ pub struct IngressAddress {
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
     pub spec: IngressAddressSpec,
-    /// Committed, never reused: names the address in probes.
+    /// The number that names the address in probes. Numbers are never reused.
     #[prost(uint32, tag = "4")]
     pub index: u32,
     /// Rises with every change of owners or observers; 0 before the first.
     #[prost(uint64, tag = "5")]
     pub epoch: u64,
-    /// Indexes of the nodes that may hold it, best first.
+    /// Indexes of the nodes that may hold the address, best first.
     #[prost(uint32, repeated, tag = "6")]
     pub owners: Vec<u32>,
     /// Indexes of the nodes whose majority grants the lease, in rising order.
     #[prost(uint32, repeated, tag = "7")]
     pub observers: Vec<u32>,
-    /// Index of the node that a user moved it to: the planner does not move it for the sake of spread. 0 once that node is
-    /// not the first owner any more.
+    /// Index of the node that a user moved the address to. The planner does not move such an address for an even spread. 0 once that node
+    /// is no longer the first owner.
     #[prost(uint32, tag = "8")]
     pub moved_to: u32,
 }
@@ -61,7 +61,7 @@ pub struct RemoveIngressAddress {
     pub id: String,
 }
 
-/// What the leader's planner decided. A rank whose premise is gone is skipped: the next round plans anew.
+/// The ranks that the leader has planned. A rank whose premise no longer holds is skipped, and the next round plans again.
 #[derive(Clone, PartialEq, Message)]
 pub struct RankIngressAddresses {
     #[prost(message, repeated, tag = "1")]
@@ -72,7 +72,7 @@ pub struct RankIngressAddresses {
 pub struct IngressRank {
     #[prost(string, tag = "1")]
     pub id: String,
-    /// The epoch it was planned from.
+    /// The address's epoch when the rank was planned.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     #[prost(uint32, repeated, tag = "3")]

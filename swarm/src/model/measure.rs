@@ -14,7 +14,7 @@ use super::Timestamp;
 pub struct Measure {
     pub at: Timestamp,
     pub host: HostMeasure,
-    /// By task id: those whose container runs.
+    /// The tasks whose container runs, by task id.
     pub tasks: BTreeMap<String, TaskMeasure>,
     /// Packets that the node's eBPF programs dropped, by reason.
     pub drops: BTreeMap<String, u64>,
@@ -28,22 +28,22 @@ pub struct HostMeasure {
     pub cpus: u32,
     /// Time that all processors together were busy.
     pub cpu: u64,
-    /// Processes that run or want to, on average of the last minute.
+    /// The load average of the last minute.
     pub load: f64,
     pub memory: u64,
     /// What new processes could get without swapping.
     pub memory_available: u64,
     pub swap: u64,
     pub swap_free: u64,
-    /// Through all its network cards.
+    /// `received` and `sent` are sums over all network cards.
     pub received: u64,
     pub sent: u64,
-    /// The same by the card's name.
+    /// The traffic of each network card, by name.
     pub cards: BTreeMap<String, CardMeasure>,
-    /// From and to all its disks.
+    /// `read` and `written` are sums over all disks.
     pub read: u64,
     pub written: u64,
-    /// By the folder that the agent or Docker needs.
+    /// The disks that the agent and Docker use, by folder.
     pub disks: BTreeMap<String, DiskMeasure>,
 }
 
@@ -66,14 +66,14 @@ pub struct DiskMeasure {
 #[serde(default)]
 pub struct TaskMeasure {
     pub cpu: Option<u64>,
-    /// Without the part of the page cache that the kernel can take back at once, as `docker stats` counts.
+    /// Memory in use, as `docker stats` counts it: without page cache that the kernel can reclaim at once.
     pub memory: Option<u64>,
     /// `None`: no limit.
     pub memory_limit: Option<u64>,
-    /// Through all its interfaces but the loopback.
+    /// `received` and `sent` are sums over the container's interfaces, without loopback.
     pub received: Option<u64>,
     pub sent: Option<u64>,
-    /// From and to disks.
+    /// `read` and `written` are sums over all disks.
     pub read: Option<u64>,
     pub written: Option<u64>,
 }

@@ -43,7 +43,7 @@ pub struct NetworkSpec {
     pub ingress: bool,
     #[prost(bool, tag = "11")]
     pub config_only: bool,
-    /// The configuration network on each node that has its settings (`--config-from`).
+    /// The network on each node that holds this network's settings (`--config-from`).
     #[prost(message, required, tag = "12")]
     pub config_from: ConfigFrom,
 }
@@ -51,7 +51,7 @@ pub struct NetworkSpec {
 #[derive(Clone, PartialEq, Message, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ConfigFrom {
-    /// Its name; empty: there is none.
+    /// The name of the configuration network. Empty if there is none.
     #[prost(string, tag = "1")]
     pub network: String,
 }

@@ -6,18 +6,17 @@ use prost::{Enumeration, Message};
 
 use super::address::Address;
 use super::cluster::ClusterSpec;
+use super::container::Driver;
 use super::cron::CronStatus;
 use super::join_token::JoinToken;
 use super::json::{Labels, Word};
 use super::network::{IpamConfig, NetworkSpec};
 use super::probe_key::ProbeKeyChange;
 use super::spec::*;
+use super::time::Timestamp;
 use super::update::UpdateProgress;
 
-/// Unix time in nanoseconds.
-pub type Timestamp = i64;
-
-/// Version index = Raft index of the last write; times come from the command that wrote.
+/// The version and times of a record. The version is the Raft index of the last write. The times come from commands.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Meta {
     #[prost(uint64, tag = "1")]
@@ -28,7 +27,7 @@ pub struct Meta {
     pub updated_at: Timestamp,
 }
 
-/// The swarm itself: exactly one.
+/// The record of the swarm itself.
 #[derive(Clone, PartialEq, Message)]
 pub struct Cluster {
     #[prost(string, tag = "1")]
@@ -43,7 +42,7 @@ pub struct Cluster {
     /// Prefix length of a subnet taken from a pool; 24 by default.
     #[prost(uint32, tag = "5")]
     pub subnet_size: u32,
-    /// The API shows the pools, even if they are the default.
+    /// Whether the API shows the pools, even if they are the default.
     #[prost(bool, tag = "6")]
     pub default_address_pools_set: bool,
     /// UDP port of VXLAN; 4789 by default.
@@ -59,7 +58,7 @@ pub struct Cluster {
     pub worker_token: String,
     #[prost(string, tag = "11")]
     pub manager_token: String,
-    /// 32 bytes; nodes sign their probes with it.
+    /// The key that nodes sign their probes with; 32 bytes.
     #[prost(bytes = "vec", tag = "12")]
     pub probe_key: Vec<u8>,
     /// Seed of the rendezvous rows of services created from now on.
@@ -68,36 +67,36 @@ pub struct Cluster {
     /// `SWMKEY-1-...` while managers are locked, else empty.
     #[prost(string, tag = "14")]
     pub unlock_key: String,
-    /// A new root on its way to all nodes.
+    /// The new root certificate, while a rotation is under way.
     #[prost(message, optional, tag = "15")]
     pub root_rotation: Option<RootRotation>,
-    /// By which rules commands are applied ([`crate::core::level`]).
+    /// The version of the rules by which commands are applied ([`crate::core::level`]).
     #[prost(uint32, tag = "16")]
     pub level: u32,
-    /// Since when every node knows a later level; 0 while one does not.
+    /// Since when every node knows a later level. 0 while some node does not.
     #[prost(int64, tag = "17")]
     pub next_level_since: Timestamp,
-    /// 32 bytes; seals what nodes may say of how far the swarm has been.
+    /// The key that seals each [`super::Seen`], so that nodes cannot forge it; 32 bytes.
     #[prost(bytes = "vec", tag = "18")]
     pub seen_key: Vec<u8>,
-    /// The swarm was made anew from one manager's data.
+    /// Set if the swarm was restored from one manager's data.
     #[prost(message, optional, tag = "19")]
     pub restored: Option<Restored>,
-    /// Rises whenever a manager goes on without the others. See [`super::trust::Moment`].
+    /// Rises whenever a manager continues without the other managers. See [`super::trust::Moment`].
     #[prost(uint64, tag = "20")]
     pub generation: u64,
-    /// Tokens made by `skep swarm token`, beside the two above.
+    /// The tokens of `skep swarm token`, in addition to `worker_token` and `manager_token`.
     #[prost(message, repeated, tag = "21")]
     pub join_tokens: Vec<JoinToken>,
-    /// Absent unless another probe key takes over.
+    /// Set while the probe key is being replaced.
     #[prost(message, optional, tag = "22")]
     pub probe_key_change: Option<ProbeKeyChange>,
-    /// A node that knows the probe keys is gone: a new one is due.
+    /// A node that knows the probe keys has left or was removed, so a new key is due.
     #[prost(bool, tag = "23")]
     pub is_probe_key_exposed: bool,
 }
 
-/// When a swarm was made anew (`--force-new-cluster`), and how old the data was.
+/// When a swarm was restored (`--force-new-cluster`), and how old the data was.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Restored {
     #[prost(int64, tag = "1")]
@@ -107,7 +106,7 @@ pub struct Restored {
     pub newest: Timestamp,
 }
 
-/// The root that takes over when every node has a certificate of it (swarmkit api/types.proto RootRotation).
+/// The new root, which replaces the old root once it has signed every node's certificate (swarmkit api/types.proto RootRotation).
 #[derive(Clone, PartialEq, Message)]
 pub struct RootRotation {
     /// PEM.
@@ -116,7 +115,7 @@ pub struct RootRotation {
     /// PEM.
     #[prost(string, tag = "2")]
     pub ca_key: String,
-    /// The new root's key signed by the old root: who trusts only the old one verifies new certificates by it. PEM.
+    /// The new root's key signed by the old root, in PEM. With this, a node that trusts only the old root can verify new certificates.
     #[prost(string, tag = "3")]
     pub cross_signed: String,
 }
@@ -135,10 +134,10 @@ pub struct Node {
     /// 0 for a worker.
     #[prost(uint64, tag = "5")]
     pub raft_id: u64,
-    /// `host:port` of its manager (Raft and node RPC); empty for a worker.
+    /// `host:port` for Raft and node RPC. Empty for a worker.
     #[prost(string, tag = "6")]
     pub manager_address: String,
-    /// Address other nodes and clients reach it by; never 0.0.0.0.
+    /// The address at which other nodes and clients reach the node; never 0.0.0.0.
     #[prost(string, tag = "7")]
     pub address: String,
     /// Underlay address of the data path.
@@ -150,40 +149,40 @@ pub struct Node {
     pub state: i32,
     #[prost(string, tag = "11")]
     pub message: String,
-    /// When the node was found to be down; 0 while it is not.
+    /// When the node was marked down. 0 while the node is not down.
     #[prost(int64, tag = "12")]
     pub down_since: Timestamp,
-    /// SHA-256 of the PEM of the roots it was last given to trust.
+    /// SHA-256 of the PEM of the trusted roots that the node was last given.
     #[prost(bytes = "vec", tag = "13")]
     pub trust_digest: Vec<u8>,
-    /// SHA-256 of the PEM of the root whose key signed its certificate.
+    /// SHA-256 of the PEM of the root that signed the node's certificate.
     #[prost(bytes = "vec", tag = "14")]
     pub issuer_digest: Vec<u8>,
-    /// The newest level that its version of Skep knows.
+    /// The newest level that the node's version of Skep knows.
     #[prost(uint32, tag = "15")]
     pub newest_level: u32,
     /// Raft index of the last change that a user asked for.
     #[prost(uint64, tag = "16")]
     pub asked_version: u64,
-    /// SHA-256 of the public key that its last certificate is for.
+    /// SHA-256 of the public key in the node's latest certificate.
     #[prost(bytes = "vec", tag = "17")]
     pub key: Vec<u8>,
-    /// The same for the certificate that it had before: it still uses that one if the last one never arrived.
+    /// SHA-256 of the public key in the node's previous certificate. The node still uses that certificate if the latest never arrived.
     #[prost(bytes = "vec", tag = "18")]
     pub former_key: Vec<u8>,
-    /// It said that it leaves the swarm: it is down for good.
+    /// The node has announced that it leaves the swarm, and will not come back.
     #[prost(bool, tag = "19")]
     pub has_left: bool,
-    /// Seconds that its clock is ahead of most others; negative if it is behind, 0 if it is about right.
+    /// Seconds that the node's clock is ahead of most other clocks. Negative if the clock is behind, 0 if the clock is about right.
     #[prost(int64, tag = "20")]
     pub clock_ahead_s: i64,
-    /// It has been in session with a leader. One that never is, is removed after a while.
+    /// The node has had a session with a leader. A node that never opens a session is removed after a while.
     #[prost(bool, tag = "21")]
     pub had_session: bool,
-    /// Id of the [`JoinToken`] that it joined by; empty: by the worker or manager token.
+    /// The id of the [`JoinToken`] that the node joined with. Empty for the worker or manager token.
     #[prost(string, tag = "22")]
     pub join_token: String,
-    /// Overlay networks do not work between it and most nodes that test this with it. Since level 2.
+    /// Overlay networks do not work between this node and most of the nodes that it tests. Since level 2.
     #[prost(bool, tag = "23")]
     pub is_cut_off: bool,
 }
@@ -225,30 +224,30 @@ pub struct NodeDescription {
     /// `Type/Name` pairs, e.g. `Network/bridge`.
     #[prost(string, repeated, tag = "7")]
     pub plugins: Vec<String>,
-    /// Whether packets with another node's source address arrive here: what mode `dsr` of published ports needs.
+    /// Whether packets with another node's source address arrive at this node. Mode `dsr` of published ports needs that.
     #[prost(enumeration = "Dsr", tag = "8")]
     pub dsr: i32,
-    /// What was seen, for users; empty while nothing is known.
+    /// The result of the `dsr` test, for users. Empty until there is a result.
     #[prost(string, tag = "9")]
     pub dsr_text: String,
-    /// Generic resources, as the Engine was told of them.
+    /// The generic resources in the Engine's configuration.
     #[prost(message, repeated, tag = "10")]
     pub generic: Vec<GenericResource>,
-    /// Largest IP packet, in bytes, that it takes out of a tunnel whole; 0: not known.
+    /// The largest IP packet, in bytes, that the node can receive through a tunnel in one piece. 0 if unknown.
     #[prost(uint32, tag = "11")]
     pub mtu: u32,
-    /// What other nodes encrypt for it with.
+    /// The public keys with which other nodes encrypt packets for this node.
     #[prost(message, repeated, tag = "12")]
     pub tunnel_keys: Vec<TunnelKey>,
-    /// Networks that it reaches without the swarm, as CIDR texts: no subnet is chosen there.
+    /// The networks that the node reaches without the swarm, as CIDR texts. Automatically chosen subnets avoid these networks.
     #[prost(string, repeated, tag = "13")]
     pub local_networks: Vec<String>,
 }
 
-/// The public half of a WireGuard key pair of a node. There are two while one takes over from the other.
+/// A node's public WireGuard key. A node has two keys while a new key replaces the old key.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct TunnelKey {
-    /// 0 or 1: each key pair has a device of its own, with an address and a port that follow from this.
+    /// 0 or 1. Each key pair has its own device, whose address and port follow from the slot.
     #[prost(uint32, tag = "1")]
     pub slot: u32,
     /// 32 bytes.
@@ -256,13 +255,13 @@ pub struct TunnelKey {
     pub public_key: Vec<u8>,
 }
 
-/// What a node's probes with a foreign source address came to.
+/// The result of a node's probes with a foreign source address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
 #[repr(i32)]
 pub enum Dsr {
     Unknown = 0,
     Works = 1,
-    /// The network drops them.
+    /// The network drops such packets.
     Dropped = 2,
 }
 
@@ -279,7 +278,7 @@ pub struct Service {
     /// Ports as allocated (published port chosen where the spec says 0).
     #[prost(message, repeated, tag = "5")]
     pub ports: Vec<PortConfig>,
-    /// One per network and address family in VIP mode; the ingress network included when a port is published through it.
+    /// In VIP mode, one address for each network and address family. The ingress network counts if the mesh publishes a port.
     #[prost(message, repeated, tag = "6")]
     pub vips: Vec<VirtualIp>,
     /// How rows of this service's published ports are computed; fixed from its creation.
@@ -290,7 +289,7 @@ pub struct Service {
     pub spec_version: u64,
     #[prost(message, optional, tag = "9")]
     pub update_status: Option<UpdateStatus>,
-    /// Of the update that is under way or was the last; absent until it begins.
+    /// The progress of the current or last update. Absent until the update begins.
     #[prost(message, optional, tag = "10")]
     pub update_progress: Option<UpdateProgress>,
     /// Only for jobs.
@@ -299,7 +298,7 @@ pub struct Service {
     /// Raft index of the last change that a user asked for.
     #[prost(uint64, tag = "12")]
     pub asked_version: u64,
-    /// Only while it runs by a schedule; it has a `job` then, whatever its mode. Since level 3.
+    /// Set while the service has a schedule. Such a service has a `job` in every mode. Since level 3.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
 }
@@ -317,7 +316,7 @@ pub struct UpdateStatus {
     pub message: String,
 }
 
-/// How often a job was run: every update of its service runs it again, unless it has a schedule.
+/// How often a job was run. Every update of the service runs the job again, unless the service has a schedule.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct JobStatus {
     /// 0 at first.
@@ -385,43 +384,43 @@ pub struct Task {
     /// When a delayed restart may begin: desired state goes READY -> RUNNING then. 0 = no delay.
     #[prost(int64, tag = "15")]
     pub start_not_before: Timestamp,
-    /// [`UpdateProgress::number`] of the update whose failure this task's would be; 0 if there is none.
+    /// The [`UpdateProgress::number`] of the update that watches this task for failure. 0 if no update does.
     #[prost(uint64, tag = "16")]
     pub update: u64,
-    /// When the managers heard that it runs; 0 before. An update's monitor counts from here.
+    /// When the managers heard that the task runs; 0 until then. An update's monitor time starts here.
     #[prost(int64, tag = "17")]
     pub ran_at: Timestamp,
-    /// When the managers heard that it ended or fell ill although it was wanted; 0 otherwise.
+    /// When the managers heard that the task ended or became unhealthy while it was wanted; 0 otherwise.
     #[prost(int64, tag = "18")]
     pub failed_at: Timestamp,
-    /// When the managers stopped wanting it; 0 before.
+    /// When the task became unwanted; 0 until then.
     #[prost(int64, tag = "19")]
     pub left_at: Timestamp,
-    /// Of a job: the iteration it is part of. Such a task is wanted up to COMPLETE, any other up to RUNNING.
+    /// The iteration of the job that the task belongs to. Such a task has the desired state COMPLETE instead of RUNNING.
     #[prost(uint64, optional, tag = "20")]
     pub job_iteration: Option<u64>,
-    /// Made for the node `node_id`, and for no other: it has no slot.
+    /// The task was created for the node `node_id`, cannot run elsewhere, and has no slot.
     #[prost(bool, tag = "21")]
     pub preassigned: bool,
-    /// Generic resources of its node that the scheduler gave it.
+    /// The node's generic resources that the scheduler gave the task.
     #[prost(message, repeated, tag = "22")]
     pub generic: Vec<GenericResource>,
-    /// Set when the constraint enforcer rejected the task: the observed state it was found in, until its node says that
-    /// it has ended. 0 otherwise.
+    /// The state that the task had when the constraint enforcer rejected it. 0 if the task was not rejected, or once its node reports
+    /// that the task has ended.
     #[prost(int32, tag = "23")]
     pub evicted_from: i32,
     /// The node that has the data of the slot's local volumes; empty if there are none.
     #[prost(string, tag = "24")]
     pub volume_node: String,
-    /// Made to take the place of a task that runs on a crowded node (`skep.rebalance`).
+    /// The task replaces a running task on a crowded node (`skep.rebalance`).
     #[prost(bool, tag = "25")]
     pub moves: bool,
-    /// The swarm's own when the task was made, for a service that names none.
+    /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
 }
 
-/// swarmkit api/types.proto TaskState: gaps leave room for states to come; of two observations the greater is right.
+/// swarmkit api/types.proto TaskState. The gaps leave room for new states. Of two observed states, the greater state is the later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
 pub enum TaskState {
@@ -476,7 +475,7 @@ pub struct TaskStatus {
     /// Host-mode ports as bound.
     #[prost(message, repeated, tag = "6")]
     pub ports: Vec<PortConfig>,
-    /// It runs, but its health check failed: it is being stopped, and in no table.
+    /// The task runs, but its health check has failed. The task is being stopped, and gets no new connections.
     #[prost(bool, tag = "7")]
     pub unhealthy: bool,
 }
@@ -531,7 +530,7 @@ pub struct Attachment {
     /// Engine's container id once created; empty between reservation and create.
     #[prost(string, tag = "5")]
     pub container_id: String,
-    /// Container name and user aliases: resolvable on the network.
+    /// The container's name and the user's aliases, which resolve on the network.
     #[prost(string, repeated, tag = "6")]
     pub names: Vec<String>,
 }

@@ -1,5 +1,5 @@
-//! Secrets and configs, together called payloads: what is stored about them, and the file from which a container reads
-//! one (target, UID, GID, mode). Limits for names and sizes: `core/payload.rs`.
+//! Secrets and configs, together called payloads: what is stored about them. How a service refers to them: `payload/references.rs`.
+//! Limits for names and sizes: `core/payload.rs`.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
+use super::container::Driver;
 use super::json::{Labels, base64, is_empty};
 use super::object::Meta;
-use super::spec::Driver;
 
 mod references;
 
-pub use references::{configs, secrets};
+pub use references::{FileTarget, PayloadReference, configs, secrets};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Enumeration)]
 #[repr(i32)]
@@ -23,7 +23,7 @@ pub enum PayloadKind {
 }
 
 impl PayloadKind {
-    /// The user's word for it.
+    /// The kind's name in messages for users.
     pub fn word(self) -> &'static str {
         match self {
             PayloadKind::Secret => "secret",
@@ -50,14 +50,14 @@ pub struct PayloadSpec {
     pub templating: Option<Driver>,
 }
 
-/// Never the data: what is printed ends in logs.
+/// Leaves out the data, because debug output ends up in logs.
 impl fmt::Debug for PayloadSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "PayloadSpec({}, {} bytes)", self.name, self.data.len())
     }
 }
 
-/// A secret or a config as stored; which of the two is said by where it stands.
+/// A stored secret or config. The state has a separate map for each kind.
 #[derive(Clone, PartialEq, Message)]
 pub struct Payload {
     #[prost(string, tag = "1")]
@@ -66,36 +66,6 @@ pub struct Payload {
     pub meta: Meta,
     #[prost(message, required, tag = "3")]
     pub spec: PayloadSpec,
-}
-
-/// A service's use of a secret or config.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct PayloadReference {
-    #[prost(string, tag = "1")]
-    pub id: String,
-    #[prost(string, tag = "2")]
-    pub name: String,
-    #[prost(message, optional, tag = "3")]
-    pub file: Option<FileTarget>,
-}
-
-/// The file that a container reads it from.
-#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct FileTarget {
-    /// A path, or a name in /run/secrets (of a config: in the root directory).
-    #[prost(string, tag = "1")]
-    pub name: String,
-    /// Numbers, as texts: so the API has them.
-    #[prost(string, tag = "2")]
-    #[serde(rename = "UID")]
-    pub uid: String,
-    #[prost(string, tag = "3")]
-    #[serde(rename = "GID")]
-    pub gid: String,
-    /// Go's os.FileMode: the lowest nine bits are the permissions.
-    #[prost(uint32, tag = "4")]
-    pub mode: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -130,7 +100,7 @@ pub struct RemovePayload {
     pub id: String,
 }
 
-/// What a node is told of a secret or config that its own tasks use. It keeps it in memory only.
+/// A secret or config that a node's tasks use. The node keeps this item only in memory.
 #[derive(Clone, Message)]
 #[prost(skip_debug)]
 pub struct PayloadItem {

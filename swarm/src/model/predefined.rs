@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 use super::network::NetworkSpec;
 use super::object::Network;
 
-/// Label by which clients tell them from others.
+/// The label by which clients recognize predefined networks.
 pub const PREDEFINED_LABEL: &str = "com.docker.swarm.predefined";
-/// Id and name, which is the driver's, too.
+/// The id and name of each network. The name is also the driver's name.
 const PREDEFINED: [(&str, &str); 2] = [
     ("000000000000000000000host", "host"),
     ("0000000000000000000bridge", "bridge"),
 ];
 
-/// What the nodes call the network, if it is one of theirs.
+/// The name of the predefined network with this id, if there is such a network.
 pub fn predefined_name(id: &str) -> Option<&'static str> {
     let found = PREDEFINED.iter().find(|(own, _)| *own == id);
     found.map(|(_, name)| *name)
 }
 
-/// The network by id or name, as if it was a record.
+/// A record for the predefined network with this id or name.
 pub fn predefined(reference: &str) -> Option<Network> {
     let (id, name) = PREDEFINED
         .iter()

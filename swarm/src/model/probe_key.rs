@@ -1,29 +1,29 @@
 //! What is stored while the key that nodes sign their probes with is replaced: the second key, and the step that was reached.
 //! When the next step is taken: `core/probe_key.rs`.
 //!
-//! Every node signs its probes with one key; while there are two, it accepts both.
+//! Every node signs its probes with one key. During a change, nodes accept both the old and the new key.
 
 use prost::Message;
 
-/// The key beside the one that nodes sign with.
+/// The second key, which nodes accept but do not sign with.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ProbeKeyChange {
     /// 32 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub other: Vec<u8>,
-    /// False: `other` is the new key. Every node has to know it before the first one signs with it.
-    /// True: nodes sign with the new key, and `other` is the old one. It counts until nobody signs with it.
+    /// False: `other` is the new key, which every node must know before any node signs with it. True: nodes sign with the new key, and
+    /// `other` is the old key, which is accepted until no node signs with it.
     #[prost(bool, tag = "2")]
     pub is_taken_over: bool,
-    /// Raft index of this step: a node follows it when its tables are of this index or a later one.
+    /// The Raft index of this step. A node has taken the step once its tables have reached this index.
     #[prost(uint64, tag = "3")]
     pub since: u64,
 }
 
-/// The next step of a change of the probe key, whichever that is.
+/// Takes the next step in replacing the probe key.
 #[derive(Clone, PartialEq, Message)]
 pub struct TurnProbeKey {
-    /// [`ProbeKeyChange::since`] of the step that is done; 0: no change is under way. Refused when that is no longer so.
+    /// The [`ProbeKeyChange::since`] of the finished step, or 0 if no change is under way. The command is refused if the state differs.
     #[prost(uint64, tag = "1")]
     pub done: u64,
     /// 32 random bytes, used when a change begins.

@@ -1,23 +1,22 @@
-//! The options of services and nodes, as in the API and as stored: resources, restart policy, placement, networks, published
-//! ports, role and availability. The container's options: `model/container.rs`. Those of updates: `model/update.rs`.
+//! The options of services and nodes, as in the API and as stored: resources, restart policy, placement, networks, published ports, role
+//! and availability. The container's options: `model/container.rs`. The options of updates: `model/update.rs`.
 //!
 //! The options are read from the body of a request, stored, and shown again unchanged, without defaults. Empty members are left out
 //! where moby's Go structs leave them out, because tools compare what they read with what they sent.
 
-use prost::{Enumeration, Message, Oneof};
+use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
-use super::container::ContainerSpec;
+use super::container::{ContainerSpec, Driver};
 use super::json::{Labels, Word, Words, is_empty};
+use super::time::Nanos;
 use super::update::UpdateConfig;
 
 mod mode;
 mod resource;
 
+pub use mode::{GlobalJob, GlobalMode, ReplicatedJob, ReplicatedMode, ServiceMode};
 pub use resource::GenericResource;
-
-/// Durations are nanoseconds, as in the Engine API.
-pub type Nanos = i64;
 
 /// Name and labels of a service, as a task keeps them.
 #[derive(Clone, PartialEq, Message)]
@@ -59,44 +58,6 @@ pub struct ServiceSpec {
     #[serde(rename = "EndpointSpec", skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<EndpointSpec>,
 }
-
-#[derive(Clone, PartialEq, Oneof)]
-pub enum ServiceMode {
-    #[prost(message, tag = "4")]
-    Replicated(ReplicatedMode),
-    #[prost(message, tag = "5")]
-    Global(GlobalMode),
-    #[prost(message, tag = "6")]
-    ReplicatedJob(ReplicatedJob),
-    #[prost(message, tag = "7")]
-    GlobalJob(GlobalJob),
-}
-
-#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct ReplicatedMode {
-    #[prost(uint64, optional, tag = "1")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replicas: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
-pub struct GlobalMode {}
-
-/// Tasks that run to their end, one in each slot from 0 to `total_completions` - 1.
-#[derive(Clone, PartialEq, Eq, Message, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ReplicatedJob {
-    /// Tasks at a time.
-    #[prost(uint64, tag = "1")]
-    pub max_concurrent: u64,
-    #[prost(uint64, tag = "2")]
-    pub total_completions: u64,
-}
-
-/// One task that runs to its end on every fitting node.
-#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
-pub struct GlobalJob {}
 
 /// moby api/types/swarm/task.go TaskSpec.
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
@@ -273,18 +234,6 @@ pub struct NetworkAttachmentConfig {
     #[prost(btree_map = "string, string", tag = "3")]
     #[serde(skip_serializing_if = "is_empty")]
     pub driver_opts: Labels,
-}
-
-/// A driver for logs, volumes or templates, with its options.
-#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Driver {
-    #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "is_empty")]
-    pub name: String,
-    #[prost(btree_map = "string, string", tag = "2")]
-    #[serde(skip_serializing_if = "is_empty")]
-    pub options: Labels,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize, Serialize)]

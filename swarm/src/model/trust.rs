@@ -3,8 +3,8 @@
 
 use prost::Message;
 
-/// A point in the life of a swarm. `--force-new-cluster` may go on from an older log, whose indexes are then used a second
-/// time: so the generation counts first.
+/// A point in the history of a swarm. The generation is compared first, because `--force-new-cluster` may continue from an older log and
+/// reuse its indexes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct Moment {
     #[prost(uint64, tag = "1")]
@@ -31,17 +31,17 @@ pub struct Roster {
     pub managers: Vec<ManagerId>,
 }
 
-/// The managers as a node was last told of them.
+/// The managers according to the last list that a node received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Managers {
-    /// `host:port`; may name some that are none any more.
+    /// `host:port` of each manager. The list may include former managers.
     pub addresses: Vec<String>,
-    /// Whom to take for a manager at any of these addresses.
+    /// The nodes that are accepted as managers, at any of these addresses.
     pub roster: Roster,
 }
 
 impl From<Vec<String>> for Managers {
-    /// Nothing is known but where to ask.
+    /// Managers of which only the addresses are known.
     fn from(addresses: Vec<String>) -> Managers {
         Managers {
             addresses,

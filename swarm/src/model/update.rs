@@ -1,17 +1,17 @@
-//! The options of updates and rollbacks (`--update-parallelism`, `--update-failure-action`, `--update-order`) and of health
-//! checks. Also what is stored while an update goes on. How it proceeds: `core/plan/update.rs`.
+//! The options of updates and rollbacks (`--update-parallelism`, `--update-failure-action`, `--update-order`), and what is stored during
+//! an update. How an update proceeds: `core/plan/update.rs`.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};
 
 use super::json::{Word, Words, is_empty};
-use super::spec::Nanos;
+use super::time::Nanos;
 
-/// Of a spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). A spec without one means [`UpdateConfig::standard`].
+/// A spec's `UpdateConfig` or `RollbackConfig` (moby api/types/swarm/service.go). The default is [`UpdateConfig::standard`].
 #[derive(Clone, Copy, PartialEq, Message, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UpdateConfig {
-    /// Slots under replacement at once; 0 = all.
+    /// How many slots are replaced at a time; 0 = all.
     #[prost(uint64, tag = "1")]
     pub parallelism: u64,
     /// How long to wait after a slot's new task runs, before the next slot is updated.
@@ -25,7 +25,7 @@ pub struct UpdateConfig {
     #[prost(int64, tag = "4")]
     #[serde(skip_serializing_if = "is_empty")]
     pub monitor: Nanos,
-    /// Failed tasks divided by slots to replace. Above it, the failure action is taken.
+    /// The tolerated ratio of failed tasks to slots that are replaced. A higher ratio triggers the failure action.
     #[prost(float, tag = "5")]
     pub max_failure_ratio: f32,
     #[prost(enumeration = "UpdateOrder", tag = "6")]
@@ -74,7 +74,7 @@ impl Word for UpdateOrder {
 }
 
 impl UpdateConfig {
-    /// What a spec without one means (swarmkit api/defaults/service.go).
+    /// The settings for a spec that has none (swarmkit api/defaults/service.go).
     pub fn standard() -> UpdateConfig {
         UpdateConfig {
             parallelism: 1,
@@ -83,38 +83,13 @@ impl UpdateConfig {
     }
 }
 
-/// Of the update or rollback that a service's `UpdateStatus` tells of: what the planner has to know whoever leads.
+/// What a new leader needs to know to continue a service's update or rollback.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct UpdateProgress {
-    /// Raft index at which it began: the tasks it makes carry it.
+    /// The Raft index at which the update began. The update's tasks carry this number.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// Slots that were to be replaced when it began.
+    /// How many slots the update had to replace when it began.
     #[prost(uint64, tag = "2")]
     pub slots: u64,
-}
-
-/// moby api/types/container HealthConfig. Zero and empty mean what the image says, else the Engine's defaults.
-#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct HealthConfig {
-    /// `NONE`, or `CMD` with arguments, or `CMD-SHELL` with a line.
-    #[prost(string, repeated, tag = "1")]
-    #[serde(skip_serializing_if = "is_empty")]
-    pub test: Vec<String>,
-    #[prost(int64, tag = "2")]
-    #[serde(skip_serializing_if = "is_empty")]
-    pub interval: Nanos,
-    #[prost(int64, tag = "3")]
-    #[serde(skip_serializing_if = "is_empty")]
-    pub timeout: Nanos,
-    #[prost(int64, tag = "4")]
-    #[serde(skip_serializing_if = "is_empty")]
-    pub retries: i64,
-    #[prost(int64, tag = "5")]
-    #[serde(skip_serializing_if = "is_empty")]
-    pub start_period: Nanos,
-    #[prost(int64, tag = "6")]
-    #[serde(skip_serializing_if = "is_empty")]
-    pub start_interval: Nanos,
 }

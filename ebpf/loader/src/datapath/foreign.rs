@@ -5,7 +5,7 @@ use aya::maps::{Map, MapData, MapError, Queue};
 use skep_ebpf_common::FOREIGN_LENGTH;
 
 use super::{Datapath, DatapathError};
-use crate::io::maps::MapsError;
+use crate::io::table::MapsError;
 
 const MAP: &str = "FOREIGN";
 

@@ -8,7 +8,7 @@ use skep_ebpf_common::{Address, HolderValue, MARK_FADES_S, MARK_GONE, MARK_SILEN
 
 use super::{Datapath, DatapathError};
 use crate::core::contents::address;
-use crate::io::maps;
+use crate::io::table;
 
 /// Handles of its own to the pinned maps of marks and holders, to be used on whatever thread. What it wrote stays in the
 /// kernel when it is dropped.
@@ -30,8 +30,8 @@ impl Datapath {
     /// When the pinned maps cannot be opened.
     pub fn liveness(&self) -> Result<Liveness, DatapathError> {
         Ok(Liveness {
-            marks: maps::open_pinned(&self.pins, "MARKS")?,
-            holders: maps::open_pinned(&self.pins, "HOLDERS")?,
+            marks: table::open_pinned(&self.pins, "MARKS")?,
+            holders: table::open_pinned(&self.pins, "HOLDERS")?,
         })
     }
 
@@ -53,11 +53,11 @@ impl Liveness {
     /// When the map cannot be written.
     pub fn mark(&mut self, node: u32, alive: bool) -> Result<(), DatapathError> {
         if !alive {
-            return Ok(maps::insert(&mut self.marks, "MARKS", node, MARK_GONE)?);
+            return Ok(table::insert(&mut self.marks, "MARKS", node, MARK_GONE)?);
         }
         if self.marked()?.contains(&node) {
             let faded_s = Datapath::now()?.as_secs() as u32 + MARK_FADES_S;
-            maps::insert(&mut self.marks, "MARKS", node, faded_s)?;
+            table::insert(&mut self.marks, "MARKS", node, faded_s)?;
         }
         Ok(())
     }
@@ -68,7 +68,7 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be written.
     pub fn silent(&mut self, node: u32) -> Result<(), DatapathError> {
-        Ok(maps::insert(&mut self.marks, "MARKS", node, MARK_SILENT)?)
+        Ok(table::insert(&mut self.marks, "MARKS", node, MARK_SILENT)?)
     }
 
     /// The nodes that are marked now.
@@ -76,7 +76,7 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be read.
     pub fn marked(&self) -> Result<std::collections::BTreeSet<u32>, DatapathError> {
-        let nodes = maps::keys(&self.marks, "MARKS")?.into_iter();
+        let nodes = table::keys(&self.marks, "MARKS")?.into_iter();
         let is_marked = |node: &u32| {
             self.marks
                 .get(node, 0)
@@ -102,7 +102,7 @@ impl Liveness {
             told_s: Datapath::now()?.as_secs() as u32,
             until_ns: until_ns.unwrap_or(0),
         };
-        Ok(maps::insert(
+        Ok(table::insert(
             &mut self.holders,
             "HOLDERS",
             self::address(address),
@@ -115,7 +115,7 @@ impl Liveness {
     /// # Errors
     /// When the map cannot be written.
     pub fn forget(&mut self, address: IpAddr) -> Result<(), DatapathError> {
-        Ok(maps::remove(
+        Ok(table::remove(
             &mut self.holders,
             "HOLDERS",
             &self::address(address),

@@ -8,54 +8,14 @@
 //! quiet flows are copied. Then the old programs and their maps are removed.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 
+use super::before::Before;
 use super::{Datapath, DatapathError};
-use crate::io::attach::{self, Hook, Place, Program};
-use crate::io::{bpffs, flows, object};
+use crate::io::attach;
+use crate::io::object::Program;
+use crate::io::place::Place;
+use crate::io::{flows, object};
 use crate::tables::{SyncReport, Tables};
-
-/// Pins of another layout with programs in their places.
-#[derive(Debug)]
-pub(super) struct Before {
-    pub pins: PathBuf,
-    layout: u32,
-    places: BTreeSet<Place>,
-    hook: Hook,
-}
-
-impl Before {
-    /// Of several the newest.
-    pub fn find(older: &[PathBuf]) -> Result<Option<Self>, DatapathError> {
-        let mut found: Option<Self> = None;
-        for pins in older {
-            let placed = attach::placed(pins)?;
-            let Some(hook) = placed.first().map(|placed| placed.hook) else {
-                continue;
-            };
-            let layout = bpffs::version(pins).unwrap_or(0);
-            if found.as_ref().is_none_or(|before| before.layout < layout) {
-                found = Some(Self {
-                    pins: pins.clone(),
-                    layout,
-                    places: placed.iter().map(|placed| placed.place).collect(),
-                    hook,
-                });
-            }
-        }
-        Ok(found)
-    }
-
-    /// As long as both stand, they are asked in the order of one kind of hook.
-    pub fn hook(&self) -> Hook {
-        self.hook
-    }
-
-    /// Where its flows are, if this build can read them.
-    pub fn flows(&self) -> Option<&PathBuf> {
-        flows::is_alike(self.layout).then_some(&self.pins)
-    }
-}
 
 impl Datapath {
     /// Our programs into all places that have one of this layout; places of interfaces that are gone are swept, and what

@@ -9,8 +9,8 @@ use aya::maps::{Array, Map, MapData, MapError, ProgramArray, RingBuf};
 use skep_ebpf_common::{Address, DropReason, Sample, WATCH_V4, WATCH_V6};
 
 use super::{Datapath, DatapathError};
-use crate::io::maps::MapsError;
 use crate::io::raw_map::from_bytes;
+use crate::io::table::{MapsError, is_absent};
 use crate::io::{object, whole};
 
 const PLACES: &str = "WATCH";
@@ -130,7 +130,7 @@ impl Drop for Watch {
         for place in [WATCH_V4, WATCH_V6] {
             match self.places.clear_index(&place) {
                 Ok(()) => {}
-                Err(error) if crate::io::maps::is_absent(&error) => {}
+                Err(error) if is_absent(&error) => {}
                 Err(error) => tracing::warn!(error = whole(&error), "the programs go on telling of packets"),
             }
         }

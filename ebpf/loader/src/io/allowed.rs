@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use skep_ebpf_common::{AllowedKey, SIDE_V6};
 
 use crate::core::contents::address;
-use crate::io::maps::{MapsError, is_absent, open};
+use crate::io::table::{MapsError, is_absent, open};
 
 const NAME: &str = "ALLOWED";
 /// Bits of a key before the address.

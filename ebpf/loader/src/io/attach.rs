@@ -2,136 +2,16 @@
 //! `clsact.rs`. Which interface gets which program: `datapath/places.rs`.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use aya::Ebpf;
-use aya::pin::PinError;
 use aya::programs::links::{FdLink, LinkError, PinnedLink};
 use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
 use aya::programs::{LinkOrder, ProgramError, TcAttachType};
 use aya::sys::SyscallError;
 
-use crate::io::bpffs::{self, BpffsError};
-use crate::io::clsact;
-use crate::io::device::{self, DeviceError};
-use crate::io::object::{self, ObjectError};
-use crate::io::whole;
-
-/// The programs of the object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Program {
-    Container,
-    Overlay,
-    Uplink,
-    Host,
-}
-
-impl Program {
-    pub const ALL: &'static [Program] = &[
-        Program::Container,
-        Program::Overlay,
-        Program::Uplink,
-        Program::Host,
-    ];
-
-    pub const fn name(self) -> &'static str {
-        match self {
-            Program::Container => "from_container",
-            Program::Overlay => "from_overlay",
-            Program::Uplink => "from_uplink",
-            Program::Host => "from_host",
-        }
-    }
-}
-
-/// How programs get onto interfaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Hook {
-    /// Kernel 6.6 and later.
-    Tcx,
-    Clsact,
-}
-
-/// A program on the ingress of an interface.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
-    pub program: Program,
-    pub ifindex: u32,
-}
-
-impl Place {
-    pub const fn by(self, hook: Hook) -> Placed {
-        Placed { place: self, hook }
-    }
-}
-
-/// A place that has one of our programs, and by what.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Placed {
-    pub place: Place,
-    pub hook: Hook,
-}
-
-impl Placed {
-    /// Name of the pin, or of the note about a filter. Layouts 1 and 2 named notes as pins are.
-    fn file_name(self) -> String {
-        let kind = match self.hook {
-            Hook::Tcx => "link",
-            Hook::Clsact => "filter",
-        };
-        format!("{kind}_{}_{}", self.place.program.name(), self.place.ifindex)
-    }
-
-    pub fn path(self, pins: &Path) -> PathBuf {
-        pins.join(self.file_name())
-    }
-
-    fn parse(name: &str, is_directory: bool) -> Option<Self> {
-        let name = name
-            .strip_prefix("link_")
-            .or_else(|| name.strip_prefix("filter_"))?;
-        let (program, ifindex) = name.rsplit_once('_')?;
-        let program = *Program::ALL.iter().find(|p| p.name() == program)?;
-        let place = Place {
-            program,
-            ifindex: ifindex.parse().ok()?,
-        };
-        let hook = if is_directory { Hook::Clsact } else { Hook::Tcx };
-        Some(Self { place, hook })
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum AttachError {
-    #[error(transparent)]
-    Device(#[from] DeviceError),
-    #[error(transparent)]
-    Object(#[from] ObjectError),
-    #[error(transparent)]
-    Bpffs(#[from] BpffsError),
-    #[error("open pinned link {path}: {}", whole(source))]
-    Open { path: PathBuf, source: LinkError },
-    #[error("attach {program} to interface {interface}: {}", whole(source))]
-    Attach {
-        program: &'static str,
-        interface: Box<str>,
-        source: ProgramError,
-    },
-    #[error("keep the link of {program} on interface {ifindex}: {}", whole(source))]
-    Keep {
-        program: &'static str,
-        ifindex: u32,
-        source: LinkError,
-    },
-    #[error("detach {program} from interface {interface}: {}", whole(source))]
-    Detach {
-        program: &'static str,
-        interface: Box<str>,
-        source: ProgramError,
-    },
-    #[error("pin {path}: {}", whole(source))]
-    Pin { path: PathBuf, source: PinError },
-}
+use crate::io::place::{AttachError, Hook, Place, Placed};
+use crate::io::{bpffs, clsact, device, object};
 
 /// Places that have a pinned link or a noted filter. Interfaces may be gone.
 pub fn placed(pins: &Path) -> Result<Vec<Placed>, AttachError> {
@@ -249,28 +129,4 @@ pub fn sweep(pins: &Path) -> Vec<AttachError> {
         .collect();
     errors.extend(bpffs::clear(pins).into_iter().map(AttachError::from));
     errors
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pins_name_their_place() {
-        for program in Program::ALL {
-            for hook in [Hook::Tcx, Hook::Clsact] {
-                let place = Place {
-                    program: *program,
-                    ifindex: 42,
-                };
-                let placed = Placed { place, hook };
-                let name = placed.file_name();
-                assert_eq!(Placed::parse(&name, hook == Hook::Clsact), Some(placed));
-            }
-        }
-        let note = Placed::parse("link_from_host_7", true).expect("a note of layout 2");
-        assert_eq!(note.hook, Hook::Clsact);
-        assert_eq!(Placed::parse("FLOWS", false), None);
-        assert_eq!(Placed::parse("link_from_nowhere_3", false), None);
-    }
 }

@@ -13,10 +13,10 @@ use aya::programs::tc::{
 };
 use aya::programs::{ProgramError, TcAttachType};
 
-use crate::io::attach::{AttachError, Place, Placed};
 use crate::io::bpffs;
 use crate::io::device::{self, DeviceError};
 use crate::io::object;
+use crate::io::place::{AttachError, Place, Placed};
 
 const PRIORITY: u16 = 1;
 

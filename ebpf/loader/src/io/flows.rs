@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use skep_ebpf_common::state::HalfOpen;
 use skep_ebpf_common::state::is_open;
-use skep_ebpf_common::{FlowKey, FlowValue, HalfOpen, LAYOUT};
+use skep_ebpf_common::{FlowKey, FlowValue, LAYOUT};
 
 use crate::io::raw_map::{Added, RawMap, RawMapError, bytes, from_bytes};
 use crate::tables::TableUsage;

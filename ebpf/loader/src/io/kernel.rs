@@ -5,7 +5,7 @@ use std::fs;
 
 use nix::sys::utsname::uname;
 
-use crate::io::attach::Hook;
+use crate::io::place::Hook;
 
 const FLOOR: (u32, u32) = (6, 1);
 /// First kernel with tcx links (commit e420bed02507).

@@ -3,141 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
+use aya::Ebpf;
 use aya::maps::lpm_trie::Key;
-use aya::maps::{Array, HashMap, Map, MapData, MapError, MapInfo, PerCpuArray};
-use aya::{Ebpf, Pod};
+use aya::maps::{Array, HashMap, MapData, MapInfo, PerCpuArray};
 use skep_ebpf_common::*;
 
 use crate::core::contents::{Contents, content_maps};
-use crate::core::diff::diff;
 use crate::io::allowed::AllowedSets;
-use crate::io::whole;
-
-#[derive(Debug, thiserror::Error)]
-pub enum MapsError {
-    #[error("the eBPF object has no map {0}")]
-    Missing(&'static str),
-    #[error(
-        "pinned map {path} has keys of {} and values of {} bytes, this version needs {} and {}: \
-         it was made by another build; remove the directory and start again",
-        found.0, found.1, needed.0, needed.1
-    )]
-    Layout {
-        path: PathBuf,
-        found: (u32, u32),
-        needed: (u32, u32),
-    },
-    #[error("give {path} a second name: {source}")]
-    Share { path: PathBuf, source: io::Error },
-    #[error("open map {map}: {}", whole(source))]
-    Open { map: &'static str, source: MapError },
-    #[error("read map {map}: {}", whole(source))]
-    Read { map: &'static str, source: MapError },
-    #[error("write map {map}: {}", whole(source))]
-    Write { map: &'static str, source: MapError },
-    #[error("remove from map {map}: {}", whole(source))]
-    Remove { map: &'static str, source: MapError },
-}
-
-/// A table that only user space writes, so what it holds is known.
-#[derive(Debug)]
-pub struct Table<K, V> {
-    name: &'static str,
-    map: HashMap<MapData, K, V>,
-    pub held: BTreeMap<K, V>,
-}
-
-impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
-    fn open(object: &mut Ebpf, name: &'static str) -> Result<Self, MapsError> {
-        let map: HashMap<MapData, K, V> = take(object, name)?
-            .try_into()
-            .map_err(|source| MapsError::Open { map: name, source })?;
-        let held = map
-            .iter()
-            .collect::<Result<BTreeMap<K, V>, MapError>>()
-            .map_err(|source| MapsError::Read { map: name, source })?;
-        Ok(Self { name, map, held })
-    }
-
-    pub fn write(&mut self, key: K, value: V) -> Result<(), MapsError> {
-        insert(&mut self.map, self.name, key, value)?;
-        self.held.insert(key, value);
-        Ok(())
-    }
-
-    pub fn remove(&mut self, key: &K) -> Result<(), MapsError> {
-        remove(&mut self.map, self.name, key)?;
-        self.held.remove(key);
-        Ok(())
-    }
-
-    /// Writes what is missing or different. Returns how many.
-    pub fn add(&mut self, wanted: &BTreeMap<K, V>) -> Result<usize, MapsError> {
-        let (written, _) = diff(&self.held, wanted);
-        for (key, value) in &written {
-            self.write(*key, *value)?;
-        }
-        Ok(written.len())
-    }
-
-    /// Removes what is not wanted. Returns how many.
-    pub fn prune(&mut self, wanted: &BTreeMap<K, V>) -> Result<usize, MapsError> {
-        let (_, removed) = diff(&self.held, wanted);
-        for key in &removed {
-            self.remove(key)?;
-        }
-        Ok(removed.len())
-    }
-}
-
-/// A second handle to a map that is pinned.
-pub fn open_pinned<K: Pod, V: Pod>(
-    pins: &Path,
-    name: &'static str,
-) -> Result<HashMap<MapData, K, V>, MapsError> {
-    MapData::from_pin(pins.join(name))
-        .and_then(|data| Map::HashMap(data).try_into())
-        .map_err(|source| MapsError::Open { map: name, source })
-}
-
-pub fn insert<K: Pod, V: Pod>(
-    map: &mut HashMap<MapData, K, V>,
-    name: &'static str,
-    key: K,
-    value: V,
-) -> Result<(), MapsError> {
-    map.insert(key, value, 0)
-        .map_err(|source| MapsError::Write { map: name, source })
-}
-
-/// An entry that is gone already is fine.
-pub fn remove<K: Pod, V: Pod>(
-    map: &mut HashMap<MapData, K, V>,
-    name: &'static str,
-    key: &K,
-) -> Result<(), MapsError> {
-    match map.remove(key) {
-        Err(source) if !is_absent(&source) => Err(MapsError::Remove { map: name, source }),
-        _ => Ok(()),
-    }
-}
-
-pub fn keys<K: Pod, V: Pod>(map: &HashMap<MapData, K, V>, name: &'static str) -> Result<Vec<K>, MapsError> {
-    map.keys()
-        .collect::<Result<_, MapError>>()
-        .map_err(|source| MapsError::Read { map: name, source })
-}
-
-pub fn is_absent(error: &MapError) -> bool {
-    match error {
-        MapError::KeyNotFound => true,
-        MapError::SyscallError(error) => error.io_error.raw_os_error() == Some(libc::ENOENT),
-        _ => false,
-    }
-}
+use crate::io::table::{MapsError, Table, open, remove};
 
 /// Names of the pinned maps that user space reads or writes, with the sizes of their keys and values.
 const SIZES: &[(&str, usize, usize)] = &[
@@ -364,17 +239,4 @@ fn sums(map: &PerCpuArray<MapData, u64>, name: &'static str, slots: u32) -> Resu
             Ok(values.iter().sum())
         })
         .collect()
-}
-
-fn take(object: &mut Ebpf, name: &'static str) -> Result<Map, MapsError> {
-    object.take_map(name).ok_or(MapsError::Missing(name))
-}
-
-pub fn open<M: TryFrom<Map, Error = MapError>>(
-    object: &mut Ebpf,
-    name: &'static str,
-) -> Result<M, MapsError> {
-    take(object, name)?
-        .try_into()
-        .map_err(|source| MapsError::Open { map: name, source })
 }

@@ -10,7 +10,6 @@ use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
 
 use crate::core::sizes::{half_open_flows, samples};
-use crate::io::attach::Program;
 use crate::io::flows::HALF_OPEN;
 use crate::io::netns::{self, CookieError};
 use crate::io::whole;
@@ -38,6 +37,33 @@ pub enum ObjectError {
         program: &'static str,
         source: ProgramError,
     },
+}
+
+/// The programs of the object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Program {
+    Container,
+    Overlay,
+    Uplink,
+    Host,
+}
+
+impl Program {
+    pub const ALL: &'static [Program] = &[
+        Program::Container,
+        Program::Overlay,
+        Program::Uplink,
+        Program::Host,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Program::Container => "from_container",
+            Program::Overlay => "from_overlay",
+            Program::Uplink => "from_uplink",
+            Program::Host => "from_host",
+        }
+    }
 }
 
 /// Programs that go on with the IPv6 packets of others, and their places in `PROGRAMS`.

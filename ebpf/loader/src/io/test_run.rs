@@ -7,8 +7,7 @@ use aya::Ebpf;
 use aya::programs::{ProgramError, TestRun, TestRunOptions};
 use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT};
 
-use crate::io::attach::Program;
-use crate::io::object::{self, ObjectError};
+use crate::io::object::{self, ObjectError, Program};
 use crate::io::whole;
 
 /// Offsets in `struct __sk_buff` (linux/bpf.h).

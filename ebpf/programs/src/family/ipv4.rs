@@ -5,12 +5,12 @@ use skep_ebpf_common::Address;
 
 use super::{Cause, Complaint, Ip};
 use crate::checksum::{finish, sum};
-use crate::packet::{L3, Packet, Refused};
-use crate::parse::{
+use crate::headers::{
     ETHERTYPE_IPV4, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_WHOLE, Headers, ICMP,
     ICMP_ECHO_REPLY, ICMP_ECHO_REQUEST, ICMP_PARAMETER, ICMP_TIME_EXCEEDED, ICMP_UNREACHABLE, TCP, Tuple,
     UDP,
 };
+use crate::packet::{L3, Packet, Refused};
 
 const CHECKSUM: usize = 10;
 

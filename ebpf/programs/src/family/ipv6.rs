@@ -4,11 +4,11 @@
 use skep_ebpf_common::Address;
 
 use super::{Cause, Complaint, Ip};
-use crate::packet::{L3, Packet, Refused};
-use crate::parse::{
+use crate::headers::{
     ETHERTYPE_IPV6, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, FORM_WHOLE, Headers, ICMPV6,
     TCP, Tuple, UDP,
 };
+use crate::packet::{L3, Packet, Refused};
 
 /// Extension headers that lead on to another one.
 const HOP_BY_HOP: u8 = 0;

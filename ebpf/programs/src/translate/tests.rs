@@ -11,9 +11,10 @@ use skep_ebpf_common::Address;
 
 use super::*;
 use crate::checksum::{finish, fold, pseudo, sum};
+use crate::headers::{ICMP, ICMPV6};
 use crate::packet::L3;
 use crate::packet::memory::MemoryPacket;
-use crate::parse::{self, ICMP, ICMPV6};
+use crate::parse;
 
 fn tuple() -> impl Strategy<Value = Tuple> {
     long_tuple().prop_map(|long| Tuple {
@@ -56,7 +57,7 @@ fn transport<A: Ip>(protocol: u8, tuple: &Tuple<A>, payload: &[u8]) -> Vec<u8> {
     b[2..4].copy_from_slice(&tuple.destination_port_be.to_ne_bytes());
     if protocol == TCP {
         b[12] = 0x50;
-        b[13] = parse::TCP_ACK;
+        b[13] = crate::headers::TCP_ACK;
     }
     b.extend_from_slice(payload);
     let total = pseudo(tuple.source_be, tuple.destination_be, protocol, b.len() as u16);

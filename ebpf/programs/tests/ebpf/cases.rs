@@ -543,7 +543,8 @@ fn truncated_packets_change_nothing_and_are_counted() {
     }
 }
 
-/// Far from what the verifier takes, so that there is room for what comes.
+/// The time to load a program grows with the instructions that the verifier walks through. What helps:
+/// `src/bin/datapath/global.rs`.
 #[test]
 fn programs_stay_small() {
     let mut lab = lab();
@@ -552,8 +553,8 @@ fn programs_stay_small() {
     for (name, bytes, instructions) in lab.nodes[0].with(|d| d.programs()).expect("programs") {
         println!("{name}: {bytes} bytes translated, {instructions} instructions verified");
         assert!(
-            instructions < 500_000,
-            "{name}: {instructions} of the verifier's million"
+            instructions < 80_000,
+            "{name}: {instructions} instructions verified"
         );
     }
 }

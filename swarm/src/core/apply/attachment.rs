@@ -4,10 +4,10 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::{Answer, At, not_found};
+use super::entry::{Answer, At};
 use crate::core::address::{self, AddressBook, Family, Unavailable};
+use crate::core::refusal::{blocked, invalid, not_found, refuse};
 use crate::core::state::{ClusterState, Rested};
-use crate::core::validate::refuse;
 use crate::model::*;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer {
@@ -39,7 +39,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer 
             addresses.push(wished(&mut book, &network, family, wish)?);
         } else if address::subnets_of(&network, family).next().is_some() {
             let free = book.take_one(&network, family);
-            let none = || refuse(Code::FailedPrecondition, "could not find an available IP");
+            let none = || blocked("could not find an available IP");
             addresses.push(free.ok_or_else(none)?);
         }
     }
@@ -69,17 +69,13 @@ fn wished(book: &mut AddressBook, network: &Network, family: Family, text: &str)
     let address = address.filter(|address| Family::of(*address) == family);
     let address = address.ok_or_else(|| {
         let kind = if family == Family::V4 { "IPv4" } else { "IPv6" };
-        refuse(Code::InvalidArgument, format!("invalid {kind} address: {text}"))
+        invalid(format!("invalid {kind} address: {text}"))
     })?;
     book.take_wished(network, address).map_err(|why| match why {
-        Unavailable::Outside => refuse(
-            Code::InvalidArgument,
-            format!("no configured subnet of network {name} contains the address {address}"),
-        ),
-        Unavailable::InUse => refuse(
-            Code::FailedPrecondition,
-            format!("Address already in use: {address} on network {name}"),
-        ),
+        Unavailable::Outside => invalid(format!(
+            "no configured subnet of network {name} contains the address {address}"
+        )),
+        Unavailable::InUse => blocked(format!("Address already in use: {address} on network {name}")),
     })
 }
 

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use super::{Answer, At, cron, in_sequence, network};
+use super::entry::{Answer, At, in_sequence};
+use super::{cron, network};
 use crate::core::address::{FIRST_VNI, ingress_subnet};
 use crate::core::cron::swarm_labels;
+use crate::core::refusal::blocked;
 use crate::core::state::ClusterState;
-use crate::core::validate::refuse;
 use crate::core::{allow, root};
 use crate::model::*;
 
@@ -17,10 +18,7 @@ const INGRESS: &str = "ingress";
 /// Stores the swarm, its first node (index 1, and Raft id 1 if it is a manager) and the ingress network.
 pub fn init(state: &mut ClusterState, at: At, c: &InitCluster) -> Answer {
     if state.cluster.is_some() {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            "the swarm is initialized already",
-        ));
+        return Err(blocked("the swarm is initialized already"));
     }
     let mut next = state.clone();
     next.cluster = Some(Arc::new(Cluster {
@@ -60,7 +58,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateCluster) -> Answer {
     }
     let labels = swarm_labels(state);
     let Some(cluster) = &mut state.cluster else {
-        return Err(refuse(Code::FailedPrecondition, "the swarm is not initialized"));
+        return Err(blocked("the swarm is not initialized"));
     };
     if c.version != 0 {
         in_sequence(&cluster.meta, cluster.meta.version, c.version)?;
@@ -97,21 +95,18 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateCluster) -> Answer {
 /// Replaces the old root certificate: join tokens now name the new root, and nodes trust no other.
 pub fn finish_rotation(state: &mut ClusterState, at: At, c: &FinishRootRotation) -> Answer {
     let Some(cluster) = &mut state.cluster else {
-        return Err(refuse(Code::FailedPrecondition, "the swarm is not initialized"));
+        return Err(blocked("the swarm is not initialized"));
     };
     let rotation = cluster.root_rotation.clone();
     let Some(rotation) = rotation.filter(|r| r.ca_cert == c.ca_cert) else {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            "no rotation to this root is under way",
-        ));
+        return Err(blocked("no rotation to this root is under way"));
     };
     let issuer = root::digest(&rotation.ca_cert);
     if let Some(node) = state.nodes.values().find(|n| n.issuer_digest != issuer) {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!("node {} has no certificate of the new root yet", node.id),
-        ));
+        return Err(blocked(format!(
+            "node {} has no certificate of the new root yet",
+            node.id
+        )));
     }
     let cluster = Arc::make_mut(cluster);
     cluster.root_ca_cert = rotation.ca_cert;

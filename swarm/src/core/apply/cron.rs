@@ -6,10 +6,10 @@
 
 use std::sync::Arc;
 
-use super::{Answer, At, not_found};
+use super::entry::{Answer, At};
 use crate::core::cron::{ADOPTS, LEVEL, asked, is_swarm_cronjob, swarm_labels};
+use crate::core::refusal::{blocked, not_found};
 use crate::core::state::*;
-use crate::core::validate::refuse;
 use crate::model::*;
 
 pub fn run(state: &mut ClusterState, at: At, c: &RunService) -> Answer {
@@ -41,7 +41,7 @@ pub fn run(state: &mut ClusterState, at: At, c: &RunService) -> Answer {
 }
 
 fn failed(text: String) -> Refused {
-    refuse(Code::FailedPrecondition, text)
+    blocked(text)
 }
 
 fn begin(cron: &mut CronStatus, job: &mut JobStatus, at: At, c: &RunService) -> Result<(), String> {

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net};
 
-use super::{Answer, At, not_found};
+use super::entry::{Answer, At};
 use crate::core::ingress::{self, ADDRESS_LABEL, Behind, MODE_LABEL, address_of, mode_of};
+use crate::core::refusal::{blocked, invalid, not_found, refuse};
 use crate::core::state::{ClusterState, node_name};
-use crate::core::validate::refuse;
 use crate::core::{address, affinity, allow};
 use crate::model::*;
 
@@ -29,10 +29,9 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateIngressAddress) -> Ans
         ));
     }
     if state.ingress_addresses.len() >= MAX_ADDRESSES {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!("the swarm has {MAX_ADDRESSES} ingress addresses, which is the limit"),
-        ));
+        return Err(blocked(format!(
+            "the swarm has {MAX_ADDRESSES} ingress addresses, which is the limit"
+        )));
     }
     state.last_ingress_index += 1;
     let record = IngressAddress {
@@ -84,10 +83,6 @@ fn has(node: &Node, address: Ipv4Addr) -> bool {
     of_node.iter().any(|text| text.parse() == Ok(address))
 }
 
-fn invalid(message: impl Into<String>) -> Refused {
-    refuse(Code::InvalidArgument, message)
-}
-
 pub fn remove(state: &mut ClusterState, c: &RemoveIngressAddress) -> Answer {
     let address = find(state, &c.id)?;
     let behind = Behind::read(state);
@@ -98,14 +93,11 @@ pub fn remove(state: &mut ClusterState, c: &RemoveIngressAddress) -> Answer {
         .collect();
     if !users.is_empty() {
         let kind = if users.len() == 1 { "service" } else { "services" };
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!(
-                "ingress address {} is in use by {kind} {} (label {ADDRESS_LABEL})",
-                ingress::bare_text(&address),
-                users.join(", ")
-            ),
-        ));
+        return Err(blocked(format!(
+            "ingress address {} is in use by {kind} {} (label {ADDRESS_LABEL})",
+            ingress::bare_text(&address),
+            users.join(", ")
+        )));
     }
     state.ingress_addresses.remove(&c.id);
     Ok(Applied::default())
@@ -144,14 +136,11 @@ pub fn move_to(state: &mut ClusterState, at: At, c: &MoveIngressAddress) -> Answ
         .get(&c.node_id)
         .ok_or_else(|| not_found("node", &c.node_id))?;
     if let Some(reason) = ingress::refusal(state, &record, node) {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!(
-                "ingress address {} cannot move to node {}: {reason}",
-                ingress::bare_text(&record),
-                node_name(node)
-            ),
-        ));
+        return Err(blocked(format!(
+            "ingress address {} cannot move to node {}: {reason}",
+            ingress::bare_text(&record),
+            node_name(node)
+        )));
     }
     let first = node.index;
     let mut record = IngressAddress::clone(&record);
@@ -201,11 +190,8 @@ fn check_dsr(state: &ClusterState) -> Result<(), Refused> {
         "" => String::new(),
         text => format!(": {text}"),
     };
-    Err(refuse(
-        Code::FailedPrecondition,
-        format!(
-            "{MODE_LABEL}=dsr does not work in this swarm: the network drops packets with another node's source address (seen by node {}{detail}); use mesh",
-            node_name(node)
-        ),
-    ))
+    Err(blocked(format!(
+        "{MODE_LABEL}=dsr does not work in this swarm: the network drops packets with another node's source address (seen by node {}{detail}); use mesh",
+        node_name(node)
+    )))
 }

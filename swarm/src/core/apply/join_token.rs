@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use super::{Answer, At, not_found};
+use super::entry::{Answer, At};
+use crate::core::refusal::{blocked, not_found};
 use crate::core::state::ClusterState;
-use crate::core::validate::refuse;
 use crate::model::*;
 
 /// The most join tokens that may be valid at the same time.
@@ -16,10 +16,9 @@ const MOST: usize = 1000;
 pub fn create(state: &mut ClusterState, at: At, c: &CreateJoinToken) -> Answer {
     let tokens = valid_tokens(state, at)?;
     if tokens.len() >= MOST {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!("the swarm has {MOST} join tokens: remove some first (skep swarm token rm)"),
-        ));
+        return Err(blocked(format!(
+            "the swarm has {MOST} join tokens: remove some first (skep swarm token rm)"
+        )));
     }
     tokens.push(JoinToken {
         created_at: at.now,
@@ -46,8 +45,7 @@ pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
     }
     let tokens = valid_tokens(state, at)?;
     let Some(token) = tokens.iter_mut().find(|token| token.id == id) else {
-        return Err(refuse(
-            Code::FailedPrecondition,
+        return Err(blocked(
             "the join token has expired or was used up: make another one with skep swarm token",
         ));
     };
@@ -61,7 +59,7 @@ pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
 /// conflict with no user's update.
 fn valid_tokens(state: &mut ClusterState, at: At) -> Result<&mut Vec<JoinToken>, Refused> {
     let cluster = state.cluster.as_mut();
-    let cluster = cluster.ok_or_else(|| refuse(Code::FailedPrecondition, "the swarm is not initialized"))?;
+    let cluster = cluster.ok_or_else(|| blocked("the swarm is not initialized"))?;
     let tokens = &mut Arc::make_mut(cluster).join_tokens;
     tokens.retain(|token| token.is_valid(at.now));
     Ok(tokens)

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use super::{Answer, At, cron};
+use super::cron;
+use super::entry::{Answer, At};
 use crate::core::cron::swarm_labels;
 use crate::core::level;
+use crate::core::refusal::blocked;
 use crate::core::state::ClusterState;
-use crate::core::validate::refuse;
 use crate::model::*;
 
 pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
@@ -16,14 +17,11 @@ pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
     }
     let behind = level::behind(state, c.level);
     if !behind.is_empty() {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!(
-                "level {} needs a newer version of Skep on: {}",
-                c.level,
-                behind.join(", ")
-            ),
-        ));
+        return Err(blocked(format!(
+            "level {} needs a newer version of Skep on: {}",
+            c.level,
+            behind.join(", ")
+        )));
     }
     if let Some(cluster) = &mut state.cluster {
         let cluster = Arc::make_mut(cluster);

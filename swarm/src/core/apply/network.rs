@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use super::{Answer, At, not_found, task};
+use super::entry::{Answer, At};
+use super::task;
 use crate::core::address::{self, Family};
 use crate::core::gateway::is_gateway_task;
+use crate::core::refusal::{blocked, invalid, not_found, refuse};
 use crate::core::state::*;
-use crate::core::validate::{invalid, refuse};
 use crate::model::*;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
@@ -62,13 +63,12 @@ fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
             Some(other) => {
                 let name = &other.spec.name;
                 let text = format!("failed to obtain vxlan id {vni}: network {name} has it");
-                Err(refuse(Code::FailedPrecondition, text))
+                Err(blocked(text))
             }
             None => Ok(vni),
         };
     }
-    let vni = address::next_vni(state)
-        .ok_or_else(|| refuse(Code::FailedPrecondition, "no VNI is left for another network"))?;
+    let vni = address::next_vni(state).ok_or_else(|| blocked("no VNI is left for another network"))?;
     state.last_vni = vni;
     Ok(vni)
 }
@@ -140,9 +140,7 @@ fn next_subnet(state: &ClusterState, at: At, family: Family, several: bool) -> R
             Family::V4 => "IPv4",
             Family::V6 => "IPv6",
         };
-        refuse(
-            Code::FailedPrecondition,
-            format!(
+        blocked(format!(
                 "could not find an available, non-overlapping {kind} address pool among the defaults to assign to the network"
             ),
         )
@@ -229,13 +227,10 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
         .ok_or_else(|| not_found("network", &c.id))?;
     for service in state.services.values() {
         if network.spec.ingress && uses_ingress(&service.ports) {
-            return Err(refuse(
-                Code::FailedPrecondition,
-                format!(
-                    "ingress network cannot be removed because service {} depends on it",
-                    service.id
-                ),
-            ));
+            return Err(blocked(format!(
+                "ingress network cannot be removed because service {} depends on it",
+                service.id
+            )));
         }
         if networks_of(&service.spec).iter().any(|n| n.target == c.id) {
             return Err(in_use(&c.id, "service", &service.id));
@@ -268,8 +263,5 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
 }
 
 fn in_use(network: &str, kind: &str, by: &str) -> Refused {
-    refuse(
-        Code::FailedPrecondition,
-        format!("network {network} is in use by {kind} {by}"),
-    )
+    blocked(format!("network {network} is in use by {kind} {by}"))
 }

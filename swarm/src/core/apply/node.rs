@@ -7,11 +7,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Answer, At, in_sequence, join_token, not_found, probe_key, task};
+use super::entry::{Answer, At, in_sequence};
+use super::{join_token, probe_key, retire};
 use crate::core::level;
 use crate::core::newest::newest;
+use crate::core::refusal::{blocked, invalid, not_found, refuse};
 use crate::core::state::{ClusterState, REST, Rested};
-use crate::core::validate::refuse;
 use crate::model::*;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
@@ -25,10 +26,9 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
     for text in [&c.node.address, &c.node.data_path_address] {
         let taken = ip_of(text).filter(|address| state.ingress_address(*address).is_some());
         if let Some(address) = taken {
-            return Err(refuse(
-                Code::InvalidArgument,
-                format!("{address} is an ingress address of the swarm: no node can have it as its own"),
-            ));
+            return Err(invalid(format!(
+                "{address} is an ingress address of the swarm: no node can have it as its own"
+            )));
         }
     }
     join_token::take(state, at, &c.node.join_token)?;
@@ -72,16 +72,10 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
     let last_manager = managers.len() == 1 && managers.contains(&c.id);
     match (was, c.spec.role()) {
         (Role::Manager, Role::Worker) if last_manager => {
-            return Err(refuse(
-                Code::FailedPrecondition,
-                "attempting to demote the last manager of the swarm",
-            ));
+            return Err(blocked("attempting to demote the last manager of the swarm"));
         }
         (Role::Worker, Role::Manager) if node.raft_id != 0 => {
-            return Err(refuse(
-                Code::FailedPrecondition,
-                format!("node {} is still being demoted", c.id),
-            ));
+            return Err(blocked(format!("node {} is still being demoted", c.id)));
         }
         (Role::Worker, Role::Manager) => {
             state.last_raft_id += 1;
@@ -213,19 +207,13 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNode) -> Answer {
     let node = state.nodes.get(&c.id).ok_or_else(|| not_found("node", &c.id))?;
     // A manager that has left the swarm, or never finished joining, has no manager address and is no Raft member.
     if node.raft_id != 0 && !node.manager_address.is_empty() {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!(
-                "node {} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal",
-                c.id
-            ),
-        ));
+        return Err(blocked(format!(
+            "node {} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal",
+            c.id
+        )));
     }
     if !c.force && node.state() == NodeState::Ready {
-        return Err(refuse(
-            Code::FailedPrecondition,
-            format!("node {} is not down and can't be removed", c.id),
-        ));
+        return Err(blocked(format!("node {} is not down and can't be removed", c.id)));
     }
     let had_session = node.had_session;
     state.nodes.remove(&c.id);
@@ -239,7 +227,7 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNode) -> Answer {
         .map(|t| t.id.clone())
         .collect();
     for id in orphans {
-        task::orphan(
+        retire::orphan(
             state,
             at,
             &id,

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use super::{Answer, At, in_sequence, not_found};
+use super::entry::{Answer, At, in_sequence};
 use crate::core::payload::references;
+use crate::core::refusal::{invalid, not_found, refuse};
 use crate::core::state::ClusterState;
-use crate::core::validate::refuse;
 use crate::model::*;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreatePayload) -> Answer {
@@ -39,10 +39,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdatePayload) -> Answer {
     let stored = &payload.spec;
     let is_same_data = c.spec.data.is_empty() || c.spec.data == stored.data;
     if c.spec.name != stored.name || !is_same_data {
-        return Err(refuse(
-            Code::InvalidArgument,
-            "only updates to Labels are allowed",
-        ));
+        return Err(invalid("only updates to Labels are allowed"));
     }
     in_sequence(&payload.meta, payload.meta.version, c.version)?;
     let payload = Arc::make_mut(payload);
@@ -66,15 +63,12 @@ pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> Answer {
         .collect();
     if !users.is_empty() {
         let services = if users.len() == 1 { "service" } else { "services" };
-        return Err(refuse(
-            Code::InvalidArgument,
-            format!(
-                "{} '{}' is in use by the following {services}: {}",
-                kind.word(),
-                payload.spec.name,
-                users.join(", ")
-            ),
-        ));
+        return Err(invalid(format!(
+            "{} '{}' is in use by the following {services}: {}",
+            kind.word(),
+            payload.spec.name,
+            users.join(", ")
+        )));
     }
     state.payloads_mut(kind).remove(&c.id);
     Ok(Applied::default())

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use super::{Answer, At};
+use super::entry::{Answer, At};
+use crate::core::refusal::blocked;
 use crate::core::state::ClusterState;
-use crate::core::validate::refuse;
 use crate::model::*;
 
 /// Notes that a node which knows the keys is gone. The leader makes the new key, because `apply` has no random numbers.
@@ -18,8 +18,7 @@ pub fn expose(state: &mut ClusterState) {
 pub fn turn(state: &mut ClusterState, at: At, c: &TurnProbeKey) -> Answer {
     let since = |cluster: &Arc<Cluster>| cluster.probe_key_change.as_ref().map_or(0, |change| change.since);
     let cluster = state.cluster.as_mut().filter(|cluster| since(cluster) == c.done);
-    let cluster =
-        cluster.ok_or_else(|| refuse(Code::FailedPrecondition, "the probe keys have changed meanwhile"))?;
+    let cluster = cluster.ok_or_else(|| blocked("the probe keys have changed meanwhile"))?;
     let cluster = Arc::make_mut(cluster);
     let change = cluster.probe_key_change.take();
     let is_taken_over = change.as_ref().is_some_and(|change| change.is_taken_over);

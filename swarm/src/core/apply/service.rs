@@ -7,15 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Answer, At, cron, exists, in_sequence, ingress, not_found, task};
+use super::entry::{Answer, At, in_sequence};
+use super::{cron, ingress, retire};
 use crate::core::address::{self, AddressBook, Family};
 use crate::core::cron::{asked, swarm_labels};
 use crate::core::gateway;
 use crate::core::ingress::{address_of, scope_of};
 use crate::core::payload::check_references;
 use crate::core::ports::check_room;
+use crate::core::refusal::{blocked, exists, invalid, not_found, refuse};
 use crate::core::state::*;
-use crate::core::validate::refuse;
 use crate::model::*;
 
 /// A published service has 2^12 rows, however many tasks it has. Nodes store the rows only while they have room.
@@ -82,7 +83,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     let spec = if c.rollback {
         old.previous_spec.clone().ok_or_else(|| {
             let message = format!("service {} does not have a previous spec", c.id);
-            refuse(Code::FailedPrecondition, message)
+            blocked(message)
         })?
     } else {
         c.spec.clone()
@@ -150,7 +151,7 @@ fn rest_vips(state: &mut ClusterState, at: At, old: &Service, new: &Service) {
 pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone().ok_or_else(|| {
         let message = "no previous spec is available";
-        refuse(Code::FailedPrecondition, message)
+        blocked(message)
     });
     match spec.and_then(|spec| with_spec(state, at, &next, spec)) {
         Ok(mut service) => {
@@ -192,7 +193,7 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveService) -> Answer {
         .map(|t| t.id.clone())
         .collect();
     for id in tasks {
-        task::desire(state, at, &id, TaskState::Remove);
+        retire::desire(state, at, &id, TaskState::Remove);
     }
     Ok(Applied::default())
 }
@@ -206,16 +207,14 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refuse
             .ok_or_else(|| not_found("network", &asked.target))?;
         if network.spec.ingress {
             let name = &network.spec.name;
-            return Err(refuse(
-                Code::InvalidArgument,
-                format!("Service cannot be explicitly attached to the ingress network \"{name}\""),
-            ));
+            return Err(invalid(format!(
+                "Service cannot be explicitly attached to the ingress network \"{name}\""
+            )));
         }
     }
     let asked: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     if uses_ingress(asked) && state.ingress().is_none() {
-        return Err(refuse(
-            Code::FailedPrecondition,
+        return Err(blocked(
             "service needs ingress network, but no ingress network is present",
         ));
     }
@@ -248,13 +247,10 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
                 PublishMode::Ingress => "an ingress",
                 PublishMode::Host => "a host-published",
             };
-            return Err(refuse(
-                Code::InvalidArgument,
-                format!(
-                    "port '{}' is already in use by service '{}' ({}) as {how} port",
-                    port.published_port, service.spec.name, service.id
-                ),
-            ));
+            return Err(invalid(format!(
+                "port '{}' is already in use by service '{}' ({}) as {how} port",
+                port.published_port, service.spec.name, service.id
+            )));
         }
     }
     Ok(())
@@ -289,7 +285,7 @@ fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Ref
             port.published_port = match kept {
                 Some(known) => known.published_port,
                 None => address::take_port(&mut used, port.protocol)
-                    .ok_or_else(|| refuse(Code::FailedPrecondition, "no dynamic port is left to publish"))?,
+                    .ok_or_else(|| blocked("no dynamic port is left to publish"))?,
             };
         }
         ports.push(port);
@@ -322,12 +318,8 @@ fn vips(state: &ClusterState, at: At, service: &Service) -> Result<Vec<VirtualIp
             true => Some(vec![book.take_one(n, Family::V4)?]),
             false => book.take(n),
         });
-        let addresses = addresses.ok_or_else(|| {
-            refuse(
-                Code::FailedPrecondition,
-                "could not find an available IP while allocating VIP",
-            )
-        })?;
+        let addresses =
+            addresses.ok_or_else(|| blocked("could not find an available IP while allocating VIP"))?;
         vips.extend(addresses.into_iter().map(|address| VirtualIp {
             network_id: id.to_string(),
             address,

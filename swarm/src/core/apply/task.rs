@@ -1,10 +1,11 @@
-//! Stores new tasks with their addresses, and what nodes report of them. Contains the messages and errors that managers
-//! give a task, such as "assigned node no longer meets constraints". Decisions about tasks: `core/plan/`.
+//! Stores new tasks with their addresses and nodes, and what nodes report of them. How tasks end: `retire.rs`. Decisions about tasks:
+//! `core/plan/`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Answer, At, cron, service};
+use super::entry::{Answer, At};
+use super::{cron, retire, service};
 use crate::core::address::AddressBook;
 use crate::core::gateway::is_gateway_task;
 use crate::core::placement;
@@ -77,7 +78,7 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
                     continue;
                 };
                 let was_wanted = state.tasks.get(&step.id).is_some_and(|t| takes_place(t));
-                desire(state, at, &step.id, desired);
+                retire::desire(state, at, &step.id, desired);
                 if let (Some(round), Some(task)) = (&mut round, state.tasks.get(&step.id))
                     && was_wanted
                     && !is_wanted(task)
@@ -86,10 +87,10 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
                 }
             }
             TaskAction::Explain(step) => explain(state, at, step),
-            TaskAction::Delete(id) => delete(state, at, id),
+            TaskAction::Delete(id) => retire::delete(state, at, id),
             TaskAction::UpdateStatus(step) => set_update_status(state, at, step),
-            TaskAction::Orphan(id) => give_up(state, at, id),
-            TaskAction::Evict(id) => evict(state, at, id),
+            TaskAction::Orphan(id) => retire::give_up(state, at, id),
+            TaskAction::Evict(id) => retire::evict(state, at, id),
             // A refusal is ignored: an earlier decision on the same run stands.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Connect(step) => {
@@ -280,7 +281,7 @@ fn connect(state: &mut ClusterState, at: At, step: &ConnectTask, book: &mut Addr
         });
     }
     at.touch(&mut task.meta);
-    rest_networks(state, &left, &Rested::free(at.now));
+    retire::rest_networks(state, &left, &Rested::free(at.now));
     state.tasks.insert(step.id.clone(), Arc::new(task));
 }
 
@@ -320,30 +321,6 @@ fn assign(state: &mut ClusterState, at: At, step: &AssignTask) {
     at.touch(&mut task.meta);
 }
 
-/// Sets the task's desired state, which can only rise. A running task that is no longer wanted leaves the tables at this Raft
-/// index.
-pub(super) fn desire(state: &mut ClusterState, at: At, id: &str, desired: TaskState) {
-    let Some(task) = state.tasks.get(id) else { return };
-    if task.desired_state >= desired as i32 {
-        return;
-    }
-    let mut task = Task::clone(task);
-    let held = holds_addresses(&task);
-    let leaves = is_wanted(&task) && desired > TaskState::Complete;
-    if leaves {
-        task.left_at = at.now;
-    }
-    if leaves && task.status.state == TaskState::Running as i32 {
-        task.withdrawn_at = at.index;
-    }
-    task.desired_state = desired as i32;
-    at.touch(&mut task.meta);
-    if held && !holds_addresses(&task) {
-        rest_addresses(state, &task, &Rested::free(at.now));
-    }
-    state.tasks.insert(id.to_string(), Arc::new(task));
-}
-
 fn explain(state: &mut ClusterState, at: At, step: &ExplainTask) {
     let Some(task) = state.tasks.get_mut(&step.id) else {
         return;
@@ -355,22 +332,6 @@ fn explain(state: &mut ClusterState, at: At, step: &ExplainTask) {
     task.status.err.clone_from(&step.err);
     task.status.timestamp = at.now;
     at.touch(&mut task.meta);
-}
-
-/// Deletes an unwanted task if it has ended, was never on a node, or is on a node that is down. Such a node stops the container
-/// when it hears from a manager again. The container may run until then, so the task's addresses rest for a long time.
-fn delete(state: &mut ClusterState, at: At, id: &str) {
-    let Some(task) = state.tasks.get(id).cloned() else {
-        return;
-    };
-    let lost = is_assigned(&task) && !state.may_run(&task.node_id);
-    if is_wanted(&task) || !(has_ended(&task) || !is_assigned(&task) || lost) {
-        return;
-    }
-    state.tasks.remove(id);
-    if holds_addresses(&task) {
-        rest_addresses(state, &task, &Rested::held(&task.node_id, at.now + LOST_REST));
-    }
 }
 
 /// Stores the status of the service's update, unless the service has changed since the step was planned.
@@ -395,87 +356,6 @@ fn set_update_status(state: &mut ClusterState, at: At, step: &SetUpdateStatus) {
     state.services.insert(step.service_id.clone(), Arc::new(service));
 }
 
-/// Marks a task as orphaned because its node has been down too long.
-fn give_up(state: &mut ClusterState, at: At, id: &str) {
-    let lost = state
-        .tasks
-        .get(id)
-        .is_some_and(|t| !t.node_id.is_empty() && !state.may_run(&t.node_id));
-    if lost {
-        let text = "Task belonged to a node that has been unreachable for too long";
-        orphan(state, at, id, text, at.now + REST);
-    }
-}
-
-/// Swarm's constraint enforcer (swarmkit manager/orchestrator/constraintenforcer). The task leaves the tables; its node
-/// stops it when the orchestrator no longer wants it.
-fn evict(state: &mut ClusterState, at: At, id: &str) {
-    let Some(task) = state.tasks.get_mut(id) else {
-        return;
-    };
-    let runs = is_wanted(task) && !task.node_id.is_empty() && !has_ended(task) && !is_evicted(task);
-    if !runs {
-        return;
-    }
-    let task = Arc::make_mut(task);
-    if task.status.state == TaskState::Running as i32 {
-        task.withdrawn_at = at.index;
-    }
-    task.evicted_from = task.status.state;
-    task.status.state = TaskState::Rejected as i32;
-    task.status.timestamp = at.now;
-    task.status.message = "task rejected by constraint enforcer".to_string();
-    task.status.err = "assigned node no longer meets constraints".to_string();
-    at.touch(&mut task.meta);
-}
-
-/// Records that the node of an evicted task has stopped the task.
-fn stopped(state: &mut ClusterState, at: At, id: &str) {
-    let Some(task) = state.tasks.get(id) else { return };
-    let mut task = Task::clone(task);
-    let held = holds_addresses(&task);
-    task.evicted_from = 0;
-    at.touch(&mut task.meta);
-    if held {
-        rest_addresses(state, &task, &Rested::free(at.now));
-    }
-    state.tasks.insert(id.to_string(), Arc::new(task));
-}
-
-/// Marks a task as orphaned: no node will report its state any more. Its addresses are not given out before `until`.
-pub(super) fn orphan(state: &mut ClusterState, at: At, id: &str, text: &str, until: Timestamp) {
-    let Some(task) = state.tasks.get(id) else { return };
-    if task.status.state >= TaskState::Orphaned as i32 {
-        return;
-    }
-    let held = holds_addresses(task);
-    let mut task = Task::clone(task);
-    task.status.state = TaskState::Orphaned as i32;
-    task.evicted_from = 0;
-    task.status.timestamp = at.now;
-    task.status.message = text.to_string();
-    at.touch(&mut task.meta);
-    if held {
-        rest_addresses(state, &task, &Rested::held(&task.node_id, until));
-    }
-    state.tasks.insert(id.to_string(), Arc::new(task));
-}
-
-fn rest_addresses(state: &mut ClusterState, task: &Task, rested: &Rested) {
-    rest_networks(state, &task.networks, rested);
-}
-
-fn rest_networks(state: &mut ClusterState, networks: &[NetworkAttachment], rested: &Rested) {
-    for attachment in networks {
-        if !state.networks.contains_key(&attachment.network_id) {
-            continue;
-        }
-        for address in &attachment.addresses {
-            state.rest(&attachment.network_id, *address, rested.clone());
-        }
-    }
-}
-
 /// Stores what a node reports about its tasks. The observed state only moves forward, so lost, repeated or reordered reports do no
 /// harm. Of two reports of the same state, the later report wins.
 pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
@@ -489,7 +369,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
         }
         if is_evicted(task) {
             if told.state > TaskState::Running as i32 {
-                stopped(state, at, &report.task_id);
+                retire::stopped(state, at, &report.task_id);
             }
             continue;
         }
@@ -514,7 +394,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
         }
         at.touch(&mut task.meta);
         if held && !holds_addresses(&task) {
-            rest_addresses(state, &task, &Rested::free(at.now));
+            retire::rest_addresses(state, &task, &Rested::free(at.now));
         }
         state.tasks.insert(report.task_id.clone(), Arc::new(task));
     }

@@ -7,7 +7,7 @@ use ipnet::{IpNet, Ipv4Net};
 
 use crate::core::constraint;
 use crate::core::ingress::{ADDRESS_LABEL, MODE_LABEL, address_of, mode_of};
-use crate::core::validate::{invalid, refuse};
+use crate::core::refusal::{invalid, refuse};
 use crate::model::*;
 
 /// The longest name of a network interface, without the final zero byte (IFNAMSIZ, linux/if.h).

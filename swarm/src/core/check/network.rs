@@ -7,7 +7,8 @@ use ipnet::IpNet;
 
 use crate::core::address;
 use crate::core::apply::network::{asked_vni, has_ipv6};
-use crate::core::validate::{self, invalid};
+use crate::core::refusal::invalid;
+use crate::core::validate;
 use crate::model::*;
 
 /// The smallest MTU of IPv4 (RFC 791) and of IPv6 (RFC 8200), plus the outer headers.

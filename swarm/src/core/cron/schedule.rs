@@ -14,7 +14,6 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use crate::core::duration;
 use crate::model::*;
 
-const SECOND: Nanos = 1_000_000_000;
 /// A schedule that is never due after this time is never due at all, because the calendar repeats itself.
 const SOME_TIME: Timestamp = 1_767_225_600 * SECOND;
 

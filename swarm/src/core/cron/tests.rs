@@ -9,7 +9,6 @@ use proptest::prelude::*;
 use super::schedule::{Due, Schedule, find_zone};
 use super::*;
 
-const SECOND: Nanos = 1_000_000_000;
 const MINUTE: Nanos = 60 * SECOND;
 
 fn at(text: &str) -> Timestamp {

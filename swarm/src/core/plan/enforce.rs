@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use super::round::{Round, Services};
 use super::schedule::room::reserved;
-use super::{Round, Services};
 use crate::core::constraint::{self, Constraint};
 use crate::core::generic::Stock;
 use crate::core::state::*;

@@ -1,7 +1,7 @@
 //! Connects the gateway's tasks to the networks of services with routes, and disconnects them from networks that nothing else is
 //! on. Which networks these are: `core/gateway.rs`.
 
-use super::Round;
+use super::round::Round;
 use crate::core::address::AddressBook;
 use crate::core::gateway::{gateway, inhabited, routed};
 use crate::core::state::*;

@@ -3,7 +3,8 @@
 //!
 //! In Swarm: swarmkit manager/orchestrator/taskreaper/task_reaper.go.
 
-use super::{Round, Services, restart};
+use super::restart;
+use super::round::{Round, Services};
 use crate::core::state::*;
 use crate::model::*;
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use super::round::{Round, Services, Slots};
 use super::schedule::ask::Ask;
 use super::schedule::room::{self, Room};
-use super::{Round, Services, Slots};
 use crate::core::dirty::is_up_to_date;
 use crate::core::failures::FailureMemory;
 use crate::core::placement;

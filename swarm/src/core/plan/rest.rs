@@ -1,11 +1,10 @@
-//! Makes planning faster: skips services that had nothing to do, if neither they nor the nodes have changed since. It
-//! decides nothing about tasks.
+//! Makes planning faster: skips services that had nothing to do, if neither they nor the nodes have changed since.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Plan;
+use super::round::Plan;
 use crate::core::placement;
 use crate::core::state::ClusterState;
 use crate::model::*;

@@ -4,7 +4,7 @@
 //!
 //! In Swarm: swarmkit manager/orchestrator/restart/restart.go.
 
-use super::{Round, Services};
+use super::round::{Round, Services};
 use crate::core::defaults::RESTART_DELAY;
 use crate::core::state::*;
 use crate::model::*;

@@ -10,7 +10,7 @@ pub mod why;
 
 use std::collections::BTreeMap;
 
-use super::{MAX_ROUND, Round};
+use super::round::{MAX_ROUND, Round};
 use crate::core::failures::FailureMemory;
 use crate::model::*;
 use ask::{Ask, Filter};

@@ -1,5 +1,5 @@
 //! Updates a service: how many tasks are replaced at a time (`--update-parallelism`), and how long to wait before the next
-//! ones (`--update-delay`). Failures, pause and rollback: `update/outcome.rs`. `--update-order`: `update/slot.rs`.
+//! ones (`--update-delay`). Failures, pause and rollback: `update/outcome.rs`. `--update-order`: `update/order.rs`.
 //!
 //! In Swarm: swarmkit manager/orchestrator/update/updater.go.
 //!
@@ -13,13 +13,14 @@
 //! - A new task that ends by itself before it ran, or within the monitor's time after, is a failure of the update.
 //! - The update is complete when the monitor's time has passed for every new task.
 
+mod order;
 mod outcome;
-pub mod slot;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::orchestrate::Fate;
-use super::{Round, Slots, restart};
+use super::restart;
+use super::round::{Round, Slots, tasks_at};
+use super::slot::{self, Fate};
 use crate::core::dirty::is_up_to_date;
 use crate::core::rollout;
 use crate::core::state::*;
@@ -87,7 +88,7 @@ impl<'a> Update<'a> {
         }
         for (place, fate) in fates {
             let Some(task) = fate.task() else { continue };
-            let slot = slots.get(place).map_or(&[][..], Vec::as_slice);
+            let slot = tasks_at(slots, *place);
             if update.is_due(round, slot, task) {
                 update.open.push(task);
             } else if matches!(fate, Fate::Kept(_) | Fate::Replaced(..)) && is_awaited(slot, task) {
@@ -95,13 +96,8 @@ impl<'a> Update<'a> {
             }
         }
         // The task that stands for a place may not run yet, while an older task serves.
-        let is_served = |place: &Place| {
-            let mut tasks = slots.get(place).into_iter().flatten();
-            tasks.any(|t| slot::serves(round, t))
-        };
-        update
-            .open
-            .sort_by_key(|t| (is_served(&place_of(t)), place_of(t)));
+        let is_served = |place| tasks_at(slots, place).iter().any(|t| slot::serves(round, t));
+        update.open.sort_by_key(|t| (is_served(place_of(t)), place_of(t)));
         update
     }
 
@@ -152,7 +148,8 @@ impl<'a> Update<'a> {
             self.places = self.open.len() as u64;
             outcome::begin(round, self.service, self.places);
         }
-        if outcome::stop(round, self) {
+        let failed = outcome::failed(&self.config, &self.made, self.places);
+        if outcome::stop(round, self.service, failed, &self.waiting) {
             return true;
         }
         let waiting = self.waiting.iter().map(|task| place_of(task));
@@ -196,6 +193,12 @@ impl<'a> Update<'a> {
         draining
     }
 
+    /// Creates a task in an empty place. If the place still needs its new task, this task is watched as such.
+    pub fn fill(&self, round: &mut Round, slot: &[&Task], place: Place) {
+        let by_update = slot.last().is_some_and(|last| self.is_due(round, slot, last));
+        slot::fill(round, self.service, slot, place, by_update);
+    }
+
     /// Whether [`Update::go_on`] replaces the task.
     pub fn takes(&self, task: &Task) -> bool {
         self.taken.contains(task.id.as_str())
@@ -207,10 +210,10 @@ impl<'a> Update<'a> {
             return;
         }
         for task in self.open.iter().filter(|t| self.takes(t)) {
-            let slot = slots.get(&place_of(task)).map_or(&[][..], Vec::as_slice);
+            let slot = tasks_at(slots, place_of(task));
             match self.config.order() {
-                UpdateOrder::StartFirst => slot::start_first(round, self.service, slot, task),
-                UpdateOrder::StopFirst => slot::stop_first(round, self.service, slot, task),
+                UpdateOrder::StartFirst => order::start_first(round, self.service, slot, task),
+                UpdateOrder::StopFirst => order::stop_first(round, self.service, slot, task),
             }
         }
         let has_begun = self.number != 0 || outcome::is_rollback(self.service);

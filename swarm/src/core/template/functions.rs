@@ -6,8 +6,17 @@
 use std::iter::Peekable;
 use std::str::Chars;
 
-use super::run::MAX_OUTPUT;
-use super::{PayloadFunctions, Value};
+use super::value::{MAX_OUTPUT, Value};
+
+/// The extra functions for templates in secrets and configs (swarmkit template/context.go `PayloadContext`).
+pub trait PayloadFunctions {
+    /// Data of the task's secret with that target.
+    fn secret(&self, target: &str) -> Result<String, String>;
+    /// Data of the task's config with that target.
+    fn config(&self, target: &str) -> Result<String, String>;
+    /// A variable of the task's environment, as it stands in the service's spec; empty if there is none.
+    fn env(&self, name: &str) -> String;
+}
 
 const FUNCTIONS: [&str; 19] = [
     "and", "or", "not", "len", "index", "slice", "print", "println", "printf", "html", "js", "urlquery",

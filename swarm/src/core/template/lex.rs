@@ -1,8 +1,6 @@
 //! Splits a template into plain text and actions (`{{...}}`), and actions into words. Returns the errors for wrong characters,
 //! numbers and quotes, such as "unclosed action".
 
-use super::TemplateError;
-
 #[derive(Clone, Debug, PartialEq)]
 pub enum Piece {
     Text(String),
@@ -32,6 +30,15 @@ pub enum Word {
     Number(i64),
     /// `:=`, `=`, `|`, `,`, `(` or `)`.
     Sign(&'static str),
+}
+
+/// Why a template cannot be expanded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("template: expansion:{place}{reason}")]
+pub struct TemplateError {
+    /// `LINE: `, or `LINE:COLUMN: executing ... at <...>: `.
+    pub(super) place: String,
+    pub(super) reason: String,
 }
 
 pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> TemplateError {

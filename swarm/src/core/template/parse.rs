@@ -4,9 +4,8 @@
 
 use std::ops::Range;
 
-use super::TemplateError;
 use super::functions;
-use super::lex::{Piece, Token, Word, fail, pieces};
+use super::lex::{Piece, TemplateError, Token, Word, fail, pieces};
 
 /// Deeper nesting than anybody writes by hand.
 const MAX_DEPTH: usize = 100;

@@ -1,14 +1,13 @@
 //! Expands a template that was parsed. Limits its steps and the size of its text ("the template does not come to an
 //! end"). Returns the errors for missing fields and labels, such as "map has no entry for key".
 
-use super::functions::call;
+use super::functions::{PayloadFunctions, call};
+use super::lex::TemplateError;
 use super::parse::{Base, Command, Node, Operand, Pipeline};
-use super::{PayloadFunctions, TemplateError, Value};
+use super::value::{MAX_OUTPUT, Value};
 
-/// Limits for the nodes that one expansion visits and the bytes that it writes, because managers expand any template that a user
-/// sends.
+/// The most nodes that one expansion visits. Managers expand any template that a user sends, so the work must be limited.
 const MAX_STEPS: usize = 20_000;
-pub const MAX_OUTPUT: usize = 4 << 20;
 
 pub fn run(
     text: &str,

@@ -10,7 +10,6 @@ use crate::core::plan::{Plan, Rest, plan};
 use crate::core::state::*;
 use crate::model::*;
 
-pub const SECOND: Nanos = 1_000_000_000;
 /// More rounds than this and the planners do not settle.
 pub const MAX_ROUNDS: usize = 60;
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::invalid;
+use crate::core::refusal::invalid;
 use crate::model::*;
 
 /// The shortest time in a health check that the Engine accepts, in nanoseconds.

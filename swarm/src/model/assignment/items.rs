@@ -1,11 +1,11 @@
 //! The list of all kinds of items that a node is told: a new kind is added here. Also finds the changes between two sets of
 //! items. The fields of an item: `model/assignment.rs`.
 //!
-//! The stream of assignments and the node's ledger on disk have them in this form.
+//! The stream of assignments and the node's ledger on disk both store items in this form.
 
 use std::collections::BTreeMap;
 
-use prost::Message;
+use prost::{Enumeration, Message};
 
 use super::{
     AttachmentItem, CertificateItem, ChallengeItem, EndedItem, EndpointItem, ExposedItem, GatewayItem,
@@ -13,6 +13,28 @@ use super::{
     ZoneItem,
 };
 use crate::model::payload::{PayloadItem, payload_key};
+
+/// One message of the assignment stream. If the node's set of items is not at `applies_to`, the node starts a new stream.
+#[derive(Clone, PartialEq, Message)]
+pub struct Assignments {
+    #[prost(enumeration = "AssignmentsKind", tag = "1")]
+    pub kind: i32,
+    /// Raft index of the set that the changes apply to; 0 for COMPLETE.
+    #[prost(uint64, tag = "2")]
+    pub applies_to: u64,
+    /// Raft index of the resulting set.
+    #[prost(uint64, tag = "3")]
+    pub results_in: u64,
+    #[prost(message, required, tag = "4")]
+    pub changes: ItemChanges,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum AssignmentsKind {
+    Complete = 0,
+    Incremental = 1,
+}
 
 /// An item of any kind.
 pub trait Item {
@@ -111,15 +133,15 @@ items! {
     attachments: AttachmentItem = "10", |attachment| attachment.id.clone();
     /// Secrets and configs that this node's tasks use.
     payloads: PayloadItem = "11", |payload| payload_key(payload.kind(), &payload.id);
-    /// The swarm's gateway. This and all below: where this node runs a task of it.
+    /// The swarm's gateway. Only nodes with a task of the gateway get this item, and `exposed`, `certificates` and `challenges`.
     gateways: GatewayItem = "12", |gateway| gateway.service_id.clone();
     /// Services with labels that the gateway reads.
     exposed: ExposedItem = "13", |service| service.service_id.clone();
     certificates: CertificateItem = "14", |certificate| certificate.id.clone();
     challenges: ChallengeItem = "15", |challenge| challenge.id.clone();
-    /// DNS zones for clients outside of the swarm. This and all below: on every node, while there is a zone.
+    /// DNS zones for clients outside of the swarm.
     zones: ZoneItem = "16", |zone| zone.name.clone();
-    /// Services that such clients may find by name.
+    /// Services that have names in the DNS zones. Empty while there is no zone.
     named: NamedItem = "17", |service| service.service_id.clone();
 }
 

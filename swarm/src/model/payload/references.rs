@@ -1,13 +1,43 @@
-//! The members `Secrets` and `Configs` in the JSON of a service. Returns the errors for a config without `File`.
+//! How a service refers to secrets and configs, and the files from which its containers read them (target, UID, GID, mode).
 //!
-//! The two differ in the names of their members (moby api/types/swarm/secret.go SecretReference, config.go
+//! In JSON, `Secrets` and `Configs` differ in the names of their members (moby api/types/swarm/secret.go SecretReference, config.go
 //! ConfigReference).
 
+use prost::Message;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::{FileTarget, PayloadReference};
 use crate::model::json::is_empty;
+
+/// A service's use of a secret or config.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct PayloadReference {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(message, optional, tag = "3")]
+    pub file: Option<FileTarget>,
+}
+
+/// The file from which a container reads a secret or config.
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct FileTarget {
+    /// A path, or a file name. A secret's file is then in /run/secrets, and a config's file in the root directory.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// `uid` and `gid` are numbers, but the API has them as strings.
+    #[prost(string, tag = "2")]
+    #[serde(rename = "UID")]
+    pub uid: String,
+    #[prost(string, tag = "3")]
+    #[serde(rename = "GID")]
+    pub gid: String,
+    /// Go's os.FileMode: the lowest nine bits are the permissions.
+    #[prost(uint32, tag = "4")]
+    pub mode: u32,
+}
 
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]

@@ -1,12 +1,49 @@
-//! The member `Mode` in the JSON of a service: replicated, global or a job, and the default number of replicas or of
-//! a job's tasks. Returns the error "must specify only one service mode".
+//! The mode of a service: replicated, global or a job, and the default number of replicas or of a job's tasks. Returns the error "must
+//! specify only one service mode".
 //!
-//! It is an object with a single member, named after the mode (moby api/types/swarm/service.go ServiceMode).
+//! In JSON, `Mode` is an object with a single member, named after the mode (moby api/types/swarm/service.go ServiceMode).
 
+use prost::{Message, Oneof};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{GlobalJob, GlobalMode, ReplicatedJob, ReplicatedMode, ServiceMode};
+#[derive(Clone, PartialEq, Oneof)]
+pub enum ServiceMode {
+    #[prost(message, tag = "4")]
+    Replicated(ReplicatedMode),
+    #[prost(message, tag = "5")]
+    Global(GlobalMode),
+    #[prost(message, tag = "6")]
+    ReplicatedJob(ReplicatedJob),
+    #[prost(message, tag = "7")]
+    GlobalJob(GlobalJob),
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ReplicatedMode {
+    #[prost(uint64, optional, tag = "1")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize, Serialize)]
+pub struct GlobalMode {}
+
+/// Tasks that run to their end, one in each slot from 0 to `total_completions` - 1.
+#[derive(Clone, PartialEq, Eq, Message, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ReplicatedJob {
+    /// Tasks at a time.
+    #[prost(uint64, tag = "1")]
+    pub max_concurrent: u64,
+    #[prost(uint64, tag = "2")]
+    pub total_completions: u64,
+}
+
+/// One task that runs to its end on every fitting node.
+#[derive(Clone, PartialEq, Eq, Message, Deserialize, Serialize)]
+pub struct GlobalJob {}
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

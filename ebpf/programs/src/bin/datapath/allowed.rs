@@ -4,7 +4,7 @@
 
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{AllowedKey, DropReason};
-use skep_ebpf_programs::parse::{FORM_ERROR, TCP, TCP_RST};
+use skep_ebpf_programs::headers::{FORM_ERROR, TCP, TCP_RST};
 
 use crate::family::Family;
 use crate::maps::{ALLOWED, PEERS};

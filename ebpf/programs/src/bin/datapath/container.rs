@@ -2,33 +2,37 @@
 //! control ports of nodes, the resolver's address, containers on other nodes. Packets to a service's VIP: `vip.rs`.
 
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_VIP, GATEWAY_MAC, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL,
-    NETWORK_SUBNETS, NetworkValue, SourceKey,
+    Address, DropReason, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS,
+    NetworkValue, SourceKey,
 };
-use skep_ebpf_programs::parse::{self, ETHERTYPE_ARP, TCP, UDP};
+use skep_ebpf_programs::headers::{ETHERTYPE_ARP, TCP, UDP};
+use skep_ebpf_programs::parse;
 use skep_ebpf_programs::suspect::suspicion;
-use skep_ebpf_programs::translate::translate;
 
 use crate::family::{Family, NEIGHBOUR};
+use crate::headers::{read_headers, translate};
 use crate::maps::{
     ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, PEERS, SOURCES, control_port_be,
     data_port_be, probe_port_be, resolver_be,
 };
-use crate::send::{
-    endpoint_key, is_too_big, leads_to_container, remote_of, set_macs, to_local, to_remote_node,
-};
+use crate::send::{endpoint_key, is_too_big, leads_to_container, remote_of, through_tunnel, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::work::{BACK_PEER, Work, read_headers};
+use crate::work::{BACK_PEER, Work};
 use crate::{arp, flows, mesh, vip};
 
 const DNS_PORT: u16 = 53;
 
+/// `answer_neighbour` answers a container that looks for a neighbour.
 #[inline(always)]
-pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
+pub fn run<A: Family>(
+    skb: &mut Skb,
+    work: &mut Work<A>,
+    answer_neighbour: impl Fn(&mut Skb, &mut Work<A>) -> Code,
+) -> Code {
     match admit(skb, work) {
         UNDECIDED => {}
-        NEIGHBOUR => return A::ask_neighbour(skb, work),
+        NEIGHBOUR => return answer_neighbour(skb, work),
         code => return code,
     }
     if !flows::fragment_ports(work) {
@@ -228,8 +232,7 @@ fn to_neighbour<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     if ifindex == 0 {
         return to_remote(skb, work, destination_be, node);
     }
-    if !work.source_vip_be.is_none() && vip::reverse(work) && translate(skb, &work.headers, &work.to).is_err()
-    {
+    if !work.source_vip_be.is_none() && vip::reverse(work) && translate(skb, work) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
@@ -248,14 +251,4 @@ fn to_remote<A: Family>(skb: &mut Skb, work: &mut Work<A>, address_be: A, node: 
         return TOO_BIG;
     }
     through_tunnel(skb, work, address_be, remote)
-}
-
-/// To an endpoint behind an outer address, in its network.
-#[inline(always)]
-pub fn through_tunnel<A: Family>(skb: &mut Skb, work: &Work<A>, address_be: A, remote: u32) -> Code {
-    // The other node puts the container's own there.
-    if set_macs(skb, address_be.mac(0), GATEWAY_MAC).is_err() {
-        return drop(DropReason::RewriteFailed);
-    }
-    to_remote_node(skb, work.network, remote)
 }

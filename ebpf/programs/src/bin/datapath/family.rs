@@ -7,16 +7,14 @@ use skep_ebpf_common::{
     endpoint_mac, mac_with_tail,
 };
 use skep_ebpf_programs::family::Ip;
+use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::neighbour::is_discovery;
-use skep_ebpf_programs::parse::Headers;
 
 use crate::maps::{INTERFACES, WORK, WORK_V6, is_of_host};
-use crate::skb::Skb;
 use crate::verdict::{Code, UNDECIDED, drop};
 use crate::work::Work;
-use crate::{arp, neighbour};
 
-/// Neighbours talk to each other: see [`Family::ask_neighbour`].
+/// The packet is ARP or neighbour discovery, which `arp.rs` and `neighbour.rs` answer.
 pub const NEIGHBOUR: Code = 3;
 
 pub trait Family: Ip + 'static {
@@ -33,7 +31,8 @@ pub trait Family: Ip + 'static {
     /// The node leads what its containers send to the outside.
     const WAY_OUT: bool;
 
-    fn work() -> Option<*mut Work<Self>>;
+    /// This CPU's room. Its contents are left over from the packet before.
+    fn work() -> Option<&'static mut Work<Self>>;
     /// MAC address of the container that has this address; `tail` as the tables have it.
     fn mac(self, tail: u32) -> [u8; 6];
     /// The likeliest end of a container's MAC address when it sends with this address.
@@ -47,8 +46,6 @@ pub trait Family: Ip + 'static {
     fn unknown(ifindex: u32) -> DropReason;
     /// What a packet is that no service or task is asked by: [`NEIGHBOUR`], [`UNDECIDED`], or dropped.
     fn sort(headers: &Headers<Self>) -> Code;
-    /// Answers a container that looks for a neighbour.
-    fn ask_neighbour(skb: &mut Skb, work: &mut Work<Self>) -> Code;
 }
 
 impl Family for u32 {
@@ -60,8 +57,9 @@ impl Family for u32 {
     const WAY_OUT: bool = true;
 
     #[inline(always)]
-    fn work() -> Option<*mut Work<Self>> {
-        WORK.get_ptr_mut(0)
+    fn work() -> Option<&'static mut Work<Self>> {
+        // SAFETY: one program run at a time uses the value, because bottom halves are off.
+        WORK.get_ptr_mut(0).map(|work| unsafe { &mut *work })
     }
 
     #[inline(always)]
@@ -99,11 +97,6 @@ impl Family for u32 {
     fn sort(_headers: &Headers<Self>) -> Code {
         UNDECIDED
     }
-
-    #[inline(always)]
-    fn ask_neighbour(skb: &mut Skb, work: &mut Work<Self>) -> Code {
-        arp::from_container(skb, work)
-    }
 }
 
 impl Family for Address {
@@ -115,8 +108,9 @@ impl Family for Address {
     const WAY_OUT: bool = false;
 
     #[inline(always)]
-    fn work() -> Option<*mut Work<Self>> {
-        WORK_V6.get_ptr_mut(0)
+    fn work() -> Option<&'static mut Work<Self>> {
+        // SAFETY: one program run at a time uses the value, because bottom halves are off.
+        WORK_V6.get_ptr_mut(0).map(|work| unsafe { &mut *work })
     }
 
     #[inline(always)]
@@ -172,10 +166,5 @@ impl Family for Address {
         } else {
             UNDECIDED
         }
-    }
-
-    #[inline(always)]
-    fn ask_neighbour(skb: &mut Skb, work: &mut Work<Self>) -> Code {
-        neighbour::from_container(skb, work)
     }
 }

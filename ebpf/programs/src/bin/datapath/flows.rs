@@ -3,11 +3,11 @@
 
 use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::maps::LruHashMap;
-use skep_ebpf_common::state::{TCP, from_client, from_task, is_control, is_news, is_open};
+use skep_ebpf_common::state::{HalfOpen, TCP, from_client, from_task, is_control, is_news, is_open};
 use skep_ebpf_common::{
-    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, HalfOpen, ORIGIN_UPLINK, SEEN,
+    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, SEEN,
 };
-use skep_ebpf_programs::parse::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
+use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
 use crate::family::Family;
 use crate::flood;
@@ -46,6 +46,24 @@ pub fn set_mesh_key<A: Family>(
     port_be: u16,
 ) {
     set_key(work, FLOW_MESH, client_be, client_port_be, task_be, port_be);
+}
+
+/// The port that the client of a flow has itself.
+#[inline(always)]
+pub fn client_port(value: &FlowValue, key_port_be: u16) -> u16 {
+    if value.client_port_be == 0 {
+        key_port_be
+    } else {
+        value.client_port_be
+    }
+}
+
+/// The key of the packet's flow at a task that sees the client with this port.
+#[inline(always)]
+pub fn set_task_key<A: Family>(work: &mut Work<A>, client_port_be: u16, task_be: A) {
+    let source_be = work.headers.tuple.source_be;
+    let port_be = work.published.target_port_be;
+    set_mesh_key(work, source_be, client_port_be, task_be, port_be);
 }
 
 #[inline(always)]

@@ -2,13 +2,15 @@
 //! pair. Which connections come here: `sockets.rs`.
 
 use skep_ebpf_common::{ASKED, DropReason, ORIGIN_HOST, is_stand_in};
-use skep_ebpf_programs::parse::{self, ETHERTYPE_ARP, ETHERTYPE_IPV4};
+use skep_ebpf_programs::headers::{ETHERTYPE_ARP, ETHERTYPE_IPV4};
+use skep_ebpf_programs::parse;
 use skep_ebpf_programs::suspect::suspicion;
 
+use crate::headers::read_headers;
 use crate::maps::{is_of_host, node};
 use crate::skb::Skb;
 use crate::verdict::{Code, drop, refuse};
-use crate::work::{BACK_PLAIN, Work, read_headers};
+use crate::work::{BACK_PLAIN, Work};
 use crate::{arp, flows, mesh};
 
 #[inline(always)]

@@ -2,6 +2,7 @@
 //! (`uplink.rs`), `from_overlay` (`overlay.rs`), `from_host` (`host.rs`). Programs on sockets: `sockets.rs`.
 #![no_std]
 #![no_main]
+#![feature(asm_experimental_arch)]
 
 mod allowed;
 mod arp;
@@ -9,6 +10,8 @@ mod container;
 mod family;
 mod flood;
 mod flows;
+mod global;
+mod headers;
 mod host;
 mod maps;
 mod mesh;
@@ -23,6 +26,7 @@ mod skb;
 mod sockets;
 #[cfg(feature = "trace")]
 mod trace;
+mod tunnel;
 mod uplink;
 mod verdict;
 mod vip;
@@ -42,11 +46,11 @@ use work::Work;
 #[inline(always)]
 fn run<A: Family>(context: &TcContext, program: impl Fn(&mut Skb, &mut Work<A>) -> Code) -> i32 {
     let mut skb = Skb::new(context.skb.skb);
-    let code = match work::scratch::<A>() {
+    let code = match A::work() {
         Some(work) => {
             let code = program(&mut skb, work);
             let code = reply::settle(&mut skb, work, code);
-            send::settle(&mut skb, code)
+            tunnel::settle(&mut skb, code)
         }
         None => verdict::drop(DropReason::MissingConfig),
     };
@@ -87,12 +91,15 @@ fn is_open() -> bool {
 #[classifier]
 pub fn from_container(context: TcContext) -> i32 {
     let otherwise = verdict::drop(DropReason::UnsupportedProtocol);
-    enter(&context, container::run, CONTAINER_V6, otherwise)
+    let program = |skb: &mut _, work: &mut _| container::run(skb, work, arp::from_container);
+    enter(&context, program, CONTAINER_V6, otherwise)
 }
 
 #[classifier]
 pub fn from_container_v6(context: TcContext) -> i32 {
-    run::<Address>(&context, container::run)
+    run::<Address>(&context, |skb, work| {
+        container::run(skb, work, neighbour::from_container)
+    })
 }
 
 /// Ingress of the VXLAN device: what other nodes send.

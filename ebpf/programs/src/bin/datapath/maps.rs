@@ -8,7 +8,6 @@ use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap, PerCpuArray, ProgramAr
 use skep_ebpf_common::*;
 use skep_ebpf_programs::flood::{Handshakes, Heard, Known};
 
-use crate::shortcut::{Packing, Unpacked};
 use crate::work::Work;
 
 #[map]
@@ -56,7 +55,7 @@ pub static TASKS: Array<TaskValue> = Array::pinned(MAX_TASKS, 0);
 /// Established flows. Only user space evicts them. Most nodes have few of them: memory comes with each.
 #[map]
 pub static FLOWS: HashMap<FlowKey, FlowValue> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
-/// The other flows: see [`HalfOpen`].
+/// The other flows: see [`state::HalfOpen`].
 #[map]
 pub static HALF_OPEN: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(16_384, 0);
 #[map]
@@ -108,12 +107,6 @@ pub static COUNTERS: PerCpuArray<u64> = PerCpuArray::pinned(COUNTER_SLOTS, 0);
 pub static WORK: PerCpuArray<Work<u32>> = PerCpuArray::with_max_entries(1, 0);
 #[map]
 pub static WORK_V6: PerCpuArray<Work<Address>> = PerCpuArray::with_max_entries(1, 0);
-
-#[map]
-pub static PACKING: PerCpuArray<Packing> = PerCpuArray::with_max_entries(1, 0);
-/// Pinned, because the two programs that share it are replaced one after the other.
-#[map]
-pub static UNPACKED: PerCpuArray<Unpacked> = PerCpuArray::pinned(1, 0);
 
 /// Those that others go on in. IPv6 has programs of its own, with a whole stack for the longer addresses, and costs IPv4 nothing.
 #[map]

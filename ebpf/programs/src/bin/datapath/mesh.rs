@@ -4,20 +4,22 @@
 
 use skep_ebpf_common::hash::{fingerprint, flow_hash};
 use skep_ebpf_common::{
-    Address, DropReason, FLOW_DSR, FLOW_ELSEWHERE, FLOW_INGRESS, FLOW_MESH, FlowValue, GATEWAY_MAC,
-    HOLDER_IS_OLD_S, MESH_ASK, MESH_DEDICATED, MESH_ENTRY_ASKED, MESH_FORWARD, MESH_INGRESS, MESH_SETTLE,
-    MeshHeader, NO_TASK, ORIGIN_HOST, ORIGIN_UPLINK, PublishedKey, ROWS_ARE_NEW_S, TaskValue, published,
+    Address, DropReason, FLOW_DSR, FLOW_ELSEWHERE, FLOW_INGRESS, FLOW_MESH, GATEWAY_MAC, HOLDER_IS_OLD_S,
+    MESH_ASK, MESH_DEDICATED, MESH_ENTRY_ASKED, MESH_FORWARD, MESH_INGRESS, MESH_SETTLE, MeshHeader,
+    ORIGIN_HOST, ORIGIN_UPLINK, PublishedKey, published,
 };
+use skep_ebpf_programs::headers::{TCP, Tuple};
 use skep_ebpf_programs::mesh::note;
-use skep_ebpf_programs::parse::{TCP, Tuple};
-use skep_ebpf_programs::translate::translate;
 
 use crate::family::Family;
+use crate::global::global;
+use crate::headers::translate;
 use crate::maps::{
-    ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, TASKS, host_ifindex, host_mac, is_marked,
-    mesh_vni, mesh_vni_forwarded, node,
+    ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, host_ifindex, host_mac, is_marked, mesh_vni,
+    mesh_vni_forwarded, node,
 };
 use crate::ranks::{ASK, COLLISION, DELIVER, FORWARD, NOBODY, OPEN, PASS_ON, SETTLE, decide, decide_again};
+use crate::row::task;
 use crate::send::{
     endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
 };
@@ -60,34 +62,6 @@ pub fn look_up<A: Family>(work: &mut Work<A>) -> bool {
     true
 }
 
-/// The task in a column of the packet's row.
-#[inline(always)]
-pub fn task<A: Family>(work: &Work<A>, column: usize) -> Option<&'static TaskValue> {
-    let index = *work.row.get(column)?;
-    if index == NO_TASK || work.published.tasks == 0 {
-        return None;
-    }
-    TASKS.get(work.published.tasks_base.wrapping_add(u32::from(index)))
-}
-
-/// The port that the client of a flow has itself.
-#[inline(always)]
-pub fn client_port(value: &FlowValue, key_port_be: u16) -> u16 {
-    if value.client_port_be == 0 {
-        key_port_be
-    } else {
-        value.client_port_be
-    }
-}
-
-/// The key of the packet's flow at a task that sees the client with this port.
-#[inline(always)]
-pub fn set_key<A: Family>(work: &mut Work<A>, client_port_be: u16, task_be: A) {
-    let source_be = work.headers.tuple.source_be;
-    let port_be = work.published.target_port_be;
-    flows::set_mesh_key(work, source_be, client_port_be, task_be, port_be);
-}
-
 /// What a flow of the packet is at a task that sees the client with this port; flags, origin and return node are the caller's.
 #[inline(always)]
 fn set_value<A: Family>(work: &mut Work<A>, client_port_be: u16, task: Address) {
@@ -103,9 +77,13 @@ fn set_value<A: Family>(work: &mut Work<A>, client_port_be: u16, task: Address) 
     };
 }
 
-/// A client's packet, `look_up` done; `entry`, `origin`, `hop` and `back` set.
-#[inline(never)]
-pub fn forward<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
+global! {
+    /// A client's packet, `look_up` done; `entry`, `origin`, `hop` and `back` set.
+    pub fn forward(skb, work) = decide_and_carry_out
+}
+
+#[inline(always)]
+fn decide_and_carry_out<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     read_clock(work);
     decide(work);
     if work.decision.kind == NOBODY {
@@ -158,14 +136,6 @@ fn nobody<A: Family>(work: &Work<A>) -> Code {
     refuse(DropReason::NoBackend)
 }
 
-/// Flows may be older than the table.
-#[inline(always)]
-pub fn rows_are_new<A: Family>(work: &Work<A>) -> bool {
-    let changed_s = work.published.changed_s;
-    // The clock of packets may be some milliseconds behind user space's.
-    changed_s != 0 && work.now_s <= changed_s + ROWS_ARE_NEW_S
-}
-
 /// A packet that the task in column `work.decision.here` would have opened a flow with, had nobody to be asked first. What
 /// comes later goes the same way, for as long as the flow lives and after the table is new no more.
 #[inline(never)]
@@ -177,7 +147,7 @@ fn note_elsewhere<A: Family>(work: &mut Work<A>) -> u32 {
     let Some(client_port_be) = port_at(work, work.decision.here as usize) else {
         return 0;
     };
-    set_key(work, client_port_be, A::of(&address));
+    flows::set_task_key(work, client_port_be, A::of(&address));
     if let Some(found) = flows::find(work, FLOW_MESH) {
         flows::note_time(work, found.value);
         return 1;
@@ -265,7 +235,7 @@ fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize, open: bo
     let Some(client_port_be) = port_at(work, column) else {
         return refuse(DropReason::FlowCollision);
     };
-    set_key(work, client_port_be, task_be);
+    flows::set_task_key(work, client_port_be, task_be);
     let mut flags = work.flags as u8;
     if work.published.flags & published::DSR != 0 && work.origin == u32::from(ORIGIN_UPLINK) {
         flags |= FLOW_DSR;
@@ -300,7 +270,7 @@ fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize, open: bo
         destination_be: task_be,
         destination_port_be: work.published.target_port_be,
     };
-    if translate(skb, &work.headers, &work.to).is_err() {
+    if translate(skb, work) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)
@@ -328,7 +298,7 @@ pub fn reply<A: Family>(skb: &mut Skb, work: &mut Work<A>, task_be: A) -> Code {
         source_be: dialed_be,
         source_port_be: found.value.dialed_port_be,
         destination_be: client.0,
-        destination_port_be: client_port(found.value, client.1),
+        destination_port_be: flows::client_port(found.value, client.1),
     };
     flows::touch_reverse(work, found);
     let client_be = client.0;
@@ -360,7 +330,7 @@ pub fn reply<A: Family>(skb: &mut Skb, work: &mut Work<A>, task_be: A) -> Code {
         work.teller_be = gateway_of(work);
         return TOO_BIG;
     }
-    if translate(skb, &work.headers, &work.to).is_err() {
+    if translate(skb, work) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     if direct != 0 {

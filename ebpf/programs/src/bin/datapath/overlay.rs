@@ -8,16 +8,17 @@ use skep_ebpf_common::{
     MESH_DEDICATED, MESH_ENTRY_ASKED, MESH_FORWARD, MESH_INGRESS, MESH_REPLY, MESH_SETTLE, MeshHeader,
     NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, is_of_tunnel,
 };
-use skep_ebpf_programs::parse::{self, Ethernet, FORM_ERROR};
+use skep_ebpf_programs::headers::FORM_ERROR;
+use skep_ebpf_programs::parse::{self, Ethernet};
 use skep_ebpf_programs::suspect::suspicion;
-use skep_ebpf_programs::translate::translate;
 
 use crate::family::Family;
+use crate::headers::{read_headers, translate};
 use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, tunnel_ifindex};
 use crate::send::{endpoint_key, is_mesh_encrypted, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, drop, refuse};
-use crate::work::{BACK_MESH, Work, read_headers};
+use crate::work::{BACK_MESH, Work};
 use crate::{flows, mesh, shortcut, vip};
 
 #[inline(always)]
@@ -114,8 +115,7 @@ fn from_network<A: Family>(skb: &mut Skb, work: &mut Work<A>, peer: u32) -> Code
     if !flows::fragment_ports(work) {
         return drop(DropReason::FragmentUnknown);
     }
-    if !work.source_vip_be.is_none() && vip::reverse(work) && translate(skb, &work.headers, &work.to).is_err()
-    {
+    if !work.source_vip_be.is_none() && vip::reverse(work) && translate(skb, work) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     to_local(skb, mac, ifindex)

@@ -7,19 +7,19 @@ use skep_ebpf_common::{
     FLOW_ELSEWHERE, FLOW_MESH, FlowValue, MARK_GONE, MARK_SILENT, MESH_ASK, MESH_AVOIDED, MESH_SETTLE,
     TASK_DRAINING, TaskValue,
 };
+use skep_ebpf_programs::headers::TCP;
 use skep_ebpf_programs::mesh::{Choice, Known, Opening, Rank, Ranks, Tally, choose, second_choice};
-use skep_ebpf_programs::parse::TCP;
 
 use crate::family::Family;
 use crate::flows;
+use crate::global::global;
 use crate::maps::{mark, node};
-use crate::mesh::{client_port, rows_are_new, set_key, task};
+use crate::row::{rows_are_new, task};
 use crate::work::{Decision, NO_COLUMN, NO_PORT, Work};
 
 struct View<'a, A> {
     work: &'a mut Work<A>,
     me: u32,
-    opens: bool,
 }
 
 impl<A: Family> View<'_, A> {
@@ -48,9 +48,12 @@ impl<A: Family> Ranks for View<'_, A> {
         let is_avoided = mark != 0 && (mark <= MARK_SILENT || self.work.now_s < mark);
         // The node that is asked last is the one that gets the packet, if any does.
         self.work.next_avoided = if is_avoided { MESH_AVOIDED } else { 0 };
-        // A datagram may be of a flow that is not new.
-        let is_new = self.opens && self.work.headers.protocol == TCP;
-        mark != MARK_GONE && (mark != MARK_SILENT || !is_new)
+        match mark {
+            MARK_GONE => false,
+            // A datagram may be of a flow that is not new.
+            MARK_SILENT => self.work.headers.protocol != TCP || !self.work.headers.opens(),
+            _ => true,
+        }
     }
 
     #[inline(always)]
@@ -69,14 +72,7 @@ impl<A: Family> Ranks for View<'_, A> {
 
     #[inline(always)]
     fn known(&mut self, column: usize) -> Known {
-        let Some(task) = self.task(column) else {
-            return Known::No;
-        };
-        seek(self.work, A::of(&task.address));
-        if let Some(port) = self.work.ports.get_mut(column) {
-            *port = self.work.port;
-        }
-        match self.work.known {
+        match seek(self.work, column as u32) {
             KNOWN_YES => Known::Yes,
             KNOWN_OCCUPIED => Known::Occupied,
             KNOWN_ELSEWHERE => Known::Elsewhere,
@@ -85,26 +81,41 @@ impl<A: Family> Ranks for View<'_, A> {
     }
 }
 
-/// `Work::known`: see [`Known`].
+/// Results of [`seek`]: see [`Known`].
 const KNOWN_NO: u32 = 0;
 const KNOWN_YES: u32 = 1;
 const KNOWN_OCCUPIED: u32 = 2;
 const KNOWN_ELSEWHERE: u32 = 3;
 
+global! {
+    /// Looks for the packet's flow at the task in a column, and sets that column of `work.ports`. Returns a `KNOWN_` value.
+    fn seek(work, column) = seek_in_column
+}
+
+#[inline(always)]
+fn seek_in_column<A: Family>(work: &mut Work<A>, column: u32) -> u32 {
+    let Some(task) = task(work, column as usize) else {
+        return KNOWN_NO;
+    };
+    let known = seek_at_task(work, A::of(&task.address));
+    if let Some(port) = work.ports.get_mut(column as usize) {
+        *port = work.port;
+    }
+    known
+}
+
 /// Looks for the packet's flow at a task, under the client's own port and then under those that may stand for it. Without
 /// it, notes the first of them that no other flow has, or at least none that goes on: while one that is over is remembered
-/// the task may wait for its last packets, and would take the first of another flow for one of them. A function of its own
-/// with its results in memory for the verifier's sake, as `decide`.
-#[inline(never)]
-fn seek<A: Family>(work: &mut Work<A>, task_be: A) -> u32 {
+/// the task may wait for its last packets, and would take the first of another flow for one of them.
+#[inline(always)]
+fn seek_at_task<A: Family>(work: &mut Work<A>, task_be: A) -> u32 {
     let opens = work.headers.opens();
     let tuple = work.headers.tuple;
-    work.known = KNOWN_NO;
     work.port = NO_PORT;
     let mut over = NO_PORT;
     for number in 0..STAND_IN_PORTS + 1 {
         if work.port != NO_PORT && flows::have_own_ports() != 0 {
-            return 0;
+            return KNOWN_NO;
         }
         let port_be = if number == 0 {
             tuple.source_port_be
@@ -116,14 +127,14 @@ fn seek<A: Family>(work: &mut Work<A>, task_be: A) -> u32 {
                 number - 1,
             )
         };
-        set_key(work, port_be, task_be);
+        flows::set_task_key(work, port_be, task_be);
         let Some(found) = flows::find(work, FLOW_MESH) else {
             if work.port == NO_PORT {
                 work.port = u32::from(port_be);
             }
             continue;
         };
-        let own_port_be = client_port(found.value, port_be);
+        let own_port_be = flows::client_port(found.value, port_be);
         let same = A::of(&found.value.dialed) == tuple.destination_be
             && found.value.dialed_port_be == tuple.destination_port_be
             && own_port_be == tuple.source_port_be;
@@ -136,23 +147,23 @@ fn seek<A: Family>(work: &mut Work<A>, task_be: A) -> u32 {
         work.port = u32::from(port_be);
         if found.value.flags & FLOW_ELSEWHERE != 0 {
             if work.quest != MESH_SETTLE {
-                work.known = KNOWN_ELSEWHERE;
+                return KNOWN_ELSEWHERE;
             }
         } else if !is_over(found.value) || !opens && is_its_own(work, found.value) {
-            work.known = KNOWN_YES;
+            return KNOWN_YES;
         } else if !opens {
             // The new connection goes on elsewhere, also when this node is avoided no more.
             flows::forget(&work.key);
         }
-        return 0;
+        return KNOWN_NO;
     }
     if work.port == NO_PORT {
         work.port = over;
         if over == NO_PORT && opens {
-            work.known = KNOWN_OCCUPIED;
+            return KNOWN_OCCUPIED;
         }
     }
-    0
+    KNOWN_NO
 }
 
 /// Whether a packet that opens nothing belongs to a flow that is over here. The task waits for the last acknowledgement.
@@ -176,7 +187,7 @@ pub fn decide<A: Family>(work: &mut Work<A>) -> u32 {
     };
     let hop = work.hop as u8;
     let me = node();
-    let choice = choose(&mut View { work, me, opens }, hop, opening);
+    let choice = choose(&mut View { work, me }, hop, opening);
     let (kind, column, here) = match choice {
         Choice::Deliver(column) => (DELIVER, column, None),
         Choice::Open(column) => (OPEN, column, None),
@@ -207,7 +218,7 @@ pub fn decide_again<A: Family>(work: &mut Work<A>) -> u32 {
         view.task(column)
             .is_some_and(|task| mark(task.node) == MARK_SILENT)
     };
-    if let Some(column) = second_choice(&mut View { work, me, opens }, hop, is_silent) {
+    if let Some(column) = second_choice(&mut View { work, me }, hop, is_silent) {
         work.decision.kind = PASS_ON;
         work.decision.column = column as u32;
     }

@@ -6,46 +6,52 @@ use skep_ebpf_common::{DropReason, MeshHeader};
 use skep_ebpf_programs::answer::{icmp_error, reset};
 use skep_ebpf_programs::checksum::{fold, sum};
 use skep_ebpf_programs::family::Complaint;
+use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, TCP, TCP_RST};
 use skep_ebpf_programs::packet::{L3, Packet, Refused};
-use skep_ebpf_programs::parse::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT, TCP, TCP_RST};
 
 use crate::family::Family;
+use crate::global::global;
 use crate::maps::{mesh_vni, node};
 use crate::send::{into_peer, out_of, to_mesh_node};
 use crate::skb::Skb;
 use crate::verdict::{Code, REDIRECTED, TOO_BIG, answered, drop, is_refusal, unanswered};
-use crate::work::{BACK_MESH, BACK_PEER, Work};
-use crate::{mesh, send};
+use crate::work::{BACK_MESH, BACK_PEER, QUOTED_FRAGMENT, Work};
+use crate::{mesh, tunnel};
 
 /// What an ICMP error quotes: the IP header and 8 bytes of transport.
 const QUOTED: usize = 28;
 const QUOTED_V6: usize = 48;
-/// With a fragment header between them.
-pub const QUOTED_FRAGMENT: usize = 56;
 
 /// Sends the answer that a program asked for with its outcome.
 #[inline(always)]
 pub fn settle<A: Family>(skb: &mut Skb, work: &mut Work<A>, code: Code) -> Code {
-    if code == TOO_BIG {
-        return too_big(skb, work);
-    }
-    if is_refusal(code) {
-        refuse(skb, work, code)
+    if code == TOO_BIG || is_refusal(code) {
+        answer(skb, work, code)
     } else {
         code
     }
 }
 
-/// Tells the sender that nobody is there: RST for TCP, port unreachable otherwise.
-#[inline(never)]
-fn refuse<A: Family>(skb: &mut Skb, work: &mut Work<A>, code: Code) -> Code {
-    if make_refusal(skb, work) == 0 {
-        return unanswered(code);
-    }
-    back(skb, work, code)
+global! {
+    /// Turns a refused packet into its answer, and sends the answer back.
+    fn answer(skb, work, refusal) = make_and_send
 }
 
-/// 0: there is no answer to it. A function of its own, so that its stack is free again when the answer is sent.
+#[inline(always)]
+fn make_and_send<A: Family>(skb: &mut Skb, work: &mut Work<A>, refusal: Code) -> Code {
+    let is_made = if refusal == TOO_BIG {
+        tell_mtu(skb, work)
+    } else {
+        make_refusal(skb, work)
+    };
+    if is_made == 0 {
+        return unanswered(refusal);
+    }
+    back(skb, work, refusal)
+}
+
+/// Tells the sender that nobody is there: RST for TCP, port unreachable otherwise. 0: the packet gets no answer.
+/// A function of its own, so that its stack is free again when the answer is sent.
 #[inline(never)]
 fn make_refusal<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> u32 {
     let made = if work.headers.protocol == TCP && work.headers.form != FORM_ERROR {
@@ -56,16 +62,7 @@ fn make_refusal<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> u32 {
     u32::from(made.is_ok())
 }
 
-/// Tells the sender the largest packet that fits (RFC 1191).
-#[inline(never)]
-fn too_big<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    if tell_mtu(skb, work) == 0 {
-        return unanswered(TOO_BIG);
-    }
-    back(skb, work, TOO_BIG)
-}
-
-/// As [`make_refusal`].
+/// Tells the sender the largest packet that fits (RFC 1191). The result is as of [`make_refusal`].
 #[inline(never)]
 fn tell_mtu<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> u32 {
     let mtu = work.mtu.max(A::SMALLEST_MTU);
@@ -158,7 +155,7 @@ fn write_error<A: Family, const LENGTH: usize>(
 #[inline(never)]
 fn back<A: Family>(skb: &mut Skb, work: &mut Work<A>, refusal: Code) -> Code {
     let code = send_back(skb, work);
-    match send::settle(skb, code) {
+    match tunnel::settle(skb, code) {
         REDIRECTED => answered(refusal),
         code => code,
     }

@@ -7,8 +7,8 @@ use core::ffi::c_void;
 use aya_ebpf::helpers::bpf_loop;
 use skep_ebpf_common::hash::client_hash;
 use skep_ebpf_common::ranking::Ranking;
-use skep_ebpf_common::{COLUMNS, NO_ROWS, NO_TASK, RANKS, published};
-use skep_ebpf_programs::parse::TCP;
+use skep_ebpf_common::{COLUMNS, NO_ROWS, NO_TASK, RANKS, ROWS_ARE_NEW_S, TaskValue, published};
+use skep_ebpf_programs::headers::TCP;
 
 use crate::family::Family;
 use crate::maps::{ROWS, TASKS};
@@ -101,4 +101,22 @@ extern "C" fn offer_elsewhere(index: u64, walk: &Walk) -> i64 {
         unsafe { &mut *walk.ranking }.offer_elsewhere(index as u16, task.into());
     }
     0
+}
+
+/// The task in a column of the packet's row.
+#[inline(always)]
+pub fn task<A: Family>(work: &Work<A>, column: usize) -> Option<&'static TaskValue> {
+    let index = *work.row.get(column)?;
+    if index == NO_TASK || work.published.tasks == 0 {
+        return None;
+    }
+    TASKS.get(work.published.tasks_base.wrapping_add(u32::from(index)))
+}
+
+/// Flows may be older than the table.
+#[inline(always)]
+pub fn rows_are_new<A: Family>(work: &Work<A>) -> bool {
+    let changed_s = work.published.changed_s;
+    // The clock of packets may be some milliseconds behind user space's.
+    changed_s != 0 && work.now_s <= changed_s + ROWS_ARE_NEW_S
 }

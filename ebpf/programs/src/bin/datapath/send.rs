@@ -1,29 +1,20 @@
 //! Sends packets into a container, out of an interface, or to another node. Decides when a packet is too big for the path (MTU),
 //! and that packets of encrypted networks take only the tunnel.
 
-use aya_ebpf::bindings::{
-    BPF_F_ZERO_CSUM_TX, BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup,
-    bpf_tunnel_key,
-};
-use aya_ebpf::helpers::{
-    bpf_fib_lookup, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer, bpf_skb_set_tunnel_key,
-};
+use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
+use aya_ebpf::helpers::{bpf_fib_lookup, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer};
 use skep_ebpf_common::{
     DropReason, EndpointKey, GATEWAY_MAC, MeshHeader, NO_WAY, NodeValue, REDIRECT_NEIGH, REDIRECT_PEER,
-    REDIRECT_PLAIN, REDIRECT_TUNNEL, is_of_tunnel,
+    REDIRECT_PLAIN, REDIRECT_TUNNEL,
 };
+use skep_ebpf_programs::headers::Headers;
 use skep_ebpf_programs::packet::{L3, Packet, Refused};
-use skep_ebpf_programs::parse::Headers;
 
 use crate::family::Family;
-use crate::maps::{INTERFACES, NODES, tunnel_ifindex, vxlan_ifindex};
-use crate::shortcut;
+use crate::maps::{INTERFACES, NODES};
 use crate::skb::Skb;
-use crate::verdict::{AWAY, Code, REDIRECTED, UNDECIDED, drop};
+use crate::verdict::{AWAY, Code, REDIRECTED, drop};
 use crate::work::Work;
-
-/// Size of `bpf_tunnel_key` before its local address was added: accepted by every kernel.
-const TUNNEL_KEY_SIZE: u32 = 28;
 
 #[inline(always)]
 pub fn set_macs(skb: &mut Skb, destination: [u8; 6], source: [u8; 6]) -> Result<(), Refused> {
@@ -147,6 +138,16 @@ pub fn to_mesh_node<A: Family>(
     to_remote_node(skb, vni, remote)
 }
 
+/// To an endpoint behind an outer address, in its network.
+#[inline(always)]
+pub fn through_tunnel<A: Family>(skb: &mut Skb, work: &Work<A>, address_be: A, remote: u32) -> Code {
+    // The other node puts the container's own there.
+    if set_macs(skb, address_be.mac(0), GATEWAY_MAC).is_err() {
+        return drop(DropReason::RewriteFailed);
+    }
+    to_remote_node(skb, work.network, remote)
+}
+
 /// Interface by which the route to `destination_be` leaves for a packet from `source_be`; 0: none, or the node itself.
 #[inline(never)]
 pub fn route<A: Family>(skb: &mut Skb, source_be: A, destination_be: A) -> u32 {
@@ -185,50 +186,6 @@ pub fn to_remote_node(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     skb.set_note(3, vni);
     skb.set_note(4, remote);
     AWAY
-}
-
-/// Sends off what is [`AWAY`], through the VXLAN device that the outer address belongs to: the one of the tunnel knows no other
-/// way than that.
-#[inline(always)]
-pub fn settle(skb: &mut Skb, code: Code) -> Code {
-    if code != AWAY {
-        return code;
-    }
-    let (vni, remote) = (skb.note(3), skb.note(4));
-    if !is_of_tunnel(remote) {
-        let code = shortcut::leave(skb, vni, remote);
-        if code != UNDECIDED {
-            return code;
-        }
-    }
-    by_device(skb, vni, remote)
-}
-
-/// A function of its own: few have room for the key on their stack.
-#[inline(never)]
-fn by_device(skb: &mut Skb, vni: u32, remote: u32) -> Code {
-    // SAFETY: all zero is a valid key.
-    let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };
-    key.tunnel_id = vni;
-    key.__bindgen_anon_1.remote_ipv4 = remote;
-    // SAFETY: the key is larger than the size given.
-    let result = unsafe {
-        bpf_skb_set_tunnel_key(
-            skb.raw(),
-            &mut key,
-            TUNNEL_KEY_SIZE,
-            u64::from(BPF_F_ZERO_CSUM_TX),
-        )
-    };
-    if result != 0 {
-        return drop(DropReason::RewriteFailed);
-    }
-    let ifindex = if is_of_tunnel(remote) {
-        tunnel_ifindex()
-    } else {
-        vxlan_ifindex()
-    };
-    out_by_tunnel(skb, ifindex)
 }
 
 /// Out of the interface that leads to another node's outer address.

@@ -8,19 +8,25 @@
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_get_prandom_u32, bpf_ktime_get_coarse_ns};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::TcContext;
 use skep_ebpf_common::{BULK_SLOTS, DropReason, MESH_REPLY, OVERLAY};
 use skep_ebpf_programs::checksum::finish;
+use skep_ebpf_programs::headers::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
-use skep_ebpf_programs::parse::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, TCP, UDP};
 
 use crate::family::Family;
-use crate::maps::{
-    BULK, OWN_UNDERLAY, PACKING, PROGRAMS, UNPACKED, data_port_be, mesh_vni, mesh_vni_forwarded,
-};
+use crate::maps::{BULK, OWN_UNDERLAY, PROGRAMS, data_port_be, mesh_vni, mesh_vni_forwarded};
 use crate::send::out_by_tunnel;
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop};
+
+#[map]
+static PACKING: PerCpuArray<Packing> = PerCpuArray::with_max_entries(1, 0);
+/// Pinned, because the two programs that share it are replaced one after the other.
+#[map]
+static UNPACKED: PerCpuArray<Unpacked> = PerCpuArray::pinned(1, 0);
 
 /// Outer IP, UDP and VXLAN headers, and the inner Ethernet header.
 const WRAPPING: usize = 20 + 8 + 8 + 14;
@@ -192,13 +198,13 @@ pub fn unpacked() -> Option<&'static Unpacked> {
 
 /// Room for the way and the headers that a packet gets; what is always zero in them stays so.
 #[repr(C)]
-pub struct Packing {
+struct Packing {
     way: FibLookup,
     head: [u8; L3 + WRAPPING],
 }
 
 /// Packs a packet for another node and sends it out. [`UNDECIDED`]: it is as it was, and has to go the long way.
-#[inline(never)]
+#[inline(always)]
 pub fn leave(skb: &mut Skb, vni: u32, remote: u32) -> Code {
     let Ok(inner) = skb.load::<16>(0) else {
         return UNDECIDED;

@@ -14,8 +14,8 @@ use aya_ebpf::helpers::{
     bpf_skb_change_type, bpf_skb_load_bytes, bpf_skb_store_bytes,
 };
 use skep_ebpf_common::Address;
+use skep_ebpf_programs::headers::ETHERTYPE_IPV6;
 use skep_ebpf_programs::packet::{Packet, Refused};
-use skep_ebpf_programs::parse::ETHERTYPE_IPV6;
 
 pub struct Skb(*mut __sk_buff);
 

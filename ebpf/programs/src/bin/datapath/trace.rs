@@ -9,7 +9,7 @@ use skep_ebpf_common::{Address, VERDICT_DROP, VERDICT_REDIRECT};
 use crate::family::Family;
 use crate::skb::Skb;
 use crate::watch::{action, forget};
-use crate::work::{self, Work};
+use crate::work::Work;
 
 #[classifier]
 pub fn trace(context: TcContext) -> i32 {
@@ -24,7 +24,7 @@ pub fn trace_v6(context: TcContext) -> i32 {
 #[inline(always)]
 fn run<A: Family>(context: &TcContext) -> i32 {
     let skb = Skb::new(context.skb.skb);
-    if let Some(work) = work::scratch::<A>() {
+    if let Some(work) = A::work() {
         arrived(context, &skb, work);
         decided(context, &skb, work);
         forget(work);

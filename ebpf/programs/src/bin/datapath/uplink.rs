@@ -6,16 +6,18 @@ use skep_ebpf_common::{
     ASKED, DropReason, FLOW_INGRESS, FOREIGN_LENGTH, FOREIGN_MAGIC, ORIGIN_UPLINK, OWN_DEDICATED,
     OWN_INGRESS, STACK_KEEPS_NS, published,
 };
+use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_WHOLE, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
-use skep_ebpf_programs::parse::{self, ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_WHOLE, UDP};
+use skep_ebpf_programs::parse;
 use skep_ebpf_programs::suspect::suspicion;
 
 use crate::family::Family;
+use crate::headers::read_headers;
 use crate::maps::{FOREIGN, OWN_ADDRESSES, node, probe_port_be};
 use crate::send::leads_to_container;
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
-use crate::work::{BACK_PLAIN, Work, read_headers};
+use crate::work::{BACK_PLAIN, Work};
 use crate::{allowed, arp, flows, mesh, reply};
 
 /// Where the payload of a datagram begins, behind an IP header without options.

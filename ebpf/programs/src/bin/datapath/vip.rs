@@ -6,13 +6,12 @@ use skep_ebpf_common::state::is_over;
 use skep_ebpf_common::{
     Address, BackendKey, DropReason, ENDPOINT_SERVING, EndpointValue, FLOW_VIP, MARK_GONE, MARK_SILENT, RST,
 };
-use skep_ebpf_programs::parse::{FORM_WHOLE, TCP, Tuple, UDP};
-use skep_ebpf_programs::translate::translate;
+use skep_ebpf_programs::headers::{FORM_WHOLE, TCP, Tuple, UDP};
 
-use crate::container::through_tunnel;
 use crate::family::Family;
+use crate::headers::translate;
 use crate::maps::{BACKENDS, ENDPOINTS, is_gone, is_marked, mark};
-use crate::send::{endpoint_key, is_too_big, remote_of, to_local};
+use crate::send::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, drop, refuse};
 use crate::work::{Work, read_clock};
@@ -237,7 +236,7 @@ fn deliver_translated<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
         work.teller_be = work.gateway_be;
         return TOO_BIG;
     }
-    if translate(skb, &work.headers, &work.to).is_err() {
+    if translate(skb, work) != 0 {
         return drop(DropReason::RewriteFailed);
     }
     if ifindex != 0 {

@@ -14,7 +14,7 @@ use crate::family::Family;
 use crate::maps::{PIECE, SAMPLES, WATCH};
 use crate::skb::Skb;
 use crate::verdict::ANSWER_LEFT;
-use crate::work::{self, BACK_PEER, Work};
+use crate::work::{BACK_PEER, Work};
 
 /// Goes on there if somebody watches; else it returns.
 #[inline(always)]
@@ -37,7 +37,7 @@ pub fn watch_v6(context: TcContext) -> i32 {
 fn run<A: Family>(context: &TcContext) -> i32 {
     let skb = Skb::new(context.skb.skb);
     let is_dropped = skb.note(0) == VERDICT_DROP;
-    if let Some(work) = work::scratch::<A>() {
+    if let Some(work) = A::work() {
         if is_dropped || is_ours(work) {
             let weight = work.pace.weight(piece(), is_dropped);
             if weight != 0 {

@@ -3,13 +3,9 @@
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use skep_ebpf_common::ranking::Ranking;
 use skep_ebpf_common::{ASKED, COLUMNS, FlowKey, FlowValue, FragmentKey, PublishedValue};
+use skep_ebpf_programs::headers::{Headers, Tuple};
 use skep_ebpf_programs::mesh::Tally;
 use skep_ebpf_programs::pace::Pace;
-use skep_ebpf_programs::parse::{self, Headers, Tuple};
-
-use crate::family::Family;
-use crate::reply::QUOTED_FRAGMENT;
-use crate::skb::Skb;
 
 /// How an answer gets back to where the packet came from.
 pub const BACK_PEER: u32 = 1;
@@ -31,6 +27,9 @@ pub const NO_COLUMN: u32 = u32::MAX;
 
 /// No client port at all.
 pub const NO_PORT: u32 = u32::MAX;
+
+/// The most that an ICMP error quotes, in bytes: an IPv6 header, a fragment header and 8 bytes of transport.
+pub const QUOTED_FRAGMENT: usize = 56;
 
 #[repr(C)]
 pub struct Work<A> {
@@ -84,11 +83,9 @@ pub struct Work<A> {
     pub next_avoided: u8,
     pub decision: Decision,
     pub tally: Tally,
-    /// What was found out at one task: a `KNOWN_` value, and under which client port (network order) the flow is there or
-    /// could begin; [`NO_PORT`]: none.
-    pub known: u32,
+    /// The client port (network order) under which one task has the flow or could begin it; [`NO_PORT`]: none.
     pub port: u32,
-    /// The latter for the task in each column.
+    /// That port for the task in each column.
     pub ports: [u32; COLUMNS],
     /// The beginning of a packet that is refused.
     pub quoted: [u8; QUOTED_FRAGMENT],
@@ -96,24 +93,9 @@ pub struct Work<A> {
     pub pace: Pace,
 }
 
-/// This CPU's room. Contents are left over from the packet before.
-#[inline(always)]
-pub fn scratch<A: Family>() -> Option<&'static mut Work<A>> {
-    let pointer = A::work()?;
-    // SAFETY: a map value of the right type, used by one program run at a time (bottom halves are off).
-    Some(unsafe { &mut *pointer })
-}
-
 /// Sets `now_s`: whoever comes to a flow needs it, and no other packet pays for it.
 #[inline(always)]
 pub fn read_clock<A>(work: &mut Work<A>) {
     // SAFETY: helper without arguments; a coarse clock is enough for seconds.
     work.now_s = (unsafe { bpf_ktime_get_coarse_ns() } / 1_000_000_000) as u32;
-}
-
-/// Reads the IP headers into `work.headers`; 0: malformed. A function of its own, so that its stack is free again when
-/// the rest runs.
-#[inline(never)]
-pub fn read_headers<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> u32 {
-    u32::from(parse::ip_into(skb, &mut work.headers).is_some())
 }

@@ -6,7 +6,8 @@
 use super::jobs::{self, Part, Progress};
 use crate::core::cron::schedule::Due;
 use crate::core::cron::{self, Settings};
-use crate::core::plan::{Round, Slots, restart};
+use crate::core::plan::restart;
+use crate::core::plan::round::{Round, Slots};
 use crate::core::state::*;
 use crate::model::*;
 

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Fate, fate, fill, remove, replace, shut_down};
 use crate::core::constraint;
 use crate::core::dirty::is_up_to_date;
 use crate::core::plan::restart::{self, Leaving};
-use crate::core::plan::update::{Update, slot};
-use crate::core::plan::{Round, Slots};
+use crate::core::plan::round::{Round, Slots, tasks_at};
+use crate::core::plan::slot::{self, Fate, fate, remove, replace, shut_down};
+use crate::core::plan::update::Update;
 use crate::core::state::*;
 use crate::model::*;
 
@@ -25,18 +25,17 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
             _ => remove(round, slot),
         }
     }
-    let slot_of = |place: &Place<'a>| slots.get(place).map_or(&[][..], Vec::as_slice);
     let mut fates = BTreeMap::new();
     for id in nodes.keys() {
         let place = Place::Node(id);
-        fates.insert(place, fate(round, service, slot_of(&place)));
+        fates.insert(place, fate(round, service, tasks_at(slots, place)));
     }
     let mut update = Update::read(round, service, slots, &following(service, &nodes, &fates));
     if update.stops(round) {
         return;
     }
     for ((place, fate), node) in fates.into_iter().zip(nodes.into_values()) {
-        let slot = slot_of(&place);
+        let slot = tasks_at(slots, place);
         if let Fate::Kept(task) | Fate::Replaced(task, _) = fate {
             slot::clear(round, slot, task);
         }
@@ -53,7 +52,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
                 let by_update = update.is_due(round, slot, task);
                 replace(round, service, slot, task, leaving, by_update)
             }
-            Fate::Dead => fill(round, service, slots, place, Some(&update)),
+            Fate::Dead => update.fill(round, slot, place),
         }
     }
     update.go_on(round, slots);

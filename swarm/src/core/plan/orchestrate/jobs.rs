@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use super::global::meets_constraints;
-use super::{fill, remove, replace, shut_down};
 use crate::core::plan::restart::{self, Leaving};
-use crate::core::plan::{MAX_ROUND, Round, Slots};
+use crate::core::plan::round::{MAX_ROUND, Round, Slots, tasks_at};
+use crate::core::plan::slot::{fill, remove, replace, shut_down};
 use crate::core::state::*;
 use crate::model::*;
 
@@ -121,7 +121,7 @@ pub fn replicated<'a>(
     while missing > 0 && round.plan.steps.len() < MAX_ROUND {
         let place = Place::Slot(number);
         if !taken.contains(&place) {
-            fill(round, service, slots, place, None);
+            fill(round, service, tasks_at(slots, place), place, false);
             missing -= 1;
         }
         number += 1;
@@ -181,7 +181,7 @@ pub fn global<'a>(
             && node.spec.availability() == Availability::Active
             && meets_constraints(service, node);
         if takes && !taken.contains(&place) {
-            fill(round, service, slots, place, None);
+            fill(round, service, tasks_at(slots, place), place, false);
             goes_on = true;
         }
     }

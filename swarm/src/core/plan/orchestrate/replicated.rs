@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Fate, fate, remove, replace};
-use crate::core::plan::update::{Update, slot};
-use crate::core::plan::{MAX_ROUND, Round, Slots};
+use crate::core::plan::round::{MAX_ROUND, Round, Slots, tasks_at};
+use crate::core::plan::slot::{self, Fate, fate, remove, replace};
+use crate::core::plan::update::Update;
 use crate::core::state::*;
 use crate::model::*;
 
@@ -46,7 +46,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
         }
     }
     if occupied < replicas {
-        fill(round, service, slots, &fates, replicas - occupied, &update);
+        fill(round, slots, &fates, replicas - occupied, &update);
     }
     update.go_on(round, slots);
 }
@@ -60,7 +60,6 @@ fn is_removed(slot: &[&Task]) -> bool {
 /// Creates tasks in the lowest empty slots.
 fn fill<'a>(
     round: &mut Round<'a, '_>,
-    service: &Service,
     slots: &Slots<'a>,
     fates: &BTreeMap<Place<'a>, Fate<'a>>,
     mut missing: u64,
@@ -71,7 +70,7 @@ fn fill<'a>(
     while missing > 0 && round.plan.steps.len() < MAX_ROUND {
         let place = Place::Slot(number);
         if !taken(&place) {
-            super::fill(round, service, slots, place, Some(update));
+            update.fill(round, tasks_at(slots, place), place);
             missing -= 1;
         }
         number += 1;

@@ -2,7 +2,7 @@
 //! time), and whether it is then paused or rolled back. Contains the texts of the update's status, such as "update
 //! paused due to failure".
 
-use super::{Round, Update};
+use crate::core::plan::round::Round;
 use crate::core::rollout;
 use crate::model::*;
 
@@ -57,19 +57,19 @@ pub fn complete(round: &mut Round, service: &Service) {
     say(round, service, status, SetUpdateStatus::default());
 }
 
-/// Pauses the update or rolls it back if too many of its tasks failed, or if a task takes too long to start. Returns whether the
+/// Pauses the update or rolls it back if a task has [`failed`], or if a `waiting` task takes too long to start. Returns whether the
 /// update was stopped.
-pub fn stop(round: &mut Round, update: &Update) -> bool {
-    let action = update.config.failure_action();
+pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting: &[&Task]) -> bool {
+    let action = rollout::config(service).failure_action();
     if action != FailureAction::Continue
-        && let Some(task) = failed(update)
+        && let Some(task) = failed
     {
         let why = format!("due to failure or early termination of task {}", task.id);
-        end(round, update.service, action, &why);
+        end(round, service, action, &why);
         return true;
     }
-    let deadline = rollout::deadline(update.service);
-    for task in &update.waiting {
+    let deadline = rollout::deadline(service);
+    for task in waiting {
         let until = task.meta.created_at.saturating_add(deadline);
         if until > round.now {
             round.wake_at(until);
@@ -86,22 +86,22 @@ pub fn stop(round: &mut Round, update: &Update) -> bool {
             task.id,
             deadline / 1_000_000_000
         );
-        end(round, update.service, action, &why);
+        end(round, service, action, &why);
         return true;
     }
     false
 }
 
-/// The task whose failure was one too many.
-fn failed<'a>(update: &Update<'a>) -> Option<&'a Task> {
-    let monitor = rollout::monitor(&update.config);
+/// The task whose failure was one too many. `made` are the update's new tasks, and `places` is how many places the update has to replace.
+pub fn failed<'a>(config: &UpdateConfig, made: &[&'a Task], places: u64) -> Option<&'a Task> {
+    let monitor = rollout::monitor(config);
     let counts = |task: &&&Task| {
         let early = task.ran_at == 0 || task.failed_at.saturating_sub(task.ran_at) <= monitor;
         task.failed_at != 0 && early
     };
-    let failures: Vec<&'a Task> = update.made.iter().filter(counts).copied().collect();
-    let ratio = failures.len() as f32 / update.places.max(1) as f32;
-    if ratio <= update.config.max_failure_ratio {
+    let failures: Vec<&'a Task> = made.iter().filter(counts).copied().collect();
+    let ratio = failures.len() as f32 / places.max(1) as f32;
+    if ratio <= config.max_failure_ratio {
         return None;
     }
     failures.into_iter().max_by_key(|t| (t.failed_at, &t.id))

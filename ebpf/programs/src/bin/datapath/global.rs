@@ -1,0 +1,58 @@
+//! Declares global functions, which keep the time to load the programs short.
+//!
+//! The kernel's verifier walks through an ordinary function once for each path that leads to a call. The verifier checks a global
+//! function only once, and assumes nothing about its result. A function should be global if it has many branches and many paths lead
+//! to it. `programs_stay_small` in the tests limits the verifier's work.
+//!
+//! bpf-linker marks a function as global if its symbol is exported. Such a function cannot be generic, and returns a number. It takes
+//! numbers and the program's context. A global function looks up the [`Work`] itself, because Linux 6.1 refuses a pointer argument
+//! as the key of a map.
+
+use crate::work::Work;
+
+/// `global!(fn name(skb, work, a, b) = body)` declares `name`, which calls `body` inside a global function for each family.
+///
+/// `body` must be `#[inline(always)]`. `skb` may be left out. The further arguments and the result are `u32`.
+macro_rules! global {
+    ($(#[$about:meta])* $visibility:vis fn $name:ident(skb, work $(, $number:ident)*) = $body:ident) => {
+        global!(@both $(#[$about])* $visibility $name [skb] [$($number)*] $body);
+    };
+    ($(#[$about:meta])* $visibility:vis fn $name:ident(work $(, $number:ident)*) = $body:ident) => {
+        global!(@both $(#[$about])* $visibility $name [] [$($number)*] $body);
+    };
+    (@both $(#[$about:meta])* $visibility:vis $name:ident [$($skb:ident)?] [$($number:ident)*] $body:ident) => {
+        $(#[$about])*
+        #[inline(always)]
+        $visibility fn $name<A: $crate::family::Family>(
+            $($skb: &mut $crate::skb::Skb,)?
+            work: &mut $crate::work::Work<A>,
+            $($number: u32,)*
+        ) -> u32 {
+            $crate::global::expose(work);
+            if A::SIDE == 0 {
+                global!(@call u32, "v4" $name [$($skb)?] [$($number)*] $body)
+            } else {
+                global!(@call skep_ebpf_common::Address, "v6" $name [$($skb)?] [$($number)*] $body)
+            }
+        }
+    };
+    (@call $family:ty, $suffix:literal $name:ident [$($skb:ident)?] [$($number:ident)*] $body:ident) => {{
+        #[unsafe(export_name = concat!(module_path!(), "::", stringify!($name), "_", $suffix))]
+        #[inline(never)]
+        extern "C" fn $name($($skb: *mut aya_ebpf::bindings::__sk_buff,)? $($number: u32,)*) -> u32 {
+            match <$family as $crate::family::Family>::work() {
+                Some(work) => $body($(&mut $crate::skb::Skb::new($skb),)? work, $($number,)*),
+                None => $crate::verdict::drop(skep_ebpf_common::DropReason::MissingConfig),
+            }
+        }
+        $name($($skb.raw(),)? $($number,)*)
+    }};
+}
+pub(crate) use global;
+
+/// Tells the compiler that later calls may read and write `work`, as a global function does through its own pointer.
+#[inline(always)]
+pub fn expose<A>(work: &mut Work<A>) {
+    // SAFETY: the instruction changes nothing. An empty block would get line information that the kernel refuses.
+    unsafe { core::arch::asm!("{0} = {0}", in(reg) core::ptr::from_mut(work), options(nostack)) };
+}

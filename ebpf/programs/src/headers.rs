@@ -1,0 +1,145 @@
+//! What the programs know about an IP packet, and the protocol numbers. Decides which packets can open a connection. Reading
+//! the headers: `parse.rs`.
+
+use skep_ebpf_common::state::Segment;
+pub use skep_ebpf_common::state::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN};
+
+use crate::packet::L3;
+
+pub const ETHERTYPE_IPV4: u16 = 0x0800;
+pub const ETHERTYPE_ARP: u16 = 0x0806;
+pub const ETHERTYPE_IPV6: u16 = 0x86dd;
+
+pub const ICMP: u8 = 1;
+pub const ICMPV6: u8 = 58;
+pub const UDP: u8 = 17;
+
+pub const ICMP_ECHO_REPLY: u8 = 0;
+pub const ICMP_UNREACHABLE: u8 = 3;
+pub const ICMP_ECHO_REQUEST: u8 = 8;
+pub const ICMP_TIME_EXCEEDED: u8 = 11;
+pub const ICMP_PARAMETER: u8 = 12;
+
+/// Addresses and ports, all in network order. Ports are 0 where there are none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct Tuple<A = u32> {
+    pub source_be: A,
+    pub destination_be: A,
+    pub source_port_be: u16,
+    pub destination_port_be: u16,
+}
+
+impl<A> Tuple<A> {
+    /// The tuple of the packet that would answer this one.
+    #[inline(always)]
+    pub fn reversed(self) -> Self {
+        Self {
+            source_be: self.destination_be,
+            destination_be: self.source_be,
+            source_port_be: self.destination_port_be,
+            destination_port_be: self.source_port_be,
+        }
+    }
+}
+
+/// `Headers::form`: TCP, UDP or an ICMP message of its own.
+pub const FORM_WHOLE: u8 = 0;
+/// `Headers::form`: first fragment; it has the ports.
+pub const FORM_FIRST_FRAGMENT: u8 = 1;
+/// `Headers::form`: later fragment; `tuple` has no ports.
+pub const FORM_LATER_FRAGMENT: u8 = 2;
+/// `Headers::form`: an ICMP error about a packet of a flow. `tuple` and `protocol` are what a packet of that flow would
+/// have that goes in the error's own direction: the embedded tuple, reversed.
+pub const FORM_ERROR: u8 = 3;
+/// `Headers::form`: later fragment that would change the transport header of its first one (RFC 1858).
+pub const FORM_OVERLAPPING: u8 = 4;
+
+/// What the programs know about an IP packet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct Headers<A = u32> {
+    /// For flow look-up; see [`FORM_ERROR`].
+    pub tuple: Tuple<A>,
+    /// The packet's own addresses.
+    pub source_be: A,
+    pub destination_be: A,
+    /// See `FragmentKey`.
+    pub datagram: u32,
+    /// TCP: sequence and acknowledgement number.
+    pub sequence: u32,
+    pub acknowledged: u32,
+    /// Length of the IP packet in bytes as its header says.
+    pub length: u16,
+    /// Of the flow; see [`FORM_ERROR`].
+    pub protocol: u8,
+    pub tcp_flags: u8,
+    pub icmp_type: u8,
+    pub form: u8,
+    /// Offset of the transport header in the frame.
+    pub l4: u8,
+    /// The sender forbids fragments.
+    pub dont_fragment: u8,
+    /// Length of the transport header; 0 where unknown.
+    pub l4_header: u8,
+    /// Of an ICMP error: length of the embedded IP header.
+    pub embedded_header: u8,
+}
+
+impl<A> Headers<A> {
+    /// Can this packet open a flow?
+    #[inline(always)]
+    pub fn opens(&self) -> bool {
+        match self.protocol {
+            TCP => self.tcp_flags & (TCP_SYN | TCP_ACK) == TCP_SYN && self.form != FORM_ERROR,
+            UDP => self.form != FORM_ERROR,
+            _ => false,
+        }
+    }
+
+    /// What a TCP packet means for the state of its flow.
+    #[inline(always)]
+    pub fn segment(&self) -> Segment {
+        let headers = usize::from(self.l4) + usize::from(self.l4_header);
+        Segment {
+            flags: self.tcp_flags,
+            has_data: L3 + usize::from(self.length) > headers,
+            sequence: self.sequence,
+            acknowledged: self.acknowledged,
+        }
+    }
+
+    /// Does this packet answer the first of a TCP flow?
+    #[inline(always)]
+    pub fn accepts(&self) -> bool {
+        let both = TCP_SYN | TCP_ACK;
+        self.protocol == TCP && self.tcp_flags & both == both && self.form != FORM_ERROR
+    }
+
+    /// Does it say that nobody listens? Only the answer to a first packet has no sequence number to go on from (RFC 9293, 3.10.7.1).
+    #[inline(always)]
+    pub fn refuses(&self) -> bool {
+        let both = TCP_RST | TCP_ACK;
+        self.protocol == TCP && self.tcp_flags & both == both && self.sequence == 0 && self.form != FORM_ERROR
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_answer_to_a_first_packet_refuses() {
+        let reset = |tcp_flags, sequence| Headers::<u32> {
+            protocol: TCP,
+            tcp_flags,
+            sequence,
+            ..Headers::default()
+        };
+        assert!(reset(TCP_RST | TCP_ACK, 0).refuses());
+        // A connection that is cut, and its remains.
+        assert!(!reset(TCP_RST | TCP_ACK, 4711).refuses());
+        assert!(!reset(TCP_RST, 0).refuses());
+        assert!(!reset(TCP_SYN | TCP_ACK, 0).refuses());
+    }
+}

@@ -1,0 +1,41 @@
+//! What every handler knows about the log entry that it applies: the entry's index and time, and the versions that follow from them.
+
+use crate::core::refusal::refuse;
+use crate::model::*;
+
+/// Text of swarmkit's store (manager/state/store/memory.go, `ErrSequenceConflict`); tools match it and retry.
+const OUT_OF_SEQUENCE: &str = "update out of sequence";
+
+pub type Answer = Result<Applied, Refused>;
+
+/// The Raft index and the time of the command that is being applied.
+#[derive(Clone, Copy)]
+pub struct At {
+    pub index: u64,
+    pub now: Timestamp,
+}
+
+impl At {
+    pub fn created(self) -> Meta {
+        Meta {
+            version: self.index,
+            created_at: self.now,
+            updated_at: self.now,
+        }
+    }
+
+    pub fn touch(self, meta: &mut Meta) {
+        meta.version = self.index;
+        meta.updated_at = self.now;
+    }
+}
+
+/// Checks the `version` that the author of an update saw. `asked` is the version of the last change by a user. Later writes by the swarm
+/// itself (a node's state, an update's progress) cause no conflict.
+pub fn in_sequence(meta: &Meta, asked: u64, version: u64) -> Result<(), Refused> {
+    if (asked..=meta.version).contains(&version) {
+        Ok(())
+    } else {
+        Err(refuse(Code::Unknown, OUT_OF_SEQUENCE))
+    }
+}

@@ -1,0 +1,148 @@
+//! What all modes and updates do with one place: decide which of its tasks stands for it, whether that task stays, is replaced or has
+//! finished, and create or remove its tasks.
+
+use super::restart::{self, Leaving};
+use super::round::Round;
+use crate::core::dirty::is_up_to_date;
+use crate::core::state::*;
+use crate::model::*;
+
+/// The state of a place before this round changes anything.
+#[derive(Clone, Copy)]
+pub enum Fate<'a> {
+    /// A wanted task stays.
+    Kept(&'a Task),
+    /// The wanted task must go, and a new task takes its place.
+    Replaced(&'a Task, Leaving),
+    /// The task has ended, and its restart policy allows no successor. The task stands for the place until the service changes.
+    Finished(&'a Task),
+    /// The place has only old tasks that are no longer wanted.
+    Dead,
+}
+
+impl<'a> Fate<'a> {
+    pub fn task(&self) -> Option<&'a Task> {
+        match self {
+            Fate::Kept(task) | Fate::Replaced(task, _) | Fate::Finished(task) => Some(task),
+            Fate::Dead => None,
+        }
+    }
+}
+
+pub fn fate<'a>(round: &Round<'a, '_>, service: &Service, slot: &[&'a Task]) -> Fate<'a> {
+    if let Some(wanted) = standing(round, service, slot) {
+        return match restart::leaving(round, wanted) {
+            None => Fate::Kept(wanted),
+            Some(_) if !restart::is_restarted(wanted, slot) => Fate::Finished(wanted),
+            Some(leaving) => Fate::Replaced(wanted, leaving),
+        };
+    }
+    let newest = slot.last().filter(|t| t.desired_state < TaskState::Remove as i32);
+    match newest {
+        Some(task) if !restart::is_restarted(task, slot) => Fate::Finished(task),
+        _ => Fate::Dead,
+    }
+}
+
+/// The wanted task that stands for a slot. An up-to-date task is preferred, then a task that serves, then the newer task.
+fn standing<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&'a Task> {
+    let wanted = || slot.iter().copied().filter(|t| is_wanted(t));
+    if wanted().count() < 2 {
+        return wanted().next();
+    }
+    // A task that is being moved to another node gives way to its successor there.
+    let leaves = |task: &Task| {
+        wanted().any(|t| t.moves && t.id != task.id && t.meta.created_at >= task.meta.created_at)
+    };
+    let clean = |task: &&Task| is_up_to_date(service, task, round.node(task)) && !leaves(task);
+    wanted()
+        .rfind(|t| clean(t) && serves(round, t))
+        .or_else(|| wanted().rfind(clean))
+        .or_else(|| wanted().next_back())
+}
+
+/// Shuts down the slot's other wanted tasks. A task that serves stays until `standing` serves.
+pub fn clear<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], standing: &Task) {
+    for task in slot.iter().filter(|t| is_wanted(t) && t.id != standing.id) {
+        if serves(round, standing) || !serves(round, task) {
+            round.desire(task, TaskState::Shutdown);
+        }
+    }
+}
+
+/// Whether a task other than `standing` serves the slot until another runs.
+fn is_served(round: &Round, slot: &[&Task], standing: &Task) -> bool {
+    slot.iter().any(|t| t.id != standing.id && serves(round, t))
+}
+
+/// Whether the task runs, is healthy and may stay.
+pub fn serves(round: &Round, task: &Task) -> bool {
+    let runs = task.status.state == TaskState::Running as i32 && !task.status.unhealthy;
+    is_wanted(task) && runs && restart::leaving(round, task).is_none()
+}
+
+pub fn remove<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
+    for task in slot {
+        round.desire(task, TaskState::Remove);
+    }
+}
+
+pub fn shut_down<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
+    for task in slot.iter().filter(|t| takes_place(t)) {
+        round.desire(task, TaskState::Shutdown);
+    }
+}
+
+/// Shuts `task` down and creates its successor. `by_update`: the current update watches the successor.
+pub fn replace<'a>(
+    round: &mut Round<'a, '_>,
+    service: &Service,
+    slot: &[&'a Task],
+    task: &'a Task,
+    leaving: Leaving,
+    by_update: bool,
+) {
+    if restart::is_delayed(round, task, leaving) {
+        round.wake_at(task.start_not_before);
+        return;
+    }
+    round.desire(task, TaskState::Shutdown);
+    if task.moves && is_served(round, slot, task) {
+        return;
+    }
+    let not_before = restart::start_not_before(round, task, leaving);
+    let stops_first = !has_ended(task) && round.state.may_run(&task.node_id);
+    let waits = not_before != 0 || stops_first || restart::is_blocked(round, slot);
+    round.create(CreateTask {
+        start_not_before: not_before,
+        by_update,
+        beside: is_served(round, slot, task),
+        ..new_task(service, place_of(task), waits)
+    });
+}
+
+/// A new task for a place. If it `waits`, the task is prepared but not started yet.
+pub fn new_task(service: &Service, place: Place, waits: bool) -> CreateTask {
+    let desired = if waits {
+        TaskState::Ready
+    } else {
+        TaskState::Running
+    };
+    let (slot, node_id) = match place {
+        Place::Slot(slot) => (slot, String::new()),
+        Place::Node(id) => (0, id.to_string()),
+    };
+    CreateTask {
+        service_id: service.id.clone(),
+        slot,
+        node_id,
+        desired_state: desired as i32,
+        ..Default::default()
+    }
+}
+
+/// Creates a task in an empty place. `slot` has the place's old tasks. `by_update`: the current update watches the new task.
+pub fn fill(round: &mut Round, service: &Service, slot: &[&Task], place: Place, by_update: bool) {
+    let task = new_task(service, place, restart::is_blocked(round, slot));
+    round.create(CreateTask { by_update, ..task });
+}

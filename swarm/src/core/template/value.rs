@@ -1,0 +1,67 @@
+//! The values that expressions in templates evaluate to, with Go's names of their types and Go's formatting.
+
+use std::collections::BTreeMap;
+
+/// The most bytes that an expansion or a function may produce.
+pub const MAX_OUTPUT: usize = 4 << 20;
+
+/// What expressions evaluate to.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Value {
+    Text(String),
+    Number(i64),
+    Bool(bool),
+    Map(BTreeMap<String, String>),
+    /// Go's name of the type, and its fields.
+    Struct(&'static str, Vec<(&'static str, Value)>),
+}
+
+impl Value {
+    /// Go's name for the value's type.
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            Value::Text(_) => "string",
+            Value::Number(_) => "int",
+            Value::Bool(_) => "bool",
+            Value::Map(_) => "map[string]string",
+            Value::Struct(name, _) => name,
+        }
+    }
+
+    /// The number of bytes of text in the value.
+    pub fn size(&self) -> usize {
+        match self {
+            Value::Text(text) => text.len(),
+            Value::Map(map) => map.iter().map(|(key, value)| key.len() + value.len()).sum(),
+            Value::Number(_) | Value::Bool(_) | Value::Struct(..) => 0,
+        }
+    }
+
+    /// Whether the value counts as true: it is neither empty nor Go's zero value.
+    pub fn is_true(&self) -> bool {
+        match self {
+            Value::Text(text) => !text.is_empty(),
+            Value::Number(number) => *number != 0,
+            Value::Bool(on) => *on,
+            Value::Map(map) => !map.is_empty(),
+            Value::Struct(..) => true,
+        }
+    }
+
+    /// Formats the value as Go's `%v` does.
+    pub fn print(&self) -> String {
+        match self {
+            Value::Text(text) => text.clone(),
+            Value::Number(number) => number.to_string(),
+            Value::Bool(on) => on.to_string(),
+            Value::Map(map) => {
+                let pairs: Vec<String> = map.iter().map(|(key, value)| format!("{key}:{value}")).collect();
+                format!("map[{}]", pairs.join(" "))
+            }
+            Value::Struct(_, fields) => {
+                let values: Vec<String> = fields.iter().map(|(_, value)| value.print()).collect();
+                format!("{{{}}}", values.join(" "))
+            }
+        }
+    }
+}
