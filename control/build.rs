@@ -1,5 +1,8 @@
 //! Generates the gRPC clients and servers of node RPC, and the list of who may call what. The messages are
 //! hand-written (`src/rpc/wire.rs`), so protoc is not needed.
+//!
+//! A new call takes a row here, its messages in `src/rpc/wire.rs`, its handler in `src/rpc/server/`, and a method of `NodeClient`
+//! (`src/rpc/client/single.rs`).
 
 use std::path::Path;
 
@@ -77,6 +80,26 @@ fn main() {
     Builder::new().compile(&services);
     let out = std::env::var("OUT_DIR").expect("cargo sets it");
     std::fs::write(Path::new(&out).join("access.rs"), access()).expect("write the list of methods");
+    std::fs::write(Path::new(&out).join("services.rs"), all_services()).expect("write the list of services");
+}
+
+/// Includes the code of all services, and defines `routes`, which serves them all.
+fn all_services() -> String {
+    let (mut includes, mut traits, mut servers) = (String::new(), Vec::new(), String::new());
+    for (name, _) in SERVICES {
+        let path = format!("{}_server::{name}", snake_case(name));
+        includes += &format!("include!(\"{PACKAGE}.{name}.rs\");\n");
+        servers += &format!(
+            ".add_service({path}Server::from_arc(desk.clone()).max_decoding_message_size(limit).max_encoding_message_size(limit))"
+        );
+        traits.push(path);
+    }
+    format!(
+        "{includes}pub fn routes<T: {}>(desk: &std::sync::Arc<T>, limit: usize) -> tonic::service::Routes {{
+            tonic::service::Routes::default(){servers}
+        }}",
+        traits.join(" + ")
+    )
 }
 
 /// `METHODS`: the path of each method, and whom it serves.

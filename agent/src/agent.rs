@@ -1,9 +1,8 @@
-//! `skep agent`: its options, the checks that refuse a host (kernel, no Docker, Docker in Swarm mode), and the order in which its
-//! parts start and stop. Also when systemd is told that the agent is ready, the text in `systemctl status`, and who may use the
-//! API socket.
+//! `skep agent`: the checks that refuse a host (kernel, no Docker, Docker in Swarm mode), and the order in which the agent's parts
+//! start and stop. Also when systemd is told that the agent is ready, the text in `systemctl status`, and who may use the API socket.
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,26 +10,22 @@ use anyhow::{Context, anyhow, bail};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use sd_notify::NotifyState;
-use skep_control::clock::Clock;
-use skep_control::daemon::{Membership, NodeDaemon};
-use skep_ebpf_loader::Hook;
-use skep_swarm::core::level;
+use skep_control::{Clock, Membership, NodeDaemon};
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::Log;
 use crate::common::{Common, DataRoot};
 use crate::core::causes::chain;
-use crate::core::setting::Setting;
 use crate::daemon::{Daemon, resume, watch_address};
-use crate::docker_socket::{self, relay::relay_socket};
+use crate::docker_socket::{self, in_swarm_mode, relay::relay_socket};
 use crate::gateway::GatewayFiles;
 use crate::io::docker::Engine;
 use crate::io::task_files::TaskFiles;
 use crate::io::{memory, system, systemd};
 use crate::network::{serve_driver, withdraw_driver};
+use crate::options::Options;
 
 /// How long `systemctl restart skep` waits for the node's network while Docker runs.
 const SETTLE: Duration = Duration::from_secs(20);
@@ -42,61 +37,6 @@ const ENGINE_RETRY: Duration = Duration::from_secs(5);
 const API_GOODBYE: Duration = Duration::from_secs(5);
 /// Connections from managers that wait for the API to take them.
 const VISITS: usize = 16;
-
-#[derive(Clone, Debug, clap::Args)]
-pub struct Options {
-    /// Directory of everything this node must remember
-    #[arg(long, env = "SKEP_STATE_DIR", default_value = "/var/lib/skep")]
-    pub state_dir: PathBuf,
-    /// Directory of what must not outlive a reboot: secrets and configs of running tasks, in memory
-    #[arg(long, env = "SKEP_RUN_DIR", default_value = "/run/skep")]
-    pub run_dir: PathBuf,
-    /// Socket of Skep's own Docker API
-    #[arg(long, env = "SKEP_SOCKET", default_value = "/run/skep/docker.sock")]
-    pub socket: PathBuf,
-    /// Socket of this node's Docker Engine [default: /var/run/docker.sock, or where `skep docker-socket take` moved it]
-    #[arg(long, env = "SKEP_DOCKER_SOCKET")]
-    pub docker_socket: Option<PathBuf>,
-    /// Directory where the Docker Engine looks for network drivers
-    #[arg(long, env = "SKEP_PLUGIN_DIR", default_value = "/run/docker/plugins")]
-    pub plugin_dir: PathBuf,
-    /// Directory for pinned programs and maps; its file system becomes a bpffs
-    #[arg(long, env = "SKEP_PIN_DIR", default_value = "/sys/fs/bpf/skep")]
-    pub pin_dir: PathBuf,
-    /// How programs get onto interfaces
-    #[arg(long, env = "SKEP_ATTACH", value_enum, default_value_t = Attach::Auto)]
-    pub attach: Attach,
-    /// Command that is run as COMMAND ADDRESS OLD NEW (names of nodes, - for none) when this node takes an ingress
-    /// address over
-    #[arg(long, value_name = "COMMAND", env = "SKEP_INGRESS_HOOK")]
-    pub ingress_hook: Option<PathBuf>,
-    /// Work as an older version does, which knows no later level of the swarm. For tests of upgrades
-    #[arg(long, env = "SKEP_NEWEST_LEVEL", hide = true, default_value_t = level::NEWEST, value_parser = clap::value_parser!(u32).range(1..=i64::from(level::NEWEST)))]
-    pub newest_level: u32,
-    #[command(flatten)]
-    pub log: Log,
-    /// All of these with where they come from, for `skep config`
-    #[arg(skip)]
-    pub settings: Vec<Setting>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Attach {
-    /// By tcx links where the kernel has them (6.6 and later), else by clsact filters
-    Auto,
-    /// By clsact filters on any kernel
-    Clsact,
-}
-
-impl Attach {
-    /// How programs get onto this host's interfaces.
-    pub fn hook(self) -> Hook {
-        match self {
-            Attach::Auto => skep_ebpf_loader::hook_of_kernel(),
-            Attach::Clsact => Hook::Clsact,
-        }
-    }
-}
 
 /// Runs until SIGTERM or SIGINT. Containers and forwarding go on afterwards.
 ///
@@ -136,7 +76,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     });
     let api_shutdown = CancellationToken::new();
     let as_daemon: Arc<dyn NodeDaemon> = daemon.clone();
-    let api = skep_control::api::serve(
+    let api = skep_control::serve(
         listener,
         from_relay,
         as_daemon,
@@ -163,10 +103,10 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     daemon.shut_down().await;
     if let Err(error) = withdraw_driver(&options.plugin_dir) {
-        tracing::warn!(%error, "the Engine may wait for a driver that is gone");
+        tracing::warn!(error = %chain(&error), "the Engine may wait for a driver that is gone");
     }
     if let Err(error) = std::fs::remove_file(&options.socket) {
-        tracing::warn!(%error, "remove the API socket");
+        tracing::warn!(error = %chain(&error), "remove the API socket");
     }
     ended
 }
@@ -227,7 +167,7 @@ fn status_line(membership: &Membership) -> String {
 
 fn notify(state: &[NotifyState]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "tell the service manager");
+        tracing::warn!(error = %chain(&error), "tell the service manager");
     }
 }
 
@@ -247,16 +187,6 @@ fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-/// Why Skep does not work beside an Engine that is in Swarm mode.
-pub fn in_swarm_mode(socket: &Path) -> String {
-    format!(
-        "the Docker Engine at {0} is in Swarm mode, which Skep replaces. Take it out first: docker -H unix://{0} swarm leave \
-         (--force on a manager). On the last manager, this deletes all services, secrets and configs of that swarm. How to move: \
-         /usr/share/doc/skep/docs/move.md",
-        socket.display()
-    )
 }
 
 /// Resolves only if the Engine is in Swarm mode. The agent must be ready before this has an answer: systemd starts the Engine

@@ -1,5 +1,5 @@
-//! Sends alerts about faults in the swarm to the user's server (`skep alert set`). What counts as wrong: `core/faults.rs`; when it is
-//! worth an alert: `alerts/core/memory.rs`; the message: `alerts/core/message.rs`.
+//! Sends alerts about faults in the swarm to the user's server (`skep alert set`). What counts as wrong: `swarm/src/core/faults.rs`;
+//! when a fault is worth an alert: `alerts/core/memory.rs`; the message: `alerts/core/message.rs`.
 //!
 //! Only the leader sends alerts. It records them beside the server's address (`alerts/core/webhook.rs`), so the next leader does not
 //! repeat them. An alert is sent twice only if the leader dies after sending it and before recording it.
@@ -11,9 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
-use skep_control::api::measured_by;
-use skep_control::daemon::ApiError;
-use skep_control::manager::{ControlError, Manager};
+use skep_control::{ApiError, ControlError, Manager, measured_by};
+use skep_swarm::core::faults::{Disks, Facts, Fault, find};
 use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::model::{Change, NodeState, PayloadKind, UpdatePayload};
 use tokio::sync::watch;
@@ -26,7 +25,7 @@ use self::core::webhook::{SENT, Stored, host, stored};
 use crate::certificates::core::stock;
 use crate::common::Common;
 use crate::core::causes::chain;
-use crate::core::faults::{self, Disks, Fault};
+use crate::faults;
 use crate::leading::leading;
 use crate::measure::disks;
 
@@ -63,7 +62,6 @@ async fn work(common: &Common, node_id: &str, manager: Arc<Manager>) {
                 manager: &manager,
                 secret: stored.secret.id.clone(),
                 memory: stored.memory.clone(),
-                seen: None,
                 certificates: stock::Known::new(),
                 disks: BTreeMap::new(),
                 disks_at: None,
@@ -81,8 +79,6 @@ struct Watch<'a> {
     /// Id of the secret.
     secret: String,
     memory: Memory,
-    /// The state that was looked at last, and what was wrong with services.
-    seen: Option<(Arc<ClusterState>, Vec<Fault>)>,
     certificates: stock::Known,
     /// By node id.
     disks: BTreeMap<String, Disks>,
@@ -109,8 +105,9 @@ impl Watch<'_> {
             self.disks = all_disks(self.common, self.node_id, self.manager, state).await;
             self.disks_at = Some(Instant::now());
         }
-        let found = self.faults(state, now);
-        self.memory.observe(found, now, after);
+        let mut facts = faults::facts(self.manager, state, &mut self.certificates, now);
+        facts.disks.clone_from(&self.disks);
+        self.memory.observe(worth_an_alert(state, &facts), now, after);
         if let Some(due) = self.memory.due(now, after) {
             let swarm = state.cluster.as_ref().map_or("", |cluster| &cluster.id);
             match io::post(&stored.webhook, &message(&due, swarm)).await {
@@ -130,19 +127,6 @@ impl Watch<'_> {
             tracing::debug!(error = %chain(&error), "what was sent as alerts is not stored yet");
         }
     }
-
-    fn faults(&mut self, state: &Arc<ClusterState>, now: i64) -> Vec<Fault> {
-        // It takes time where there are many tasks, and seldom changes.
-        let services = match self.seen.take() {
-            Some((seen, services)) if Arc::ptr_eq(&seen, state) => services,
-            _ => faults::services(state),
-        };
-        self.seen = Some((Arc::clone(state), services.clone()));
-        let mut found = services;
-        found.extend(others(self.manager, state, &mut self.certificates, now));
-        found.extend(faults::disks(state, &self.disks));
-        found
-    }
 }
 
 /// How long something must be wrong.
@@ -150,12 +134,9 @@ fn waiting(stored: &Stored) -> Duration {
     Duration::from_secs(stored.webhook.after.unsigned_abs())
 }
 
-fn others(manager: &Manager, state: &ClusterState, known: &mut stock::Known, now: i64) -> Vec<Fault> {
-    let mut found = faults::runs(state);
-    found.extend(faults::nodes(state, |raft_id| manager.reachable(raft_id)));
-    found.extend(faults::certificates(state, known, now));
-    found.extend(faults::level(state, now));
-    found
+fn worth_an_alert(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
+    let found = find(state, facts).into_iter();
+    found.filter(|fault| !fault.is_minor).collect()
 }
 
 async fn all_disks(
@@ -199,9 +180,8 @@ async fn note(manager: &Manager, stored: &Stored, memory: &Memory) -> Result<(),
 pub async fn list(manager: &Manager, now: i64) -> Result<Shown, ControlError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
-    let mut found = faults::services(&state);
-    found.extend(others(manager, &state, &mut stock::Known::new(), now));
-    Ok(shown(&state, found))
+    let facts = faults::facts(manager, &state, &mut stock::Known::new(), now);
+    Ok(shown(&state, worth_an_alert(&state, &facts)))
 }
 
 /// Sends a message from this node, and answers what the server said.

@@ -11,8 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::clock::Clock;
-use skep_control::manager::Manager;
+use skep_control::{Clock, Manager};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -23,7 +22,7 @@ pub mod core;
 pub mod io;
 mod work;
 
-/// Changes of the swarm come in bursts, and most have nothing to do with certificates.
+/// How long changes of the swarm are collected before a pass. They come in bursts, and most do not concern certificates.
 const GATHER: Duration = Duration::from_millis(500);
 
 /// Works whenever this node's manager leads. Runs for ever.

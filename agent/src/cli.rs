@@ -1,15 +1,14 @@
-//! The subcommands of `skep`, their help texts, and the option `--output`. Other options: `skep agent` in `agent.rs`; `skep
+//! The subcommands of `skep`, with their help texts. The options of `skep agent` are in `options.rs`, those of `skep
 //! ingress`, `swarm` and `upgrade` in `cli/`. The tables that commands print: `cli/show.rs`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::config::File;
-use crate::{agent, doctor, logging};
+use crate::logging::Log;
+use crate::{doctor, options};
 
 pub mod alert;
 mod ask;
@@ -25,6 +24,7 @@ pub mod ingress;
 pub mod licences;
 pub mod manuals;
 pub mod metrics;
+mod output;
 pub mod ps;
 pub mod restore;
 mod show;
@@ -38,6 +38,7 @@ pub mod upgrade;
 pub mod volume;
 
 pub use ask::{DEFAULT_SOCKET, ask, tell};
+pub use output::{Format, Output};
 
 /// Docker Swarm mode on an eBPF data plane.
 #[derive(Debug, Parser)]
@@ -50,7 +51,7 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the node agent (as root, usually by systemd)
-    Agent(agent::Options),
+    Agent(options::Options),
     /// Be a WireGuard device; started by the agent where the kernel has none
     #[command(hide = true)]
     Tunnel {
@@ -82,7 +83,7 @@ pub enum Command {
         #[arg(long)]
         keep: bool,
         #[command(flatten)]
-        agent: agent::Options,
+        agent: options::Options,
     },
     /// Let plain docker commands reach Skep, without DOCKER_HOST (as root)
     DockerSocket {
@@ -173,35 +174,6 @@ pub enum Command {
     },
 }
 
-#[derive(Clone, Debug, clap::Args)]
-pub struct Log {
-    /// What is logged: error, warn, info, debug or trace. Parts of the program can have a level of their own
-    #[arg(
-        long = "log",
-        value_name = "LEVEL[,PART=LEVEL...]",
-        env = logging::VARIABLE,
-        default_value = "info,openraft=warn,netlink_proto=error,h2=error",
-        value_parser = log_filter
-    )]
-    pub filter: String,
-}
-
-/// The filter itself takes any word for the name of a part, and then logs nothing.
-fn log_filter(text: &str) -> Result<String, String> {
-    let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
-    match text
-        .split(',')
-        .find(|part| !part.contains(['=', '[']) && !is_level(part))
-    {
-        Some(part) => Err(format!(
-            "{part} is no level: use error, warn, info, debug or trace"
-        )),
-        None => EnvFilter::try_new(text)
-            .map(|_| text.to_string())
-            .map_err(|error| error.to_string()),
-    }
-}
-
 /// Reads the command line. What it does not say comes from the environment, the configuration file, or a default.
 ///
 /// # Errors
@@ -249,18 +221,6 @@ pub enum NetCommand {
     Tunnel(Output),
     /// Replace this node's WireGuard keys now, and wait until every node uses the new ones
     Rekey,
-}
-
-#[derive(Debug, clap::Args)]
-pub struct Output {
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    pub output: Format,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    Table,
-    Json,
 }
 
 /// Runs a command that asks the agent.

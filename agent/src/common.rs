@@ -1,27 +1,27 @@
-//! State that the parts of the agent share: what every agent has ([`Common`]), and the state of its swarm membership ([`View`]).
+//! What the parts of the agent share: what every agent has ([`Common`]), and the channels of its membership in a swarm ([`View`]).
+//! Nothing is started here.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_control::api::Visit;
-use skep_control::clock::Clock;
-use skep_control::manager::Manager;
-use skep_control::rpc::client::NodeClient;
+use skep_control::{Clock, Credentials, Identity, Manager, NodeClient, Visit};
 use skep_ebpf_loader::Hook;
 use skep_swarm::core::sockets::Sockets;
-use skep_swarm::model::Managers;
+use skep_swarm::model::{Managers, NodeDescription};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
+use crate::core::condition::{Condition, Part};
 use crate::core::desired::Desired;
+use crate::core::reports::Statuses;
 use crate::core::setting::Setting;
 use crate::docker_socket;
-use crate::finder::Finder;
 use crate::gateway::GatewayFiles;
 use crate::io::docker::Engine;
 use crate::io::task_files::TaskFiles;
 use crate::network::{Driver, Leftover, Network};
-use crate::reconciler::Statuses;
 use crate::ui;
 
 /// Where Docker keeps its files, and when it said so.
@@ -82,43 +82,139 @@ impl Common {
     }
 }
 
-/// What others see of a membership; clones share it.
+/// The channels of one membership. Each task of the membership has a clone. Any task may read a channel; the comments name the
+/// tasks that write.
+///
+/// A channel stays open while a clone exists. Outside of the membership's tasks, wait with [`View::until`].
 #[derive(Clone)]
 pub struct View {
     pub node_id: String,
     pub cluster_id: String,
+    /// Routable address of this node, without port.
     pub address: String,
     /// Empty = as `address`.
     pub data_path_address: String,
-    /// Comes and goes with the node's role.
-    pub(crate) manager: watch::Receiver<Option<Arc<Manager>>>,
+    /// `host:port` of this node's manager, if it has or gets one.
+    pub advertise: String,
+    pub credentials: Credentials,
     pub client: Arc<NodeClient>,
-    pub finder: Finder,
-    pub managers: watch::Receiver<Managers>,
-    pub desired: watch::Receiver<Desired>,
-    pub network: watch::Receiver<Option<Arc<Network>>>,
-    pub statuses: watch::Receiver<Statuses>,
-    pub link: watch::Receiver<Link>,
-    /// Why the network is not up, if it is not.
-    pub network_error: watch::Receiver<String>,
-    /// Why this node cannot remember what it is told, if it cannot.
-    pub storage_problem: watch::Receiver<String>,
-    pub duty: watch::Receiver<Duty>,
-    /// Why nobody can read this node's metrics though the swarm wants it.
-    pub metrics_problem: watch::Receiver<String>,
-    /// Networks that this node has beside the swarm's.
-    pub local_networks: watch::Receiver<Vec<String>>,
+    /// The node's certificate. Written by `member/role.rs`.
+    pub identity: watch::Sender<Identity>,
+    /// The node's own manager, while it has one. Written by `member/role.rs`.
+    pub manager: watch::Sender<Option<Arc<Manager>>>,
+    /// Written by `member/role.rs`.
+    pub duty: watch::Sender<Duty>,
+    /// Where the managers are. Written by the session, and by [`View::add_manager`].
+    pub managers: watch::Sender<Managers>,
+    /// The node's items. Written by the session.
+    pub desired: watch::Sender<Desired>,
+    /// Written by the session.
+    pub link: watch::Sender<Link>,
+    /// Written by the reconciler.
+    pub statuses: watch::Sender<Statuses>,
+    /// What the Docker Engine says of the node. Written by the reconciler whenever it finds the Engine, and by
+    /// `member/description.rs`.
+    pub description: watch::Sender<Option<NodeDescription>>,
+    /// The running network. Written once, by `member/network.rs`.
+    pub network: watch::Sender<Option<Arc<Network>>>,
+    /// Raft index of the items that the network follows; 0 before that. Written by `member/network.rs`.
+    pub applied: watch::Sender<u64>,
+    /// The node's facts and problems. Every task writes its own, with [`View::note`].
+    pub condition: watch::Sender<Condition>,
+    /// Cancelled when the membership ends.
+    pub shutdown: CancellationToken,
+    /// Counts writes to the state directory. A node that leaves waits for them before it empties the directory.
+    pub writes: TaskTracker,
 }
 
 impl View {
+    /// Empty channels, and no addresses.
+    pub fn new(identity: Identity, managers: Managers, clock: Clock) -> View {
+        let (node_id, cluster_id) = (identity.node_id.clone(), identity.cluster_id.clone());
+        let (identity, managers) = (watch::Sender::new(identity), watch::Sender::new(managers));
+        let credentials = Credentials {
+            identity: identity.subscribe(),
+            managers: managers.subscribe(),
+            clock,
+        };
+        View {
+            desired: watch::Sender::new(Desired {
+                node_id: node_id.clone(),
+                ..Desired::default()
+            }),
+            node_id,
+            cluster_id,
+            address: String::new(),
+            data_path_address: String::new(),
+            advertise: String::new(),
+            client: Arc::new(NodeClient::new(credentials.clone())),
+            credentials,
+            identity,
+            manager: watch::Sender::default(),
+            duty: watch::Sender::default(),
+            managers,
+            link: watch::Sender::default(),
+            statuses: watch::Sender::default(),
+            description: watch::Sender::default(),
+            network: watch::Sender::default(),
+            applied: watch::Sender::default(),
+            condition: watch::Sender::default(),
+            shutdown: CancellationToken::new(),
+            writes: TaskTracker::new(),
+        }
+    }
+
     /// The manager of this node, while it is one.
     pub fn manager(&self) -> Option<Arc<Manager>> {
         self.manager.borrow().clone()
     }
 
-    /// The same from now on.
-    pub fn manager_watch(&self) -> watch::Receiver<Option<Arc<Manager>>> {
-        self.manager.clone()
+    /// The network of this node, once it is up.
+    pub fn network(&self) -> Option<Arc<Network>> {
+        self.network.borrow().clone()
+    }
+
+    /// Waits for a value of `channel` that `is_wanted`. `None`: the membership has ended.
+    pub async fn until<T: Clone>(
+        &self,
+        channel: &watch::Sender<T>,
+        is_wanted: impl FnMut(&T) -> bool,
+    ) -> Option<T> {
+        let mut channel = channel.subscribe();
+        let wanted = async { channel.wait_for(is_wanted).await.ok().map(|value| value.clone()) };
+        self.shutdown.run_until_cancelled(wanted).await.flatten()
+    }
+
+    /// Changes the node's condition, and returns whether anything is new. The session tells the managers.
+    pub fn note(&self, change: impl FnOnce(&mut Condition)) -> bool {
+        self.condition.send_if_modified(|condition| {
+            let before = condition.clone();
+            change(condition);
+            *condition != before
+        })
+    }
+
+    /// Says what is wrong with a part of the node; `None`: nothing. Returns whether that is new.
+    pub fn set_problem(&self, part: Part, text: Option<String>) -> bool {
+        self.note(|condition| condition.set_problems(part, text))
+    }
+
+    pub fn problem(&self, part: Part) -> Option<String> {
+        self.condition.borrow().problem(part).cloned()
+    }
+
+    /// Gives the session and this node's manager one more `host:port` to try. It stays until the managers send their own list.
+    pub fn add_manager(&self, address: &str) {
+        if let Some(manager) = self.manager() {
+            manager.look_at(address);
+        }
+        self.managers.send_if_modified(|managers| {
+            let is_new = !managers.addresses.iter().any(|known| known == address);
+            if is_new {
+                managers.addresses.push(address.to_string());
+            }
+            is_new
+        });
     }
 }
 
@@ -131,17 +227,27 @@ pub struct Duty {
     pub error: String,
 }
 
-impl Duty {
-    /// What the other managers should know.
-    pub fn obstacle(&self) -> Option<String> {
-        (self.is_starting && !self.error.is_empty()).then(|| self.error.clone())
-    }
-}
-
 /// Whether a manager is heard, for `skep status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     /// `host:port` of the manager the session is with.
     pub manager: Option<String>,
     pub last_error: String,
+}
+
+#[cfg(test)]
+impl View {
+    /// The channels of the worker `n1`, which has no certificate and knows no manager.
+    pub fn for_tests() -> View {
+        let identity = Identity {
+            node_id: "n1".to_string(),
+            cluster_id: "c1".to_string(),
+            role: skep_swarm::model::Role::Worker,
+            raft_id: 0,
+            cert_pem: String::new(),
+            key_pem: String::new(),
+            root_pem: String::new(),
+        };
+        View::new(identity, Managers::default(), Clock::default())
+    }
 }

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command, CommandFactory};
+use clap::{Arg, ArgMatches, Args, Command};
 use toml::de::{DeTable, DeValue};
 
-use crate::cli::Cli;
 use crate::core::setting::{Setting, Source};
 use crate::docker_socket;
+use crate::options::Options;
 
 const PATH: &str = "/etc/skep/skep.toml";
 /// The commands that run for long, and what removes all that the first of them made.
@@ -149,7 +149,7 @@ impl File {
     /// Never: the file was checked when it was read.
     pub fn alone(&self) -> anyhow::Result<Vec<Setting>> {
         let matches = self
-            .defaults_of(Cli::command())
+            .defaults_of(Command::new("skep").subcommand(agent_command()))
             .mut_subcommand("agent", without_environment)
             .try_get_matches_from(["skep", "agent"])?;
         let agent = matches
@@ -160,9 +160,7 @@ impl File {
 }
 
 fn agent_command() -> Command {
-    let mut command = Cli::command();
-    let agent = command.find_subcommand_mut("agent").map(std::mem::take);
-    agent.unwrap_or_default()
+    Options::augment_args(Command::new("agent"))
 }
 
 fn without_environment(command: Command) -> Command {

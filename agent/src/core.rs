@@ -6,12 +6,10 @@
 //! - [`plan`]: what to do next about it.
 //! - [`listing`]: what the Engine's list of containers adds to what the node knows.
 //! - [`reports`]: which states of tasks the managers are told.
-//! - [`finding`]: what is wrong with this node.
-//! - [`faults`]: what is wrong in the swarm.
+//! - [`condition`]: what a node says of itself, and the list of its problems.
 //! - [`leftover`]: what was made for tasks and is no longer needed.
 //! - [`autostart`]: which plain containers are started once the network is up.
 //! - [`names`]: what the node's DNS answers.
-//! - [`overview`]: how the whole swarm is.
 //! - [`payloads`], [`resolv`], [`remap`]: files of a task, and their owners.
 //! - [`setting`]: a setting, and where it comes from.
 //! - [`sockets`]: which TCP connections a container has.
@@ -29,14 +27,12 @@ pub mod autostart;
 pub mod backoff;
 pub mod card;
 pub mod causes;
+pub mod condition;
 pub mod desired;
-pub mod faults;
-pub mod finding;
 pub mod leftover;
 pub mod listing;
 pub mod local_networks;
 pub mod names;
-pub mod overview;
 pub mod own_addresses;
 pub mod payloads;
 pub mod plan;
@@ -48,3 +44,5 @@ pub mod room;
 pub mod setting;
 pub mod sockets;
 pub mod zones;
+
+pub use skep_swarm::core::finding;

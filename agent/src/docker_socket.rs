@@ -48,3 +48,13 @@ pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
         engine: text(engine),
     }
 }
+
+/// Why Skep does not work beside an Engine that is in Swarm mode.
+pub fn in_swarm_mode(socket: &Path) -> String {
+    format!(
+        "the Docker Engine at {0} is in Swarm mode, which Skep replaces. Take it out first: docker -H unix://{0} swarm leave \
+         (--force on a manager). On the last manager, this deletes all services, secrets and configs of that swarm. How to move: \
+         /usr/share/doc/skep/docs/move.md",
+        socket.display()
+    )
+}

@@ -8,7 +8,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -19,17 +18,17 @@ use crate::core::finding::{Finding, Severity};
 use crate::docker_socket;
 use crate::io::docker::{Engine, EngineInfo};
 use crate::io::system;
+use crate::network::core::fixed::VXLAN_PORT;
 use crate::network::io::links::Links;
 
 pub mod core;
 pub mod io;
 
+pub use self::core::known::{Known, Member};
 use self::core::{engine, firewall, host, report};
 
 /// Who waits longer is told what for.
 const SILENCE: Duration = Duration::from_secs(2);
-/// UDP port of VXLAN, unless the swarm has another one.
-pub const VXLAN_PORT: u16 = 4789;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
@@ -45,27 +44,6 @@ pub struct Options {
     pub state_dir: PathBuf,
     #[arg(long, env = "SKEP_DOCKER_SOCKET", hide = true)]
     pub docker_socket: Option<PathBuf>,
-}
-
-/// What the running agent tells.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Known {
-    pub findings: Vec<Finding>,
-    /// `None`: the node is in no swarm.
-    pub member: Option<Member>,
-}
-
-/// This node's place in the swarm's network.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Member {
-    pub address: Ipv4Addr,
-    pub is_manager: bool,
-    pub peers: Vec<Ipv4Addr>,
-    pub data_path_port: u16,
-    /// UDP ports of WireGuard that are in use.
-    pub tunnel_ports: Vec<u16>,
-    /// Every published port says who may connect (`skep.ingress.allow`), and there is one.
-    pub is_limited: bool,
 }
 
 /// Prints what is wrong. As with `linkerd check`, warnings alone are no failure of the command.

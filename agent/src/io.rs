@@ -1,6 +1,7 @@
 //! The agent's access to Docker, files and the host, one file per external system. The Docker Engine: `io/docker.rs`; assignments
 //! on disk: `io/ledger.rs`; secrets and configs of tasks: `io/task_files.rs`; facts about the host: `io/system.rs`.
 //!
+//! - [`blocking`]: keeps work that blocks off the async threads.
 //! - [`cards`]: which network cards had this node's addresses, on disk.
 //! - [`checked`]: files that must survive a crash.
 //! - [`docker`]: the node's Docker Engine.
@@ -14,6 +15,7 @@
 //! - [`task_files`]: files made for a task, its secrets among them.
 //! - [`web`]: HTTP requests to servers that are not the swarm's.
 
+pub mod blocking;
 pub mod cards;
 pub mod checked;
 pub mod docker;

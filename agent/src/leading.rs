@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::manager::{Leader, Manager};
+use skep_control::{Leader, Manager};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

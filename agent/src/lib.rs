@@ -1,31 +1,26 @@
 //! The node agent: brings this node into the state that its assignments describe. Containers: `reconciler.rs`; overlay networks
 //! and published ports: `network.rs`; `docker swarm` commands: `daemon.rs`; the `skep` command: `cli.rs`.
 //!
-//! In reading order:
-//! - [`agent`], [`cli`]: the two halves of the command: the node agent, and what asks it.
-//! - [`config`]: the settings of `skep agent` in `/etc/skep/skep.toml`.
-//! - [`core`]: pure functions: plan, names, a task's files.
-//! - [`io`]: the outside world: Docker Engine, files.
-//! - [`daemon`]: this node as its Docker API sees it: init, join, leave, plain containers on overlays.
-//! - [`doctor`]: looks for what is wrong with this node.
-//! - [`member`]: the tasks that run while the node is in a swarm, and which channel each reads and writes.
-//! - [`session`]: assignments in, reports out.
-//! - [`finder`]: new addresses of managers.
-//! - [`storage`]: keeps the assignments on disk.
-//! - [`reconciler`]: observe, plan, execute, report.
+//! From the leaves upward:
+//! - [`options`], [`config`], [`logging`]: the settings of `skep agent`, its configuration file, and its log.
+//! - [`core`]: pure functions: plan, names, a task's files, what the node says of itself.
+//! - [`io`]: the outside world: Docker Engine, files. [`publish`]: writes to a channel only what is new.
 //! - [`network`]: the node's network: Docker driver, links, firewall, data plane tables, DNS.
+//! - [`ingress`]: what holding an address of the swarm means on this node.
 //! - [`gateway`]: what the HTTP gateway of this node gets and hears.
-//! - [`certificates`]: orders the gateway's certificates while this node leads the swarm.
-//! - [`alerts`]: tells a server of the user's what is wrong, while this node leads the swarm.
-//! - [`leading`]: runs what only the leader does.
-//! - [`docker_socket`]: lets plain `docker` commands reach Skep.
-//! - [`shutdown`]: what happens when the host goes down.
-//! - [`measure`]: CPU, memory and traffic of this node and its tasks.
-//! - [`metrics`]: the same and more for Prometheus.
-//! - [`ui`]: serves the live page.
-//! - [`logging`]: what the agent itself logs.
-//! - [`logs`]: logs of this node's containers, for managers elsewhere.
-//! - [`ingress`]: addresses that belong to the swarm: what holding one means on this node.
+//! - [`common`]: what every agent has, and the channels of a membership.
+//! - [`reconciler`]: observe, plan, execute, report.
+//! - [`session`]: assignments in, reports out. It uses [`storage`] for the ledger, and [`logs`] and [`visits`] for requests of managers.
+//! - [`faults`]: what this node knows to be wrong in the swarm.
+//! - [`measure`], [`metrics`]: CPU, memory and traffic of this node and its tasks, for `skep stats` and for Prometheus.
+//! - [`certificates`], [`alerts`]: what only the leader does, run by [`leading`]. [`ui`]: serves the live page.
+//! - [`member`]: starts and stops these tasks while the node is in a swarm.
+//! - [`daemon`]: this node as its Docker API sees it: init, join, leave, plain containers on overlays.
+//! - [`agent`], [`cli`]: the two halves of the command: the node agent, and the commands that ask it.
+//! - [`doctor`], [`docker_socket`], [`shutdown`]: commands that look after the host.
+//!
+//! A report of a problem passes these files: the task that finds the problem calls [`common::View::set_problem`];
+//! [`core::condition`] keeps the list and makes the greeting; [`session`] sends the greeting.
 
 #[macro_use]
 pub mod say;
@@ -40,7 +35,7 @@ pub mod core;
 pub mod daemon;
 pub mod docker_socket;
 pub mod doctor;
-pub mod finder;
+pub mod faults;
 pub mod gateway;
 pub mod ingress;
 pub mod io;
@@ -51,6 +46,8 @@ pub mod measure;
 pub mod member;
 pub mod metrics;
 pub mod network;
+pub mod options;
+pub mod publish;
 pub mod reconciler;
 pub mod session;
 pub mod shutdown;

@@ -1,15 +1,44 @@
-//! Sets up logging for this process, and passes the same log filter on to the Skep processes that it starts.
+//! The option `--log`. Sets up logging for this process, and passes the log filter on to the Skep processes that it starts.
 
 use std::sync::OnceLock;
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 
-use crate::cli::Log;
 use crate::say::Journal;
 
 pub const VARIABLE: &str = "SKEP_LOG";
 
 static FILTER: OnceLock<String> = OnceLock::new();
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Log {
+    /// What is logged: error, warn, info, debug or trace. Parts of the program can have a level of their own
+    #[arg(
+        long = "log",
+        value_name = "LEVEL[,PART=LEVEL...]",
+        env = VARIABLE,
+        default_value = "info,openraft=warn,netlink_proto=error,h2=error",
+        value_parser = log_filter
+    )]
+    pub filter: String,
+}
+
+/// Refuses a misspelled level. `EnvFilter` would take that word for the name of a part, and log nothing.
+fn log_filter(text: &str) -> Result<String, String> {
+    let is_level = |word: &str| word.parse::<LevelFilter>().is_ok();
+    match text
+        .split(',')
+        .find(|part| !part.contains(['=', '[']) && !is_level(part))
+    {
+        Some(part) => Err(format!(
+            "{part} is no level: use error, warn, info, debug or trace"
+        )),
+        None => EnvFilter::try_new(text)
+            .map(|_| text.to_string())
+            .map_err(|error| error.to_string()),
+    }
+}
 
 /// Logs to standard error from now on.
 ///

@@ -5,12 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::api::container_log;
-use skep_control::rpc::client::NodeClient;
-use skep_control::rpc::wire::{LogOrder, LogPiece};
+use skep_control::{LogOrder, LogPiece, container_log};
 use tokio::sync::{Semaphore, mpsc};
-use tokio_util::sync::CancellationToken;
 
+use crate::common::View;
 use crate::core::causes::chain;
 
 /// Logs sent at a time.
@@ -24,30 +22,23 @@ const PIECES: usize = 4;
 #[derive(Clone)]
 pub struct Logs {
     engine_socket: PathBuf,
-    client: Arc<NodeClient>,
+    view: View,
     places: Arc<Semaphore>,
-    shutdown: CancellationToken,
 }
 
 impl Logs {
-    pub fn new(engine_socket: PathBuf, client: Arc<NodeClient>, shutdown: CancellationToken) -> Logs {
+    pub fn new(engine_socket: PathBuf, view: View) -> Logs {
         Logs {
             engine_socket,
-            client,
+            view,
             places: Arc::new(Semaphore::new(LOGS)),
-            shutdown,
         }
     }
 
     /// Begins to send a log; answers at once.
     pub fn send(&self, order: LogOrder) {
         let logs = self.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                () = logs.one(order) => {}
-                () = logs.shutdown.cancelled() => {}
-            }
-        });
+        tokio::spawn(async move { logs.view.shutdown.run_until_cancelled(logs.one(order)).await });
     }
 
     async fn one(&self, order: LogOrder) {
@@ -58,7 +49,7 @@ impl Logs {
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            sent = self.client.publish_log(&order, pieces) => if let Err(error) = sent {
+            sent = self.view.client.publish_log(&order, pieces) => if let Err(error) = sent {
                 tracing::info!(container = order.container_id, error = %chain(&error), "a log was not sent");
             },
             () = reading => {}

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::common::{Common, View};
 use crate::core::causes::chain;
+use crate::io::blocking::blocking;
 
 pub mod core;
 pub mod io;
@@ -23,8 +24,7 @@ pub async fn measure(common: &Common, view: Option<&View>) -> Measure {
     let folders = folders(common).await;
     let address = view.map(|view| view.address.clone()).unwrap_or_default();
     let pids = view.map(processes).unwrap_or_default();
-    let read = tokio::task::spawn_blocking(move || read(&folders, &address, &pids)).await;
-    let (host, tasks) = read.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    let (host, tasks) = blocking(move || read(&folders, &address, &pids)).await;
     Measure {
         at: common.clock.now(),
         host,
@@ -39,8 +39,7 @@ pub async fn measure(common: &Common, view: Option<&View>) -> Measure {
 /// Only the disks of this node.
 pub async fn disks(common: &Common) -> BTreeMap<String, DiskMeasure> {
     let folders = folders(common).await;
-    let read = tokio::task::spawn_blocking(move || io::rooms(&folders)).await;
-    read.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    blocking(move || io::rooms(&folders)).await
 }
 
 /// Those that the agent or Docker needs.
@@ -90,7 +89,7 @@ fn read(
 }
 
 async fn drops(view: &View) -> BTreeMap<String, u64> {
-    let Some(network) = view.network.borrow().clone() else {
+    let Some(network) = view.network() else {
         return BTreeMap::new();
     };
     match network.drops().await {

@@ -1,4 +1,4 @@
-//! The node's network as the rest of the agent uses it, and the texts of its errors. Published ports, DNS and firewall:
+//! The node's network as the rest of the agent uses it. Published ports, DNS and firewall:
 //! `network/keeper.rs`; containers that join an overlay: `network/driver.rs`; encryption: `network/tunnel.rs`.
 //!
 //! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. The agent calls
@@ -6,6 +6,7 @@
 //! links), the whole network is computed again and compared with what the node has.
 //!
 //! - [`core`]: pure functions: which of Docker's requests are accepted, the data plane's tables, the firewall's rules;
+//! - `inputs`, `error`: what the network is given, and how it fails;
 //! - [`start`](mod@start): brings the network up;
 //! - [`driver`]: the Docker network driver and its records;
 //! - [`flows`]: cleans and counts the flow tables;
@@ -21,7 +22,9 @@
 
 pub mod core;
 pub mod driver;
+mod error;
 mod flows;
+mod inputs;
 pub mod io;
 mod keeper;
 mod lookout;
@@ -33,150 +36,43 @@ mod twins;
 mod watching;
 mod zones;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use skep_control::ca::Identity;
-use skep_ebpf_loader::{DatapathError, DropReason, FlowTables, FlowUsage, Hook};
-use skep_probe::{Held, Probe, ProbeError};
+use skep_ebpf_loader::{DropReason, FlowTables, FlowUsage};
+use skep_probe::{Held, Probe};
 use skep_swarm::core::zones::Answering;
-use skep_swarm::model::Items;
-use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use skep_swarm::model::Flow;
+use tokio::sync::{Mutex, broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use driver::{Driver, DriverError};
-pub use remove::Leftover;
+pub use error::NetworkError;
+pub use inputs::{Feed, NetworkConfig};
+pub use remove::{Leftover, take_twins_away};
 pub use start::start;
 
-use crate::gateway::GatewayFiles;
+use crate::core::causes::chain;
 use crate::gateway::core::tally::Tally;
 use crate::ingress::LocalIngress;
 use crate::ingress::io::caretaker::Caretaker;
 use crate::ingress::io::foreign::Finding;
-use crate::ingress::io::interfaces::InterfaceError;
-use crate::ingress::io::raw::RawError;
-use crate::io::docker::networks::TwinError;
-use crate::io::docker::{Engine, EngineError};
+use crate::io::docker::Engine;
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::problems::Problem;
 use crate::network::io::driver_socket;
-use crate::network::io::firewalld::FirewalldError;
-use crate::network::io::iptables::IptablesError;
-use crate::network::io::key_file::{KeyFile, KeyFileError};
-use crate::network::io::links::LinkError;
-use crate::network::io::namespace::{Namespace, NamespaceError};
-use crate::network::io::nft::NftError;
-use crate::network::io::resolv_conf::ResolvConfError;
-use crate::network::io::sysctl::SysctlError;
+use crate::network::io::key_file::KeyFile;
+use crate::network::io::namespace::Namespace;
 use crate::network::keeper::{KeeperReports, Question};
-use crate::network::tunnel::TunnelError;
 
 const DNS_PORT: u16 = 53;
 /// How many requests may be queued for the keeper. Further senders wait for a free place, each with its own deadline.
 const QUEUE: usize = 64;
-
-/// What stays the same while the node is in its swarm.
-#[derive(Debug, Clone)]
-pub struct NetworkConfig {
-    /// Folder for files that must survive a reboot.
-    pub state_dir: PathBuf,
-    /// Folder for files that a reboot may remove: the namespace of encrypted networks, and the sockets of their devices.
-    pub run_dir: PathBuf,
-    /// This node's own directory on a bpffs.
-    pub pin_dir: PathBuf,
-    pub engine: Engine,
-    pub gateway: GatewayFiles,
-    /// Address of this node that VXLAN packets come from.
-    pub data_path_address: IpAddr,
-    pub self_index: u32,
-    /// The node has just joined.
-    pub is_new: bool,
-    /// UDP port of VXLAN: 4789 unless the swarm says otherwise.
-    pub data_path_port: u16,
-    /// How the eBPF programs are attached to interfaces.
-    pub hook: Hook,
-    /// This node's memory in bytes. It sets the size of the flow tables.
-    pub memory: u64,
-    /// The command to run when this node takes over an ingress address.
-    pub ingress_hook: Option<PathBuf>,
-    /// The node's identity. Outside clients that use DNS over TLS may get its certificate.
-    pub identity: watch::Receiver<Identity>,
-}
-
-/// The wanted state of the network, made from [`crate::core::desired::Desired`].
-#[derive(Debug, Clone, Default)]
-pub struct Feed {
-    pub items: Arc<Items>,
-    /// Raft index of `items`.
-    pub index: u64,
-    /// Hashes of this node's tasks that have ended, even if the items still list them.
-    pub ended: Arc<BTreeSet<u64>>,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum NetworkError {
-    #[error("the network of this node has stopped")]
-    Stopped,
-    #[error("no interface of this node has the data path address {0}")]
-    NoSuchAddress(IpAddr),
-    #[error("the data path address {0} is not IPv4, which is all that is supported yet")]
-    NotIpv4(IpAddr),
-    #[error("the data plane is not attached to interface {name}: {reason}")]
-    NotAttached { name: String, reason: String },
-    #[error("leaving was incomplete: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-    Incomplete(Vec<NetworkError>),
-    #[error(transparent)]
-    Driver(#[from] DriverError),
-    #[error(transparent)]
-    Datapath(#[from] DatapathError),
-    #[error(transparent)]
-    Link(#[from] LinkError),
-    #[error(transparent)]
-    Sysctl(#[from] SysctlError),
-    #[error(transparent)]
-    Nft(#[from] NftError),
-    #[error(transparent)]
-    Iptables(#[from] IptablesError),
-    #[error(transparent)]
-    Firewalld(#[from] FirewalldError),
-    #[error(transparent)]
-    Twin(#[from] TwinError),
-    #[error(transparent)]
-    Dns(#[from] skep_dns::ServerError),
-    #[error(transparent)]
-    ResolvConf(#[from] ResolvConfError),
-    #[error(transparent)]
-    Probe(#[from] ProbeError),
-    #[error(transparent)]
-    Raw(#[from] RawError),
-    #[error(transparent)]
-    Interface(#[from] InterfaceError),
-    #[error(transparent)]
-    Namespace(#[from] NamespaceError),
-    #[error(transparent)]
-    Keys(#[from] KeyFileError),
-    #[error(transparent)]
-    Tunnel(#[from] TunnelError),
-}
-
-impl From<EngineError> for NetworkError {
-    fn from(error: EngineError) -> NetworkError {
-        TwinError::from(error).into()
-    }
-}
-
-impl NetworkError {
-    /// Whether the error goes away by itself after a while.
-    pub fn will_pass(&self) -> bool {
-        matches!(self, Self::Twin(TwinError::Leaving { .. }))
-    }
-}
 
 /// Serves the Docker network driver on `<plugin_dir>/skep.sock`. Its records come from `run_dir`, or else from `state_dir`.
 ///
@@ -187,7 +83,9 @@ pub async fn serve_driver(
     run_dir: &Path,
     plugin_dir: &Path,
 ) -> Result<Driver, NetworkError> {
-    Ok(Driver::serve(state_dir, run_dir, plugin_dir).await?)
+    let driver = Driver::open(state_dir, run_dir).await?;
+    driver_socket::serve(plugin_dir, driver.clone())?;
+    Ok(driver)
 }
 
 /// Removes the driver's socket when the agent ends. The Engine finds no driver until the next agent serves it.
@@ -195,7 +93,7 @@ pub async fn serve_driver(
 /// # Errors
 /// When the socket's file cannot be removed.
 pub fn withdraw_driver(plugin_dir: &Path) -> Result<(), NetworkError> {
-    driver_socket::withdraw(plugin_dir).map_err(|error| DriverError::from(error).into())
+    Ok(driver_socket::withdraw(plugin_dir)?)
 }
 
 /// A running network.
@@ -223,8 +121,8 @@ pub struct Network {
     keeper: JoinHandle<()>,
     /// Helper tasks, which end with the network.
     helpers: Mutex<Vec<AbortOnDropHandle<()>>>,
-    /// The readers of `skep flows`.
-    readers: watching::Readers,
+    /// The channel to the readers of `skep flows`; `None` while nobody reads.
+    readers: Mutex<Option<broadcast::Sender<Arc<Vec<Flow>>>>>,
     /// Held while a twin is made, so that no other twin appears between the check for clashes and the creation.
     twin_turn: Mutex<()>,
     /// Set when the node leaves its swarm.
@@ -242,9 +140,9 @@ impl Network {
         self.told.problems.clone()
     }
 
-    /// Why this node's containers do not reach those of other nodes; empty if they do. Changes before [`Self::problems`] does.
-    pub fn outage(&self) -> String {
-        self.told.outage.borrow().clone()
+    /// Why this node's containers do not reach those of other nodes; empty if they do.
+    pub fn outage(&self) -> watch::Receiver<String> {
+        self.told.outage.clone()
     }
 
     /// By node index: `false` while several peers miss the node.
@@ -278,8 +176,8 @@ impl Network {
     }
 
     /// Largest IP packet, in bytes, that containers of other nodes can send here without fragments.
-    pub fn mtu(&self) -> u32 {
-        *self.told.mtu.borrow()
+    pub fn mtu(&self) -> watch::Receiver<u32> {
+        self.told.mtu.clone()
     }
 
     /// Whether packets with another node's source address arrive here.
@@ -328,9 +226,7 @@ impl Network {
     /// # Errors
     /// When the counters cannot be read.
     pub async fn drops(&self) -> Result<Vec<(DropReason, u64)>, NetworkError> {
-        let (answer, answered) = oneshot::channel();
-        self.ask(Question::Drops(answer)).await?;
-        answered.await.map_err(|_| NetworkError::Stopped)?
+        self.ask(Question::Drops).await?
     }
 
     /// Where this node answers for the swarm's DNS zones, or why it could not.
@@ -338,9 +234,7 @@ impl Network {
     /// # Errors
     /// When the network has stopped.
     pub async fn answering(&self) -> Result<Answering, NetworkError> {
-        let (answer, answered) = oneshot::channel();
-        self.ask(Question::Answering(answer)).await?;
-        answered.await.map_err(|_| NetworkError::Stopped)
+        self.ask(Question::Answering).await
     }
 
     /// How full the flow tables are.
@@ -351,11 +245,12 @@ impl Network {
         flows::usage(&self.flows).await
     }
 
-    async fn ask(&self, question: Question) -> Result<(), NetworkError> {
-        self.questions
-            .send(question)
-            .await
-            .map_err(|_| NetworkError::Stopped)
+    /// Asks the keeper, and waits for its answer.
+    async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, NetworkError> {
+        let (answer, answered) = oneshot::channel();
+        let sent = self.questions.send(question(answer)).await;
+        sent.map_err(|_| NetworkError::Stopped)?;
+        answered.await.map_err(|_| NetworkError::Stopped)
     }
 
     /// Counters of the containers' DNS queries.
@@ -376,7 +271,11 @@ impl Network {
     pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
         let mut errors = Vec::new();
         if remove {
-            errors.extend(self.take_twins_away().await.err().map(Into::into));
+            // No twin is made from now on.
+            self.leaves.store(true, Ordering::Release);
+            let _turn = self.twin_turn.lock().await;
+            let taken = take_twins_away(&self.engine, &self.driver).await;
+            errors.extend(taken.err().map(Into::into));
         }
         // The helpers end first, before the objects that they look after are removed.
         for helper in self.helpers.lock().await.drain(..) {
@@ -384,15 +283,13 @@ impl Network {
             if let Err(error) = helper.await
                 && !error.is_cancelled()
             {
-                tracing::error!(%error, "a task of the network");
+                tracing::error!(error = %chain(&error), "a task of the network");
             }
         }
         if let Some(caretaker) = self.caretaker.lock().await.take() {
             caretaker.stop(remove).await;
         }
-        let (answer, answered) = oneshot::channel();
-        self.ask(Question::Stop { remove, answer }).await?;
-        errors.extend(answered.await.map_err(|_| NetworkError::Stopped)?);
+        errors.extend(self.ask(|answer| Question::Stop { remove, answer }).await?);
         if let Some(dns) = self.dns.lock().await.take() {
             dns.stop().await;
         }

@@ -14,15 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_swarm::core::sockets::Sockets;
-use skep_swarm::model::{NodeDescription, TaskState, TaskStatus};
+use skep_swarm::model::TaskState;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::task::TaskTracker;
 
+use crate::common::View;
 use crate::core::backoff::Backoff;
 use crate::core::causes::chain;
+use crate::core::condition::Part;
 use crate::core::desired::Desired;
 use crate::core::leftover::leftover;
 use crate::core::listing::{is_news, without_inspection};
@@ -31,7 +32,6 @@ use crate::gateway::GatewayFiles;
 use crate::io::docker::pulls::Pulls;
 use crate::io::docker::{ContainerEvent, Engine, EngineError};
 use crate::io::task_files::{TaskFiles, TaskFilesError};
-use crate::network::Network;
 
 mod events;
 mod inspections;
@@ -44,9 +44,6 @@ use events::Event;
 use inspections::{Inspected, Inspections};
 use turns::Turns;
 use work::{Outcome, Worker};
-
-/// What this node says of its tasks, by task id.
-pub type Statuses = Arc<BTreeMap<String, TaskStatus>>;
 
 /// The Engine is looked at as a whole this often, whatever its events said.
 const RELIST: Duration = Duration::from_secs(10);
@@ -66,16 +63,7 @@ pub struct Setup {
     pub files: TaskFiles,
     pub sockets: Sockets,
     pub gateway: GatewayFiles,
-    pub desired: watch::Receiver<Desired>,
-    pub network: watch::Receiver<Option<Arc<Network>>>,
-    /// Why there is none, if it failed.
-    pub network_error: watch::Receiver<String>,
-    pub statuses: watch::Sender<Statuses>,
-    /// Why no container can be started here; empty: it can.
-    pub engine_problem: watch::Sender<String>,
-    /// Told whenever the Engine came (back).
-    pub description: watch::Sender<Option<NodeDescription>>,
-    pub shutdown: CancellationToken,
+    pub view: View,
 }
 
 struct Finished {
@@ -84,7 +72,7 @@ struct Finished {
 }
 
 struct Reconciler {
-    setup: Setup,
+    desired: watch::Receiver<Desired>,
     worker: Arc<Worker>,
     inspections: Inspections,
     observed: Observed,
@@ -108,24 +96,20 @@ fn parallel_starts() -> usize {
 /// Runs until shutdown; stops no container then.
 pub async fn run(setup: Setup) {
     let worker = Worker {
-        engine: setup.engine.clone(),
-        files: setup.files.clone(),
-        sockets: setup.sockets.clone(),
-        description: setup.description.subscribe(),
-        desired: setup.desired.clone(),
-        network: setup.network.clone(),
-        network_error: setup.network_error.clone(),
+        engine: setup.engine,
+        files: setup.files,
+        sockets: setup.sockets,
+        view: setup.view,
         turns: Turns::new(parallel_starts(), LONGEST_TURN),
         pulls: Pulls::default(),
         own_images: Mutex::new(true),
-        gateway: setup.gateway.clone(),
-        shutdown: setup.shutdown.clone(),
+        gateway: setup.gateway,
         calls: TaskTracker::new(),
     };
-    let (shutdown, calls) = (setup.shutdown.clone(), worker.calls.clone());
+    let (shutdown, calls) = (worker.view.shutdown.clone(), worker.calls.clone());
     let reconciler = Reconciler {
-        inspections: Inspections::new(setup.engine.clone()),
-        setup,
+        inspections: Inspections::new(worker.engine.clone()),
+        desired: worker.view.desired.subscribe(),
         worker: Arc::new(worker),
         observed: Observed::default(),
         backoffs: BTreeMap::new(),
@@ -154,7 +138,7 @@ impl Reconciler {
             match self.attach_to_engine().await {
                 Ok(events) => {
                     backoff.reset();
-                    self.setup.engine_problem.send_replace(String::new());
+                    self.worker.view.set_problem(Part::Engine, None);
                     let error = self.with_engine(events).await;
                     lost = Instant::now();
                     tracing::warn!(error = %chain(&error), "lost the Docker Engine");
@@ -164,7 +148,9 @@ impl Reconciler {
                     if lost.elapsed() > RESTART {
                         let problem =
                             "the Docker Engine of this node does not answer: see systemctl status docker";
-                        self.setup.engine_problem.send_replace(problem.to_string());
+                        self.worker
+                            .view
+                            .set_problem(Part::Engine, Some(problem.to_string()));
                     }
                 }
             }
@@ -174,10 +160,10 @@ impl Reconciler {
 
     /// Subscribes first and lists then, so nothing falls between.
     async fn attach_to_engine(&mut self) -> Result<mpsc::Receiver<Event>, EngineError> {
-        self.setup.engine.negotiate().await?;
-        let info = self.setup.engine.info().await?;
-        self.setup.description.send_replace(Some(info.description));
-        let events = events::follow(&self.setup.engine)?;
+        self.worker.engine.negotiate().await?;
+        let info = self.worker.engine.info().await?;
+        self.worker.view.description.send_replace(Some(info.description));
+        let events = events::follow(&self.worker.engine)?;
         self.list().await?;
         // A container that was restarted while no events came has the same row, but another process.
         for container in self.observed.containers.values() {
@@ -190,7 +176,7 @@ impl Reconciler {
     }
 
     async fn list(&mut self) -> Result<(), EngineError> {
-        let rows = self.setup.engine.task_rows().await?;
+        let rows = self.worker.engine.task_rows().await?;
         let listed: BTreeSet<&String> = rows.iter().map(|row| &row.id).collect();
         self.observed.containers.retain(|id, _| listed.contains(id));
         for row in rows {
@@ -199,7 +185,7 @@ impl Reconciler {
             }
         }
         if self.search.is_empty() {
-            let files = self.setup.files.clone();
+            let files = self.worker.files.clone();
             self.search.spawn_blocking(move || files.task_ids());
         }
         Ok(())
@@ -213,10 +199,7 @@ impl Reconciler {
             let plan = self.step();
             let wake = plan.wake_at.map(|at| self.started + Duration::from_millis(at));
             let seen = tokio::select! {
-                changed = self.setup.desired.changed() => {
-                    if changed.is_err() {
-                        std::future::pending::<()>().await;
-                    }
+                Ok(()) = self.desired.changed() => {
                     self.tidy = true;
                     Ok(())
                 }
@@ -233,7 +216,7 @@ impl Reconciler {
                     Ok(())
                 }
                 event = events.recv() => self.see_all(event, &mut events),
-                () = sleep_until(wake) => Ok(()),
+                () = sleep_until(wake.unwrap_or(self.started)), if wake.is_some() => Ok(()),
                 _ = relist.tick() => {
                     self.tidy = true;
                     self.list().await
@@ -247,7 +230,7 @@ impl Reconciler {
 
     /// One round: plans, starts what is to be done, publishes what is to be said.
     fn step(&mut self) -> Plan {
-        let desired = self.setup.desired.borrow_and_update().clone();
+        let desired = self.desired.borrow_and_update().clone();
         let now = self.now();
         self.observed.inspected = self.inspections.task_ids();
         self.observed.note(&desired, now);
@@ -351,7 +334,7 @@ impl Reconciler {
 
     fn publish(&self) {
         let statuses = Arc::new(self.observed.statuses.clone());
-        self.setup.statuses.send_replace(statuses);
+        self.worker.view.statuses.send_replace(statuses);
     }
 
     /// Takes one event and all that wait behind it.
@@ -374,7 +357,7 @@ impl Reconciler {
         let exit_code = event.exit_code.filter(|_| event.action == "die");
         if let Some(code) = exit_code
             && !self.inspections.is_under_way(&id)
-            && self.observed.end(&id, code, &self.setup.desired.borrow())
+            && self.observed.end(&id, code, &self.desired.borrow())
         {
             return;
         }
@@ -416,7 +399,7 @@ impl Reconciler {
     /// While an ended container is kept, what it mounts from disk stays with it. What cannot be removed now is found again
     /// when everything is listed.
     fn remove_files(&self, task_id: String) {
-        let files = self.setup.files.clone();
+        let files = self.worker.files.clone();
         let is_kept = self.observed.containers.values().any(|c| c.task_id == task_id);
         tokio::task::spawn_blocking(move || {
             let removed = if is_kept {
@@ -431,7 +414,7 @@ impl Reconciler {
     }
 
     fn tidy_networks(&self) {
-        let Some(network) = self.setup.network.borrow().clone() else {
+        let Some(network) = self.worker.view.network() else {
             return;
         };
         tokio::spawn(async move {
@@ -443,13 +426,6 @@ impl Reconciler {
 
     fn now(&self) -> Millis {
         self.started.elapsed().as_millis() as Millis
-    }
-}
-
-async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at).await,
-        None => std::future::pending().await,
     }
 }
 

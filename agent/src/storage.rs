@@ -8,11 +8,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio_util::task::TaskTracker;
 
+use crate::common::View;
 use crate::core::causes::chain;
+use crate::core::condition::Part;
 use crate::core::desired::Desired;
 use crate::io::ledger::Ledger;
 use crate::io::system;
@@ -28,27 +28,23 @@ pub struct Storage {
     unwritten: Option<Desired>,
     /// Under way: a disk that hangs keeps it, and it is the only one.
     job: Option<JoinHandle<Done>>,
-    /// Counts that job. The job may outlive this value, and a node that leaves must wait for it before it deletes the ledger.
-    writes: TaskTracker,
     hangs: bool,
-    /// What keeps this node from remembering; empty: nothing.
-    problem: watch::Sender<String>,
+    view: View,
 }
 
 struct Done {
     unwritten: Option<Desired>,
-    problem: String,
+    problem: Option<String>,
 }
 
 impl Storage {
-    pub fn new(state_dir: &Path, problem: watch::Sender<String>, writes: TaskTracker) -> Storage {
+    pub fn new(state_dir: &Path, view: View) -> Storage {
         Storage {
             state_dir: state_dir.to_path_buf(),
             unwritten: None,
             job: None,
-            writes,
             hangs: false,
-            problem,
+            view,
         }
     }
 
@@ -63,14 +59,15 @@ impl Storage {
         loop {
             let job = self.job.get_or_insert_with(|| {
                 let (state_dir, desired) = (self.state_dir.clone(), self.unwritten.take());
-                let was_short = !self.problem.borrow().is_empty();
-                self.writes
+                let was_short = self.view.problem(Part::Storage).is_some();
+                self.view
+                    .writes
                     .spawn_blocking(move || write(&state_dir, desired, was_short))
             });
             let patience = if self.hangs { IMPATIENCE } else { PATIENCE };
             let Ok(done) = tokio::time::timeout(patience, job).await else {
                 self.hangs = true;
-                self.say(format!("{} does not answer", place(&self.state_dir)));
+                self.say(Some(format!("{} does not answer", place(&self.state_dir))));
                 return;
             };
             (self.job, self.hangs) = (None, false);
@@ -84,19 +81,13 @@ impl Storage {
         }
     }
 
-    fn say(&self, problem: String) {
-        self.problem.send_if_modified(|known| {
-            let is_new = *known != problem;
-            if is_new {
-                if problem.is_empty() {
-                    tracing::info!("this node can write its state again");
-                } else {
-                    tracing::error!(%problem, "this node cannot write its state");
-                }
-                *known = problem;
+    fn say(&self, problem: Option<String>) {
+        if self.view.set_problem(Part::Storage, problem.clone()) {
+            match problem {
+                Some(problem) => tracing::error!(%problem, "this node cannot write its state"),
+                None => tracing::info!("this node can write its state again"),
             }
-            is_new
-        });
+        }
     }
 }
 
@@ -116,7 +107,7 @@ fn write(state_dir: &Path, desired: Option<Desired>, was_short: bool) -> Done {
     };
     Done {
         unwritten: desired.filter(|_| failed.is_some()),
-        problem: shortage.or(failed.map(|error| chain(&error))).unwrap_or_default(),
+        problem: shortage.or(failed.map(|error| chain(&error))),
     }
 }
 
@@ -138,16 +129,17 @@ mod tests {
     async fn what_could_not_be_written_is_written_when_the_disk_is_back() {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().join("skep");
-        let (sender, problem) = watch::channel(String::new());
-        let mut storage = Storage::new(&state_dir, sender, TaskTracker::new());
+        let view = View::for_tests();
+        let problem = || view.problem(Part::Storage);
+        let mut storage = Storage::new(&state_dir, view.clone());
         storage.store(&set(1)).await;
-        assert!(problem.borrow().contains("cannot be used"), "{problem:?}");
+        assert!(problem().unwrap().contains("cannot be used"), "{:?}", problem());
         storage.store(&set(2)).await;
         storage.look().await;
-        assert!(!problem.borrow().is_empty());
+        assert!(problem().is_some());
         std::fs::create_dir(&state_dir).unwrap();
         storage.look().await;
-        assert_eq!(*problem.borrow(), "");
+        assert_eq!(problem(), None);
         assert_eq!(Ledger::new(&state_dir).load("n1").index, 2);
     }
 
@@ -159,8 +151,9 @@ mod tests {
             // The only blocking thread stands for a slow disk.
             let (free, slow) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || slow.recv());
-            let (dir, writes) = (tempfile::tempdir().unwrap(), TaskTracker::new());
-            let mut storage = Storage::new(dir.path(), watch::Sender::default(), writes.clone());
+            let (dir, view) = (tempfile::tempdir().unwrap(), View::for_tests());
+            let writes = view.writes.clone();
+            let mut storage = Storage::new(dir.path(), view);
             assert!(storage.store(&set(1)).now_or_never().is_none());
             drop(storage);
             writes.close();

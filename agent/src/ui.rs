@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skep_control::clock::Clock;
-use skep_control::daemon::ApiError;
-use skep_control::manager::Manager;
+use skep_control::{ApiError, Clock, Manager};
 use skep_swarm::core::duration;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::core::ui::{Settings, settings};

@@ -1,47 +1,19 @@
 //! Opens connections to managers that have a request about a container of this node (`docker exec` from another node), and hands them
 //! to this node's API. What such a connection may ask for: `control/src/api/visits/guest.rs`.
 
-use std::sync::Arc;
-
-use skep_control::api::Visit;
-use skep_control::rpc::client::NodeClient;
-use skep_control::rpc::wire::VisitOrder;
+use skep_control::{Visit, VisitOrder};
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
+use crate::common::View;
 use crate::core::causes::chain;
 
-#[derive(Clone)]
-pub struct Visits {
-    client: Arc<NodeClient>,
-    api: mpsc::Sender<Visit>,
-    shutdown: CancellationToken,
-}
-
-impl Visits {
-    pub fn new(client: Arc<NodeClient>, api: mpsc::Sender<Visit>, shutdown: CancellationToken) -> Visits {
-        Visits {
-            client,
-            api,
-            shutdown,
-        }
-    }
-
-    /// Begins to open a connection; answers at once.
-    pub fn open(&self, order: VisitOrder) {
-        let visits = self.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                () = visits.one(order) => {}
-                () = visits.shutdown.cancelled() => {}
-            }
-        });
-    }
-
-    async fn one(&self, order: VisitOrder) {
-        match self.client.open_visit(&order).await {
+/// Begins to open a connection, and returns at once.
+pub fn open(view: &View, api: &mpsc::Sender<Visit>, order: VisitOrder) {
+    let (client, api) = (view.client.clone(), api.clone());
+    tokio::spawn(view.shutdown.clone().run_until_cancelled_owned(async move {
+        match client.open_visit(&order).await {
             Ok(line) => {
-                if self.api.send(Visit { line, order }).await.is_err() {
+                if api.send(Visit { line, order }).await.is_err() {
                     tracing::debug!("the API stopped before it served a manager");
                 }
             }
@@ -49,5 +21,5 @@ impl Visits {
                 tracing::info!(container = order.container_id, error = %chain(&error), "a manager was not reached");
             }
         }
-    }
+    }));
 }

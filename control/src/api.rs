@@ -3,10 +3,11 @@
 //! disconnects. What a request does is in the file of its object, such as `api/services.rs`.
 //!
 //! In reading order: [`route`] says who answers a request; one file per kind of object answers it; `pass` hands
-//! the rest on; `core` holds everything that is pure, `io` the Engine's socket.
+//! the rest on; `context` is what all of them see; `core` holds everything that is pure, `io` the Engine's socket.
 
 mod answer;
 mod containers;
+mod context;
 mod core;
 mod cron;
 mod dns;
@@ -45,11 +46,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use hyper::body::Incoming;
 use hyper::header::{HeaderValue, SERVER};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode, body::Incoming};
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use skep_plumbing::{chain, next_connection};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
@@ -59,14 +62,14 @@ use tokio_util::task::TaskTracker;
 
 use crate::daemon::NodeDaemon;
 use answer::{Answer, Body, error_answer, fail};
-use events::EventLog;
+use context::Api;
+use events::log::EventLog;
 use io::engine::Engine;
 use io::linger::{Lingering, Refused};
-use measures::Measures;
+use measures::cache::Measures;
 use visits::{Caller, Execs};
-use watch::Watch;
+use watch::shown::Watch;
 
-pub use self::core::shape::service::{ServiceStatus, service_status};
 pub use logs::container_log;
 pub use measures::measured_by;
 pub use route::is_about_the_swarm;
@@ -76,19 +79,6 @@ pub use visits::Visit;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// The answer to a request that is still open after [`SHUTDOWN_GRACE`].
 const CUT_OFF: &str = "Skep was stopped or restarted on this node before the request was finished";
-/// Pause after a failed accept (no file descriptors left, most likely).
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// What every request handler sees.
-pub(crate) struct Api {
-    daemon: Arc<dyn NodeDaemon>,
-    engine: Engine,
-    events: EventLog,
-    execs: Execs,
-    measures: Measures,
-    watch: Watch,
-    shutdown: CancellationToken,
-}
 
 /// Serves the API on `listener` until `shutdown`; requests that are open then get a second to end, or else an error.
 /// `relay`: the socket where only `skep relay` connects, which tells whose connection it passes on. `engine_socket` is the Docker
@@ -122,28 +112,20 @@ pub async fn serve(
         }
     };
     loop {
-        let (accepted, is_relayed) = tokio::select! {
+        tokio::select! {
             () = shutdown.cancelled() => break,
             Some(Visit { line, order }) = visits.recv() => {
                 tasks.spawn(serve_connection(Arc::clone(&api), line, Caller::Manager(Arc::new(order))));
-                continue;
             }
-            accepted = listener.accept() => (accepted, false),
-            accepted = relay.accept() => (accepted, true),
-        };
-        match accepted {
-            Ok((stream, _)) => take(stream, is_relayed),
-            Err(error) => {
-                tracing::warn!(%error, "accepting a connection on the API socket");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
+            stream = next_connection(&listener) => take(stream, false),
+            stream = next_connection(&relay) => take(stream, true),
         }
     }
     // New clients are refused from now on, and the relay holds their requests for the next agent.
     for (listener, is_relayed) in [(listener, false), (relay, true)] {
         match io::backlog::close(listener) {
             Ok(waiting) => waiting.into_iter().for_each(|stream| take(stream, is_relayed)),
-            Err(error) => tracing::warn!(%error, "closing the API socket"),
+            Err(error) => tracing::warn!(error = %chain(&error), "closing the API socket"),
         }
     }
     tasks.close();
@@ -155,7 +137,9 @@ pub async fn serve(
 async fn serve_relayed(api: Arc<Api>, mut stream: UnixStream) {
     match stream.read_u32().await {
         Ok(uid) => serve_connection(api, stream, Caller::Relayed(uid)).await,
-        Err(error) => tracing::debug!(%error, "the relay did not say whose connection it has"),
+        Err(error) => {
+            tracing::debug!(error = %chain(&error), "the relay did not say whose connection it has")
+        }
     }
 }
 
@@ -222,7 +206,7 @@ where
 
 fn log_end(ended: Result<(), hyper::Error>) {
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection to the API ended");
+        tracing::debug!(error = %chain(&error), "a connection to the API ended");
     }
 }
 

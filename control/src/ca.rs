@@ -14,4 +14,3 @@ pub mod web;
 pub use authority::{Authority, AuthorityError};
 pub use identity::{Identity, IdentityError};
 pub use lock::{InvalidKey, UnlockKey};
-pub use token::{InvalidToken, JoinToken};

@@ -1,9 +1,10 @@
 //! The time that a manager works by: its own clock, or the time of most managers if its own clock is wrong. How far a clock may
 //! be off: `core/clock.rs`. How often managers ask each other for the time: `raft/time.rs`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use skep_swarm::core::clock::{median, settled};
 use skep_swarm::model::{Nanos, Timestamp};
 use tokio::time::Instant;
@@ -62,7 +63,7 @@ impl SwarmClock {
 
     /// What most clocks said, with the time that has passed since.
     fn expected(&self) -> Option<Timestamp> {
-        let (at, time) = (*self.lock())?;
+        let (at, time) = (*self.said.lock())?;
         let passed = Timestamp::try_from(at.elapsed().as_nanos()).unwrap_or(Timestamp::MAX);
         Some(time.saturating_add(passed))
     }
@@ -78,13 +79,7 @@ impl SwarmClock {
         if clocks.len().is_multiple_of(2) {
             clocks.extend(self.expected());
         }
-        *self.lock() = median(clocks).map(|time| (Instant::now(), time));
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(Instant, Timestamp)>> {
-        self.said
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+        *self.said.lock() = median(clocks).map(|time| (Instant::now(), time));
     }
 }
 

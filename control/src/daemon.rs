@@ -132,15 +132,13 @@ pub trait NodeDaemon: Send + Sync + 'static {
     fn membership(&self) -> Membership;
     /// Waits until a node that starts knows what it is, and its manager runs if it is one. Not for long, and not when the
     /// start is long past.
-    async fn started(&self) {}
+    async fn started(&self);
     /// Waits until no init, join, leave or unlock of this node is under way.
-    async fn settled(&self) {}
+    async fn settled(&self);
     /// Waits until this node's manager is another than `known`, or there is none any more.
     async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>>;
-    /// Whether this worker has kept what it stored as a manager, and could go on with it ([`crate::run::take_back`]).
-    fn has_kept_store(&self) -> bool {
-        false
-    }
+    /// Whether this worker has kept what it stored as a manager, and could go on with it ([`crate::state_dir::take_back`]).
+    fn has_kept_store(&self) -> bool;
     /// Answers the node id.
     async fn init(&self, request: InitRequest) -> Result<String, ApiError>;
     async fn join(&self, request: JoinRequest) -> Result<(), ApiError>;
@@ -148,23 +146,11 @@ pub trait NodeDaemon: Send + Sync + 'static {
     /// Opens what a locked manager stored; 401 for another key.
     async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError>;
     /// Makes this node the only manager of the swarm in `backup`. Answers the manager's `host:port`.
-    async fn restore(&self, _request: RestoreRequest, _backup: Bytes) -> Result<String, ApiError> {
-        Err(ApiError {
-            status: 501,
-            message: "this node restores no backups".to_string(),
-        })
-    }
+    async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError>;
     /// Tells this node where a manager is now. Answers the manager's `host:port`.
-    async fn reconnect(&self, _request: ReconnectRequest) -> Result<String, ApiError> {
-        Err(ApiError {
-            status: 501,
-            message: "this node does not look for managers".to_string(),
-        })
-    }
+    async fn reconnect(&self, request: ReconnectRequest) -> Result<String, ApiError>;
     /// What is wrong with this node's network, for `docker info`.
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn warnings(&self) -> Vec<String>;
     /// The items this node works by (also what a worker knows of its networks).
     fn items(&self) -> Arc<Items>;
     /// Engine network id -> swarm network id of every node-local twin network.
@@ -182,28 +168,14 @@ pub trait NodeDaemon: Send + Sync + 'static {
     /// Gives a reservation back (the create failed).
     async fn detach(&self, attachment_id: &str) -> Result<(), ApiError>;
     /// Connects to a port inside the container of a task of this node.
-    async fn dial(&self, _container_id: &str, port: u16) -> Result<TcpStream, ApiError> {
-        Err(ApiError {
-            status: 501,
-            message: format!("this node does not forward port {port}"),
-        })
-    }
+    async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError>;
     /// What containers get that mount Docker's socket.
     fn sockets(&self) -> Sockets;
     /// The body of `GET /skep/<path>`, which the `skep` command reads; `None` = no such page. Served at every API
     /// version and without one; nothing of it goes to the Engine.
-    async fn page(&self, _path: &str) -> Option<serde_json::Value> {
-        None
-    }
+    async fn page(&self, path: &str) -> Option<serde_json::Value>;
     /// Who talks to whom on this node, for as long as the receiver lives.
-    async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
-        Err(ApiError {
-            status: 404,
-            message: "page not found".to_string(),
-        })
-    }
+    async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError>;
     /// Does what `POST /skep/<path>` asks of this node, with what to answer; `None` = no such thing.
-    async fn order(&self, _path: &str) -> Option<Result<serde_json::Value, ApiError>> {
-        None
-    }
+    async fn order(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>>;
 }

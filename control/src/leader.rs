@@ -11,7 +11,7 @@
 //! | [`liveness`] | when nodes were last heard | `ReportNode` |
 //! | [`clocks`] | what time nodes have | `ReportNode` |
 //! | [`reach`] | whom nodes do not reach | `ReportNode` |
-//! | [`members`] | state, Raft membership | Raft membership |
+//! | [`repair`] | state, Raft membership | Raft membership |
 //! | [`rotation`] | state | `FinishRootRotation` |
 //! | [`upgrade`] | state | `RaiseLevel` |
 //! | [`audit`] | hashes of the managers' states | Raft membership |
@@ -26,10 +26,12 @@ pub mod joins;
 pub mod liveness;
 pub mod members;
 pub mod newcomers;
+pub mod pace;
 pub mod planner;
 pub mod probe_key;
 pub mod progress;
 pub mod reach;
+pub mod repair;
 pub mod reports;
 pub mod rotation;
 pub mod seen;
@@ -38,14 +40,16 @@ pub mod upgrade;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use crate::manager::Propose;
 use crate::raft::group::Group;
-use dispatcher::Dispatcher;
-use reports::News;
+use crate::raft::propose::Proposer;
+use crate::raft::pulse::Pulses;
+use audit::Audit;
+use dispatcher::{Dispatcher, News};
+use joins::Joins;
+use members::Members;
 
 /// Reports waiting at most; a full queue makes the sessions wait, and so the nodes.
 const NEWS: usize = 1024;
@@ -54,39 +58,32 @@ const NEWS: usize = 1024;
 const LOST_QUORUM: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Ticks at once after a rest, and never sooner than `period` after the tick before.
-fn pace(period: Duration) -> Interval {
-    let mut pace = interval(period);
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    pace
-}
-
 /// The leader's side of this manager; idle while another one leads.
 pub struct Lead {
     group: Arc<Group>,
-    dispatcher: Arc<Dispatcher>,
-    news: tokio::sync::Mutex<mpsc::Receiver<News>>,
-    /// One change of the Raft membership at a time.
-    changes: tokio::sync::Mutex<()>,
-    attempts: joins::Attempts,
-    audit: audit::Audit,
+    proposer: Arc<Proposer>,
+    news: Arc<Mutex<mpsc::Receiver<News>>>,
+    pub dispatcher: Arc<Dispatcher>,
+    pub members: Arc<Members>,
+    pub joins: Arc<Joins>,
+    pub audit: Arc<Audit>,
 }
 
 impl Lead {
-    pub fn new(group: Arc<Group>) -> Lead {
+    pub fn new(proposer: Arc<Proposer>, pulses: Arc<Pulses>) -> Lead {
+        let group = proposer.group().clone();
         let (sender, news) = mpsc::channel(NEWS);
+        let dispatcher = Arc::new(Dispatcher::new(sender, group.clock().clone()));
+        let members = Arc::new(Members::new(proposer.clone(), pulses.clone(), dispatcher.clone()));
         Lead {
-            dispatcher: Arc::new(Dispatcher::new(sender, group.clock().clone())),
+            joins: Arc::new(Joins::new(group.clone(), pulses, members.clone())),
+            audit: Arc::new(Audit::new(proposer.clone(), members.clone())),
+            news: Arc::new(Mutex::new(news)),
             group,
-            news: tokio::sync::Mutex::new(news),
-            changes: tokio::sync::Mutex::new(()),
-            attempts: joins::Attempts::default(),
-            audit: audit::Audit::default(),
+            proposer,
+            dispatcher,
+            members,
         }
-    }
-
-    pub fn dispatcher(&self) -> &Arc<Dispatcher> {
-        &self.dispatcher
     }
 
     /// Leads whenever this member is elected. Runs for ever.
@@ -102,31 +99,38 @@ impl Lead {
                 return;
             }
             // The first thing a leader needs is a state that holds all that earlier leaders committed.
-            if self.group.barrier().await.is_err() || !self.group.leads() {
+            if self.proposer.barrier().await.is_err() || !self.group.leads() {
                 tokio::time::sleep(LOOK).await;
                 continue;
             }
             tracing::info!(raft_id = own, "this manager leads");
             self.dispatcher.begin(&mut *self.news.lock().await);
-            let mut loops = JoinSet::new();
-            loops.spawn(planner::plan_and_propose(self.group.clone()));
-            loops.spawn(dispatcher::dispatch(self.dispatcher.clone(), self.group.state()));
-            loops.spawn(liveness::watch(self.group.clone(), self.dispatcher.clone()));
-            loops.spawn(clocks::watch(self.group.clone(), self.dispatcher.clone()));
-            loops.spawn(reach::watch(self.group.clone(), self.dispatcher.clone()));
-            loops.spawn(reports::propose(self.clone()));
-            loops.spawn(members::repair(self.clone()));
-            loops.spawn(rotation::finish(self.group.clone()));
-            loops.spawn(upgrade::finish(self.group.clone()));
-            loops.spawn(audit::watch(self.clone()));
-            loops.spawn(seen::tell(self.group.clone(), self.dispatcher.clone()));
-            loops.spawn(newcomers::remove(self.clone()));
-            loops.spawn(probe_key::renew(self.group.clone(), self.dispatcher.clone()));
+            let mut loops = self.start_loops();
             self.until_lost().await;
             loops.shutdown().await;
             self.dispatcher.end();
             tracing::info!(raft_id = own, "this manager no longer leads");
         }
+    }
+
+    fn start_loops(&self) -> JoinSet<()> {
+        let (group, proposer) = (|| self.group.clone(), || self.proposer.clone());
+        let (dispatcher, members) = (|| self.dispatcher.clone(), || self.members.clone());
+        let mut loops = JoinSet::new();
+        loops.spawn(planner::plan_and_propose(proposer()));
+        loops.spawn(dispatcher::dispatch(dispatcher(), self.group.state()));
+        loops.spawn(liveness::watch(proposer(), dispatcher()));
+        loops.spawn(clocks::watch(proposer(), dispatcher()));
+        loops.spawn(reach::watch(proposer(), dispatcher()));
+        loops.spawn(reports::propose(proposer(), dispatcher(), self.news.clone()));
+        loops.spawn(repair::repair(group(), members(), self.joins.clone()));
+        loops.spawn(rotation::finish(proposer()));
+        loops.spawn(upgrade::finish(proposer()));
+        loops.spawn(audit::watch(self.audit.clone()));
+        loops.spawn(seen::tell(group(), dispatcher()));
+        loops.spawn(newcomers::remove(group(), members()));
+        loops.spawn(probe_key::renew(proposer(), dispatcher()));
+        loops
     }
 
     async fn until_lost(&self) {

@@ -1,19 +1,70 @@
-//! The control plane: Raft, the leader's loops, Docker API, node RPC, certificate authority. The state and its planners: [`skep_swarm`].
+//! The control plane: Raft, the leader's loops, the Docker API, calls between nodes, and the certificate authority. The swarm's
+//! state and its planners are in [`skep_swarm`].
 //!
-//! In reading order:
-//! - [`manager`]: a running manager, all that the API and the agent see of Raft and its loops.
-//! - [`run`]: starts a manager: init, join, start; holds together `raft`, `rpc`, `leader` and [`ca`].
-//! - [`rpc`]: node RPC; [`rpc::client`] is the node's side.
-//! - [`api`]: the Docker Engine API, by [`api::serve`].
-//! - [`clock`]: what time it is, on this node and in the swarm.
-//! - [`daemon`]: what the Docker API asks of its node; the agent implements it.
+//! Other crates see only the names below. The modules, in reading order:
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `clock`, `ca` | the time; certificates, join tokens and the unlock key |
+//! | `rpc` | messages and connections between nodes, and the node's side of each call |
+//! | `raft` | the managers' replicated log |
+//! | `leader` | the loops that run on the leading manager |
+//! | `rpc::server` | the managers' port: checks who calls, and hands each call to `raft` or `leader` |
+//! | `manager` | what the API and the agent can do with a running manager |
+//! | `run` | puts a manager together; init, join, promote, restore |
+//! | `daemon`, `api` | the Docker Engine API, and what the API asks of its node |
 
-pub mod api;
-pub mod ca;
-pub mod clock;
-pub mod daemon;
-pub mod leader;
-pub mod manager;
-pub mod raft;
-pub mod rpc;
-pub mod run;
+mod api;
+mod ca;
+mod clock;
+mod daemon;
+mod leader;
+mod manager;
+mod raft;
+mod rpc;
+mod run;
+
+// The time, and who a node is.
+pub use ca::authority::{Authority, KeyRequest, NODE_LIFE, make_request};
+pub use ca::{Identity, InvalidKey, UnlockKey};
+pub use clock::Clock;
+
+// A node's calls to the managers.
+pub use rpc::channel::Credentials;
+pub use rpc::client::greet::{GreetError, greet};
+pub use rpc::client::{
+    ClientError, NodeClient, NodeMessage, SessionConfig, SessionEvent, SessionHandle, session,
+};
+pub use rpc::hello::{Hello, Reach};
+pub use rpc::wire::{LogOrder, LogPiece, VisitOrder};
+
+// A running manager.
+pub use manager::{Manage, Manager};
+pub use raft::group::{Leader, LogFigures};
+pub use raft::propose::ControlError;
+
+// Making and joining a swarm, and starting its manager.
+pub use run::alone::force_new_cluster;
+pub use run::error::{JoinError, RunError, WAY_BACK};
+pub use run::files::Facts;
+pub use run::init::{InitParams, init};
+pub use run::join::{JoinParams, join};
+pub use run::promote::{demote, enter, promote};
+pub use run::restore::restore;
+pub use run::start::RunningManager;
+pub use run::step::Step;
+
+/// What a node stores of its swarm.
+pub mod state_dir {
+    pub use crate::run::files::{store_facts, stored_node_id};
+    pub use crate::run::kept::{kept, take_back};
+    pub use crate::run::lock::{relock, store_identity};
+    pub use crate::run::whole::{MARK, begin, clear, finish, stored, unfinished};
+}
+
+// The Docker Engine API, and what the API asks of its node.
+pub use api::{Visit, container_log, is_about_the_swarm, measured_by, serve};
+pub use daemon::{
+    AddressOptions, Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member, Membership,
+    NodeDaemon, ReconnectRequest, RestoreRequest,
+};

@@ -1,91 +1,47 @@
 //! What the Docker API and the agent can do with a running manager: write a change, read the state, find out who leads, read a
-//! container's log, and reach a container on another node. The texts of its errors are here, such as "The swarm does not have a
-//! leader" and "node ... is not available". `raft/propose.rs` implements it.
+//! container's log, and reach a container on another node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::id::RaftId;
 use skep_swarm::model::*;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::leader::dispatcher::Dispatcher;
+use crate::raft::group::{Group, Leader, LogFigures};
+use crate::raft::health::Health;
+use crate::raft::propose::{ControlError, Proposer};
+use crate::raft::recall;
 use crate::rpc::line::Line;
+use crate::rpc::orders::{LogError, NodeLog, Orders};
 
-/// Who leads, as this manager sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leader {
-    pub raft_id: u64,
-    pub node_id: String,
-    /// `host:port`.
-    pub address: String,
-}
+/// A manager that has started knows by then who leads and who answers.
+const SETTLING: Duration = Duration::from_secs(6);
 
-/// Indexes of this manager's copy of the Raft log; 0: there is none yet.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogFigures {
-    pub term: u64,
-    pub last: u64,
-    pub applied: u64,
-    pub snapshot: u64,
-}
+/// A handle to a running manager.
+pub type Manager = Arc<dyn Manage>;
 
-/// Why a proposal or read was not answered.
-#[derive(Debug, thiserror::Error)]
-pub enum ControlError {
-    /// Apply refused it; nothing changed.
-    #[error("{}", .0.message)]
-    Refused(Refused),
-    #[error(
-        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
-    )]
-    NoLeader,
-    /// The outcome is unknown: it may still be applied.
-    #[error("the leader did not answer (after {0} ms): the change may still take effect")]
-    Timeout(u64),
-    #[error("this manager is shutting down")]
-    Stopped,
-    /// No manager in reach has all changes.
-    #[error("{0}")]
-    Behind(String),
-    /// It must not take part any more ([`crate::raft::halt`]).
-    #[error("the manager of this node has stopped: {0}")]
-    Halted(String),
-}
-
-/// Why a log is not whole. The texts are those of swarmkit manager/logbroker.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LogError {
-    #[error("node {0} is not available")]
-    NodeAway(String),
-    #[error("node {0} disconnected unexpectedly")]
-    Broken(String),
-    /// The node could not read it.
-    #[error("{0}")]
-    Unreadable(String),
-    #[error(
-        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
-    )]
-    NoLeader,
-}
-
-/// The way into the Raft log, whoever leads. Implemented by the Raft room; tests of the API apply directly.
+/// What a running manager does. Tests of the API implement this trait without Raft.
 #[async_trait]
-pub trait Propose: Send + Sync + 'static {
+pub trait Manage: Send + Sync + 'static {
+    /// The local applied state and its changes. May lag behind the leader's.
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
+    /// The leader and its changes; `None` while there is none in reach.
+    fn leader(&self) -> watch::Receiver<Option<Leader>>;
+    /// By id of each node in session: the Raft index up to which it works by the swarm's state. Empty while another manager leads.
+    fn tables(&self) -> BTreeMap<String, u64>;
     /// Commits a change through the leader and waits until this manager has applied it too.
     async fn propose(&self, change: Change) -> Result<Applied, ControlError>;
     /// Waits until the local state holds everything that was committed before the call (Raft ReadIndex).
     async fn barrier(&self) -> Result<(), ControlError>;
     /// The log of a container on another node, in the Engine's pieces, read by `query` of `/containers/{id}/logs`. It
     /// ends early with an error; dropping the receiver ends it at the node, too.
-    async fn node_log(
-        &self,
-        node_id: &str,
-        container_id: &str,
-        query: &str,
-    ) -> Result<mpsc::Receiver<Result<Vec<u8>, LogError>>, LogError>;
+    async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError>;
     /// A connection to the API of another node, which answers requests about one of its containers there, or about itself if
     /// `container_id` is empty. `uid`: the user who asks, if known. `None`: the node is not available.
     async fn visit(
@@ -97,172 +53,120 @@ pub trait Propose: Send + Sync + 'static {
     /// Whether the leader hears the member (`ManagerStatus.Reachability`).
     fn reachable(&self, raft_id: RaftId) -> bool;
     /// Whether other managers vote, as far as this manager knows.
-    fn has_peers(&self) -> bool {
-        false
-    }
+    fn has_peers(&self) -> bool;
     /// The percentage of the swarm's data that a joining manager has copied. `None`: the manager is not joining.
-    fn joining(&self, _raft_id: RaftId) -> Option<u32> {
-        None
-    }
+    fn joining(&self, raft_id: RaftId) -> Option<u32>;
     /// Asks the managers now whether the swarm can go on without one of them. [`ControlError::Refused`] says why not.
-    async fn check_removal(&self, _raft_id: RaftId) -> Result<(), ControlError> {
-        Ok(())
-    }
-    fn log_figures(&self) -> LogFigures {
-        LogFigures::default()
-    }
+    async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError>;
+    fn log_figures(&self) -> LogFigures;
     /// What users should know of this manager though it runs; `None` = nothing.
-    fn notice(&self) -> Option<String> {
-        None
-    }
+    fn notice(&self) -> Option<String>;
     /// The address of another manager in reach that leads, or hears a leader that has a quorum.
-    async fn led_elsewhere(&self) -> Option<String> {
-        None
-    }
+    async fn led_elsewhere(&self) -> Option<String>;
     /// Why this manager stopped, if it did ([`crate::raft::halt`]).
     fn halted(&self) -> watch::Receiver<Option<String>>;
     /// Another manager may be at this `host:port`. This manager looks there while it has no leader.
-    fn look_at(&self, _address: &str) {}
+    fn look_at(&self, address: &str);
     /// Whether it stopped because its disk took no writes: the agent starts it again when the disk does.
-    fn is_stranded(&self) -> bool {
-        false
-    }
+    fn is_stranded(&self) -> bool;
     /// Whether this manager has just started and does not know yet who leads, or which managers answer.
-    fn is_settling(&self) -> bool {
-        false
-    }
+    fn is_settling(&self) -> bool;
 }
 
-#[derive(Clone)]
-pub struct Manager {
-    proposer: Arc<dyn Propose>,
-    state: watch::Receiver<Arc<ClusterState>>,
-    leader: watch::Receiver<Option<Leader>>,
-    dispatcher: Option<Arc<Dispatcher>>,
+/// The manager of this node: each request goes to the part that answers it.
+pub struct Parts {
+    pub group: Arc<Group>,
+    pub proposer: Arc<Proposer>,
+    pub health: Arc<Health>,
+    pub orders: Arc<Orders>,
+    pub dispatcher: Arc<Dispatcher>,
+    pub leader: watch::Receiver<Option<Leader>>,
+    pub began: Instant,
 }
 
-impl Manager {
-    pub fn new(
-        proposer: Arc<dyn Propose>,
-        state: watch::Receiver<Arc<ClusterState>>,
-        leader: watch::Receiver<Option<Leader>>,
-    ) -> Manager {
-        Manager {
-            proposer,
-            state,
-            leader,
-            dispatcher: None,
-        }
+#[async_trait]
+impl Manage for Parts {
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.group.state()
     }
 
-    /// Has it know the sessions of nodes that this manager holds while it leads.
-    pub fn with_sessions(self, dispatcher: Arc<Dispatcher>) -> Manager {
-        Manager {
-            dispatcher: Some(dispatcher),
-            ..self
-        }
+    fn leader(&self) -> watch::Receiver<Option<Leader>> {
+        self.leader.clone()
     }
 
-    /// By id of each node in session: the Raft index up to which it works by the swarm's state. Empty while another manager leads.
-    pub fn tables(&self) -> BTreeMap<String, u64> {
-        self.dispatcher
-            .as_ref()
-            .map(|dispatcher| dispatcher.tables())
-            .unwrap_or_default()
+    fn tables(&self) -> BTreeMap<String, u64> {
+        self.dispatcher.tables()
     }
 
-    /// Commits a change. A refusal of apply is [`ControlError::Refused`].
-    pub async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
+    async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         self.proposer.propose(change).await
     }
 
-    /// See [`Propose::barrier`].
-    pub async fn barrier(&self) -> Result<(), ControlError> {
+    async fn barrier(&self) -> Result<(), ControlError> {
         self.proposer.barrier().await
     }
 
-    /// See [`Propose::node_log`].
-    pub async fn node_log(
-        &self,
-        node_id: &str,
-        container_id: &str,
-        query: &str,
-    ) -> Result<mpsc::Receiver<Result<Vec<u8>, LogError>>, LogError> {
-        self.proposer.node_log(node_id, container_id, query).await
+    async fn node_log(&self, node_id: &str, container_id: &str, query: &str) -> Result<NodeLog, LogError> {
+        self.orders.node_log(node_id, container_id, query).await
     }
 
-    /// See [`Propose::visit`].
-    pub async fn visit(
+    async fn visit(
         &self,
         node_id: &str,
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<Line>, ControlError> {
-        self.proposer.visit(node_id, container_id, uid).await
+        self.orders.visit(node_id, container_id, uid).await
     }
 
-    /// See [`Propose::reachable`].
-    pub fn reachable(&self, raft_id: RaftId) -> bool {
-        self.proposer.reachable(raft_id)
+    fn reachable(&self, raft_id: RaftId) -> bool {
+        self.health.reachable(raft_id)
     }
 
-    /// See [`Propose::has_peers`].
-    pub fn has_peers(&self) -> bool {
-        self.proposer.has_peers()
+    fn has_peers(&self) -> bool {
+        self.group
+            .membership()
+            .voter_ids()
+            .any(|id| id != self.group.raft_id())
     }
 
-    /// See [`Propose::joining`].
-    pub fn joining(&self, raft_id: RaftId) -> Option<u32> {
-        self.proposer.joining(raft_id)
+    fn joining(&self, raft_id: RaftId) -> Option<u32> {
+        self.health.joining(raft_id)
     }
 
-    /// See [`Propose::check_removal`].
-    pub async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError> {
+    async fn check_removal(&self, raft_id: RaftId) -> Result<(), ControlError> {
         self.proposer.check_removal(raft_id).await
     }
 
-    /// See [`LogFigures`].
-    pub fn log_figures(&self) -> LogFigures {
-        self.proposer.log_figures()
+    fn log_figures(&self) -> LogFigures {
+        self.group.log_figures()
     }
 
-    /// See [`Propose::notice`].
-    pub fn notice(&self) -> Option<String> {
+    fn notice(&self) -> Option<String> {
         self.proposer.notice()
     }
 
-    /// See [`Propose::led_elsewhere`].
-    pub async fn led_elsewhere(&self) -> Option<String> {
-        self.proposer.led_elsewhere().await
+    async fn led_elsewhere(&self) -> Option<String> {
+        recall::led_elsewhere(&self.group).await
     }
 
-    /// See [`Propose::halted`].
-    pub fn halted(&self) -> watch::Receiver<Option<String>> {
-        self.proposer.halted()
+    fn halted(&self) -> watch::Receiver<Option<String>> {
+        self.group.halted()
     }
 
-    /// See [`Propose::is_stranded`].
-    pub fn is_stranded(&self) -> bool {
-        self.proposer.is_stranded()
+    fn look_at(&self, address: &str) {
+        self.group.peers().dialer().moves().hint(address);
     }
 
-    /// See [`Propose::look_at`].
-    pub fn look_at(&self, address: &str) {
-        self.proposer.look_at(address);
+    fn is_stranded(&self) -> bool {
+        self.group.is_stranded()
     }
 
-    /// See [`Propose::is_settling`].
-    pub fn is_settling(&self) -> bool {
-        self.proposer.is_settling()
-    }
-
-    /// The local applied state and its changes. May lag behind the leader's.
-    pub fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
-        self.state.clone()
-    }
-
-    /// The leader and its changes; `None` while there is none in reach.
-    pub fn leader(&self) -> watch::Receiver<Option<Leader>> {
-        self.leader.clone()
+    fn is_settling(&self) -> bool {
+        let is_connected = || {
+            let others = self.group.membership();
+            self.leader.borrow().is_some() && others.voter_ids().all(|id| self.reachable(id))
+        };
+        self.began.elapsed() < SETTLING && !is_connected()
     }
 }

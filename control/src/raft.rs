@@ -1,31 +1,35 @@
-//! Raft: the managers' replicated log. `raft/group.rs` has the timing of elections and heartbeats. `raft/propose.rs` says how
-//! long a request waits for a leader, and `raft/network.rs` how long it waits for another manager. `raft/{past,recall,admit}.rs`
-//! deal with disks that were set back to older data.
+//! Raft: the managers' replicated log. Three types build on each other:
 //!
-//! Only this module knows openraft, apart from `rpc/server/raft.rs` and `leader/{members,joins}.rs`.
+//! | type | what it does |
+//! |---|---|
+//! | [`group::Group`] | runs the Raft core, and knows the members and who leads |
+//! | [`pulse::Pulses`] | tells the members that the leader is alive, and finds out who hears the leader now |
+//! | [`propose::Proposer`] | writes and reads through the leader, and hands the lead over |
 //!
-//! In reading order: [`types`] (the type parameters of openraft), [`record`] (how its types are encoded), [`seal`] (records at
-//! rest), [`log`] (log and vote in redb), [`machine`] (the state and its snapshots), [`runtime`] (how long its calls may take),
-//! [`network`] (RPCs to peers), [`group`] (this member), [`propose`] (writes and reads through the leader), [`tickets`] (which
-//! write is which), [`pulse`] (the leader says that it is alive), [`elect`] (pre-vote), [`hand_over`] (a planned change of
-//! leader), [`snapshots`] (when one is due), [`halt`] (why a manager stopped), [`damage`] (a store that cannot be read), [`time`]
-//! (whose clock is right), [`rounds`] and [`roll_call`] (who hears the leader now), [`catch_up`] (how far a new member is).
-//!
-//! For recovery: [`seed`] (the store of a restored backup), [`meet`] (members whose addresses have all changed).
-//!
-//! Against disks that were set back: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed),
-//! [`recall`] (asks the other members for it), [`confirmed`] (what each member confirmed to this leader), [`admit`] (what
-//! openraft must not see), [`audit`] (hashes of the state).
+//! Only this module can reach openraft's core. The other files, in reading order:
+//! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type parameters),
+//!   [`record`] (how they are encoded), [`halt`] (why a manager stopped).
+//! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`machine`] (the state and its snapshot), [`store`] (opens them all),
+//!   [`seed`] (the store of a restored backup), [`snapshots`] (when one is due).
+//! - Between managers: [`network`] sends, [`answer`] answers. [`hearing`] and [`elect`] (elections), [`rounds`] (counts answers to
+//!   pulses), [`tickets`] (which write is which), [`hand_over`], [`catch_up`] (how far a new member is), [`health`] (who is
+//!   reachable), [`time`] (whose clock is right), [`meet`] (members whose addresses have all changed).
+//! - Against disks that were set back: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed), [`history`]
+//!   (holds both), [`confirmed`] (what each member confirmed to this leader), [`recall`] (asks the others), [`admit`] (what
+//!   openraft must not see), [`audit`] (hashes of the state).
 
 pub mod admit;
+pub mod answer;
 pub mod audit;
 pub mod catch_up;
 pub mod confirmed;
-pub mod damage;
 pub mod elect;
 pub mod group;
 pub mod halt;
 pub mod hand_over;
+pub mod health;
+pub mod hearing;
+pub mod history;
 pub mod lineage;
 pub mod log;
 pub mod machine;
@@ -36,12 +40,13 @@ pub mod propose;
 pub mod pulse;
 pub mod recall;
 pub mod record;
-pub mod roll_call;
 pub mod rounds;
 pub mod runtime;
 pub mod seal;
 pub mod seed;
 pub mod snapshots;
+pub mod store;
 pub mod tickets;
 pub mod time;
+pub mod timing;
 pub mod types;

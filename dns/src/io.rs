@@ -4,6 +4,7 @@
 
 pub mod frames;
 pub mod outside;
+pub mod send_buffer;
 pub mod socket;
 pub mod tcp;
 pub mod udp;

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::counts::Counts;
 use crate::io::upstream::Upstream;
-use crate::io::{tcp, udp};
+use crate::io::{send_buffer, tcp, udp};
 use crate::service::Service;
 use crate::table::Table;
 
@@ -103,6 +103,7 @@ impl Server {
 fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = std::net::UdpSocket::bind(address)?;
     socket.set_nonblocking(true)?;
+    send_buffer::enlarge(&socket)?;
     UdpSocket::from_std(socket)
 }
 

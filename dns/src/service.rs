@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hickory_proto::op::ResponseCode;
+use skep_plumbing::chain;
 use skep_share::Place;
 use tokio::sync::watch;
 use tracing::debug;
@@ -117,7 +118,7 @@ impl Pending {
             }
             Err(error) => {
                 self.counts.add(Outcome::Failed);
-                debug!(%error, "forwarding failed");
+                debug!(error = %chain(&error), "forwarding failed");
                 self.request.refuse(ResponseCode::ServFail)
             }
         }

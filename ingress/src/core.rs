@@ -1,8 +1,8 @@
 //! Pure functions: no clock, randomness, file or socket. In reading order:
-//! - [`request`]: a request and an answer, as all others see them; [`path`]: the one spelling of a path that counts;
+//! - [`request`]: a request and an answer, as rules and middlewares see them; [`path`]: the one spelling of a path that counts;
 //! - [`rule`]: ``Host(`a.example.com`) && PathPrefix(`/api`)``; [`pattern`]: regular expressions in Go's syntax;
 //! - [`supported`]: which labels there are; [`labels`]: what the labels of a service ask for; [`problem`]: what is wrong with them;
-//! - [`middlewares`]: passwords, redirects, headers, limits; [`chain`]: runs those of a router;
+//! - [`middlewares`]: passwords, redirects, headers, limits; [`chain`]: runs a router's middlewares;
 //! - [`framing`]: requests that are refused since their length or target is ambiguous; [`forwarding`]: how a task learns who asked;
 //!   [`balance`]: which task gets a request; [`target`]: characters that clients leave unencoded; [`compression`]: which answers
 //!   are compressed; [`share`]: who gives way in a full gateway;

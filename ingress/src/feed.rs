@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub type Labels = BTreeMap<String, String>;
-/// By the name as a label has it, in lower case. A name that is absent is left to DNS.
+/// The meaning of each host name, by the name in lower case. Names that are absent are left to DNS.
 pub type Hosts = BTreeMap<String, Host>;
 
-/// All that a gateway works by.
+/// Everything that a gateway needs to know.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Feed {
@@ -41,7 +41,7 @@ pub struct Exposed {
     pub tasks: Vec<Backend>,
     /// Virtual IP of the service on the network that the gateway shares with it.
     pub vip: Option<IpAddr>,
-    /// Why the gateway cannot reach it, for users; empty: it can.
+    /// Why the gateway cannot reach the service, for users. Empty if the service is reachable.
     pub obstacle: String,
 }
 
@@ -52,7 +52,7 @@ pub struct Host {
     /// The names of the services or containers that are meant.
     pub meant: String,
     pub addresses: Vec<IpAddr>,
-    /// Why the name cannot be used, for users; empty: it can.
+    /// Why the name cannot be used, for users. Empty if the name can be used.
     pub obstacle: String,
 }
 
@@ -62,16 +62,16 @@ pub struct Backend {
     pub address: IpAddr,
 }
 
-/// A certificate with its key. Which names it is for, it says itself.
+/// A certificate with its key. The certificate itself lists the names that it is for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// Of the secret that it is stored in.
+    /// The name of the secret that stores the certificate.
     pub name: String,
     /// The chain and the private key, as PEM in any order.
     pub pem: String,
 }
 
-/// Keys are in no log.
+/// Leaves out the key, because debug output ends up in logs.
 impl std::fmt::Debug for Certificate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Certificate")
@@ -84,13 +84,14 @@ impl std::fmt::Debug for Certificate {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Challenge {
     pub domain: String,
-    /// Of the path `/.well-known/acme-challenge/TOKEN`.
+    /// The token in the path `/.well-known/acme-challenge/TOKEN`.
     pub token: String,
-    /// The key authorization: the answer to http-01, and what the certificate of tls-alpn-01 carries the SHA-256 of.
+    /// The key authorization. It is the answer to http-01, and the certificate for tls-alpn-01 carries its SHA-256.
     pub authorization: String,
 }
 
-/// Upper bounds of the places in [`Counts::durations`], in microseconds. They must stay, since an older gateway counts by them, too.
+/// The upper bounds of the buckets in [`Counts::durations`], in microseconds. The bounds must not change, because older gateways use them
+/// too.
 pub const BOUNDS: [u64; 13] = [
     1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 5_000_000,
     10_000_000,
@@ -100,13 +101,13 @@ pub const BOUNDS: [u64; 13] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Word {
-    /// It works by the last [`Feed`] now.
+    /// The gateway has applied the last [`Feed`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub applied: bool,
-    /// What it cannot use of that, for users.
+    /// The parts of the last feed that the gateway cannot use, for users.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
-    /// Requests since the last time. A router can be there several times.
+    /// The requests since the last report. A router can appear several times.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub counted: Vec<Counted>,
 }
@@ -115,9 +116,9 @@ pub struct Word {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counted {
-    /// As in its labels. Empty, as the service: requests that no router takes.
+    /// The router's name. `router` and `service` are empty for requests that no router takes.
     pub router: String,
-    /// Of the swarm.
+    /// The name of the swarm's service.
     pub service: String,
     pub counts: Counts,
 }
@@ -125,10 +126,10 @@ pub struct Counted {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
-    /// By the first digit of the status, from 1 to 5.
+    /// The number of answers, by the first digit of the status (1 to 5).
     pub answers: [u64; 5],
-    /// By the time until the end of the answer: each place has those that took at most as long as [`BOUNDS`] says there, and the last
-    /// one has the rest. Requests that left HTTP (WebSocket) are not among them.
+    /// A histogram of the time until the end of the answer, with the buckets of [`BOUNDS`] and a last bucket for the rest. Upgraded
+    /// connections (WebSocket) are not counted.
     pub durations: [u64; BOUNDS.len() + 1],
     /// All durations together.
     pub microseconds: u64,

@@ -8,10 +8,12 @@
 mod accept;
 mod access_log;
 mod ask;
+mod certificates;
 mod connection;
 mod dial;
 mod feed;
 mod handover;
+mod handshakes;
 mod http2;
 mod limits;
 mod passwords;
@@ -22,4 +24,5 @@ pub mod supervisor;
 mod tasks;
 mod tls;
 mod transit;
+mod upload;
 pub mod worker;

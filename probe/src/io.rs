@@ -6,6 +6,7 @@ pub mod clock;
 pub mod datagrams;
 pub mod knock;
 pub mod priority;
+mod send_buffer;
 pub mod sink;
 pub mod socket;
 pub mod thread;

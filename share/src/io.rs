@@ -1,4 +1,3 @@
-//! The parts that use async tasks, the clock and sockets.
+//! The parts that use async tasks and the clock.
 
-pub mod accept;
 pub mod places;

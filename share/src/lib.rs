@@ -4,13 +4,11 @@
 //! In reading order:
 //! - [`core::source`]: which addresses count as one client, and as one network;
 //! - [`core::table`]: who gives way when the places are used up;
-//! - [`Places`]: the same for tasks, which end when they lose their place;
-//! - [`accept`]: the loop that accepts connections.
+//! - [`Places`]: the same for tasks, which end when they lose their place.
 
 pub mod core;
 mod io;
 
 pub use core::source::Source;
 pub use core::table::{Limits, Table};
-pub use io::accept::accept;
 pub use io::places::{Place, Places};

@@ -4,12 +4,12 @@ use std::fmt;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 /// What a finished command left.
 #[derive(Clone, Debug)]
@@ -132,7 +132,7 @@ pub fn run_showing(
         }
     });
     let status = status.with_context(|| format!("wait for `{line}`"))?;
-    let [stdout, stderr] = captured.map(|text| text.into_inner().unwrap_or_default());
+    let [stdout, stderr] = captured.map(Mutex::into_inner);
     let code = status.code().unwrap_or_else(|| 128 + signal_of(status));
     let output = Output {
         command: line,
@@ -159,9 +159,7 @@ fn read_lines(pipe: Option<impl Read>, into: &Mutex<String>, show: &(dyn Fn(&str
     while matches!(reader.read_until(b'\n', &mut bytes), Ok(length) if length > 0) {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         show(text.trim_end_matches('\n'));
-        if let Ok(mut captured) = into.lock() {
-            captured.push_str(&text);
-        }
+        into.lock().push_str(&text);
         bytes.clear();
     }
 }

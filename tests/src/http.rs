@@ -43,10 +43,20 @@ impl HttpAnswer {
 
 /// Sends a request with an optional JSON body to the node's agent.
 pub fn request(node: &Node, method: &str, target: &str, body: Option<&Value>) -> Result<HttpAnswer> {
-    let host = node.docker_host();
+    request_at(&node.docker_host(), method, target, body, DEADLINE)
+}
+
+/// Sends a request to the socket that `host` (`unix://PATH`) names. Fails if the server is silent for as long as `deadline`.
+pub fn request_at(
+    host: &str,
+    method: &str,
+    target: &str,
+    body: Option<&Value>,
+    deadline: Duration,
+) -> Result<HttpAnswer> {
     let path = host.trim_start_matches("unix://");
     let mut stream = UnixStream::connect(path).with_context(|| format!("connect to {path}"))?;
-    stream.set_read_timeout(Some(DEADLINE))?;
+    stream.set_read_timeout(Some(deadline))?;
     let body = body.map(Value::to_string).unwrap_or_default();
     // HTTP/1.0: the answer is not chunked and ends with the connection.
     let head = format!(

@@ -9,12 +9,13 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::command::{self, Output};
@@ -193,7 +194,7 @@ impl Machine {
             .and_then(|(init, _)| init)
             .with_context(|| fs::read_to_string(self.directory.join("console")).unwrap_or_default())?;
         self.run.add_process(init)?;
-        *self.lock()? = Some(Power {
+        *self.power.lock() = Some(Power {
             network,
             container,
             init,
@@ -210,7 +211,7 @@ impl Machine {
 
     /// Ends everything at once; the disk stays.
     pub fn cut_power(&self) -> Result<()> {
-        let power = self.lock()?.take();
+        let power = self.power.lock().take();
         let power = power.with_context(|| format!("{} is off already", self.name))?;
         network::unplug(&self.switch, &self.name)?;
         kill(Pid::from_raw(power.init.pid), Signal::SIGKILL)
@@ -221,7 +222,7 @@ impl Machine {
     /// As the administrator reboots it: systemd ends all units in order.
     pub fn reboot(&self) -> Result<()> {
         self.run(&["systemctl", "--no-block", "poweroff"])?.ok()?;
-        let power = self.lock()?.take();
+        let power = self.power.lock().take();
         let power = power.with_context(|| format!("{} is off", self.name))?;
         // After 90 s, systemd ends what does not stop by itself.
         wait::until("the end of its units", 2 * PATIENCE, || {
@@ -252,7 +253,7 @@ impl Machine {
 
     /// A command that is still to be started.
     pub fn command(&self, arguments: &[&str]) -> Result<Command> {
-        let power = self.lock()?;
+        let power = self.power.lock();
         let power = power.as_ref().with_context(|| format!("{} is off", self.name))?;
         let mut command = Command::new("nsenter");
         command
@@ -274,10 +275,6 @@ impl Machine {
             bail!("copy {} to {}:{to}: {status}", from.display(), self.name);
         }
         Ok(())
-    }
-
-    fn lock(&self) -> Result<MutexGuard<'_, Option<Power>>> {
-        self.power.lock().map_err(|_| anyhow!("{}: poisoned", self.name))
     }
 }
 

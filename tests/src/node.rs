@@ -10,13 +10,14 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::runs::{Process, Run};
@@ -122,7 +123,7 @@ impl Node {
         let agent = agent.transpose()?;
         let has_agent = agent.is_some();
         let dockerd = self.spawn_dockerd(&space)?;
-        *self.lock()? = Some(Live {
+        *self.live.lock() = Some(Live {
             space,
             dockerd,
             agent,
@@ -151,9 +152,9 @@ impl Node {
         let dockerd = self.dockerd()?;
         kill(Pid::from_raw(dockerd.pid), Signal::SIGTERM)
             .with_context(|| format!("SIGTERM to the dockerd of {}", self.name))?;
-        self.lock()?.as_mut().context("node is off")?.dockerd.wait()?;
+        self.live.lock().as_mut().context("node is off")?.dockerd.wait()?;
         let done = work();
-        let mut live = self.lock()?;
+        let mut live = self.live.lock();
         let live = live.as_mut().context("node is off")?;
         live.dockerd = self.spawn_dockerd(&live.space)?;
         // Its socket is still there, so only an answer tells.
@@ -258,7 +259,7 @@ impl Node {
     pub fn start_agent(&self) -> Result<()> {
         let space = self.space()?;
         let agent = self.spawn_agent(&space)?;
-        self.lock()?.as_mut().context("node is off")?.agent = Some(agent);
+        self.live.lock().as_mut().context("node is off")?.agent = Some(agent);
         self.wait_for("agent", &self.directory.join("docker.sock"))
     }
 
@@ -284,19 +285,19 @@ impl Node {
 
     /// Options that the agent gets from its next start on.
     pub fn set_agent_options(&self, options: &[&str]) -> Result<()> {
-        let mut now = self.agent_options.lock().map_err(|_| anyhow!("poisoned"))?;
+        let mut now = self.agent_options.lock();
         *now = options.iter().map(ToString::to_string).collect();
         Ok(())
     }
 
     fn options(&self) -> Result<Vec<String>> {
-        let now = self.agent_options.lock().map_err(|_| anyhow!("poisoned"))?;
+        let now = self.agent_options.lock();
         Ok(now.clone())
     }
 
     /// The agent's process, by its number outside.
     pub fn agent(&self) -> Result<Process> {
-        let mut live = self.lock()?;
+        let mut live = self.live.lock();
         let agent = live
             .as_mut()
             .and_then(|live| live.agent.as_mut())
@@ -306,7 +307,7 @@ impl Node {
 
     /// dockerd's process, by its number outside.
     pub fn dockerd(&self) -> Result<Process> {
-        Process::child_of(self.lock()?.as_mut().context("node is off")?.dockerd.id())
+        Process::child_of(self.live.lock().as_mut().context("node is off")?.dockerd.id())
     }
 
     /// Ends the agent by `signal` and waits for its end; containers and packets go on.
@@ -317,7 +318,7 @@ impl Node {
         wait::until("end of the agent", Duration::from_secs(20), || {
             Ok((!agent.is_alive()).then_some(()))
         })?;
-        if let Some(mut child) = self.lock()?.as_mut().and_then(|live| live.agent.take()) {
+        if let Some(mut child) = self.live.lock().as_mut().and_then(|live| live.agent.take()) {
             child.wait()?;
         }
         Ok(())
@@ -331,7 +332,7 @@ impl Node {
 
     /// Ends everything on the node at once, as a power cut does. Its disk stays.
     pub fn kill(&self) -> Result<()> {
-        let live = self.lock()?.take();
+        let live = self.live.lock().take();
         let Some(mut live) = live else {
             bail!("{} is off already", self.name)
         };
@@ -357,7 +358,7 @@ impl Node {
 
     /// Starts a node that was killed, by [`Self::kill_now`] or [`Self::kill`], with the disk it had.
     pub fn revive(&self) -> Result<()> {
-        if self.lock()?.is_some() {
+        if self.live.lock().is_some() {
             self.kill()?;
         }
         self.start()
@@ -404,7 +405,7 @@ impl Node {
 
     /// The node's namespaces.
     pub fn space(&self) -> Result<Arc<Space>> {
-        let live = self.lock()?;
+        let live = self.live.lock();
         live.as_ref()
             .map(|live| Arc::clone(&live.space))
             .with_context(|| format!("{} is off", self.name))
@@ -413,12 +414,6 @@ impl Node {
     /// The log of `dockerd` or `agent`.
     pub fn log(&self, program: &str) -> PathBuf {
         self.settings.logs.join(format!("{}-{program}.log", self.name))
-    }
-
-    fn lock(&self) -> Result<MutexGuard<'_, Option<Live>>> {
-        self.live
-            .lock()
-            .map_err(|_| anyhow!("{}: a thread died while it changed the node", self.name))
     }
 
     fn spawn(&self, space: &Space, program: &str, arguments: &[String]) -> Result<Child> {
@@ -451,7 +446,7 @@ impl Node {
     /// Waits until `GET /_ping` is answered with 200, or the program ended.
     fn wait_for(&self, program: &str, socket: &Path) -> Result<()> {
         wait::until(&format!("{program} answers"), START_DEADLINE, || {
-            if let Some(live) = self.lock()?.as_mut() {
+            if let Some(live) = self.live.lock().as_mut() {
                 let child = if program == "agent" {
                     live.agent.as_mut()
                 } else {

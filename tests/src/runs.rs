@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::wait;
@@ -144,7 +145,7 @@ impl Run {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Record) -> T) -> Result<T> {
-        let mut record = self.record.lock().map_err(|_| anyhow!("run record: poisoned"))?;
+        let mut record = self.record.lock();
         let value = change(&mut record);
         let path = self.directory.join(RECORD);
         let draft = self.directory.join("run.json.new");
@@ -312,17 +313,13 @@ fn cgroup_mount(line: &str) -> Option<&str> {
 static ON_SIGNAL: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 fn forget(directory: &Path) {
-    if let Ok(mut runs) = ON_SIGNAL.lock() {
-        runs.remove(directory);
-    }
+    ON_SIGNAL.lock().remove(directory);
 }
 
 /// From now on SIGINT, SIGTERM and SIGHUP remove the run before they end this process.
 fn remove_on_signal(directory: &Path) {
     static INSTALLED: Once = Once::new();
-    if let Ok(mut runs) = ON_SIGNAL.lock() {
-        runs.insert(directory.to_path_buf());
-    }
+    ON_SIGNAL.lock().insert(directory.to_path_buf());
     INSTALLED.call_once(|| {
         use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
         let signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM, SIGHUP]);
@@ -333,7 +330,7 @@ fn remove_on_signal(directory: &Path) {
         std::thread::spawn(move || {
             if let Some(signal) = signals.forever().next() {
                 eprintln!("\nsignal {signal}: removing the cluster");
-                let runs = ON_SIGNAL.lock().map(|runs| runs.clone()).unwrap_or_default();
+                let runs = ON_SIGNAL.lock().clone();
                 for run in runs {
                     if let Err(error) = remove(&run) {
                         eprintln!("{error:#}");

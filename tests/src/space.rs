@@ -6,11 +6,11 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use crate::runs::Process;
 
@@ -111,10 +111,7 @@ impl Space {
             kill(Pid::from_raw(self.init.pid), Signal::SIGKILL)
                 .with_context(|| format!("kill {}", self.name))?;
         }
-        let mut holder = self
-            .holder
-            .lock()
-            .map_err(|_| anyhow::anyhow!("{}: poisoned", self.name))?;
+        let mut holder = self.holder.lock();
         holder
             .wait()
             .with_context(|| format!("wait for the end of {}", self.name))?;

@@ -3,13 +3,14 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use nix::sched::{CloneFlags, setns};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::client::Client;
@@ -64,7 +65,7 @@ impl Webhook {
     }
 
     pub fn taken(&self) -> Vec<Value> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.taken.lock().clone()
     }
 
     fn answer(&self, stream: TcpStream) -> Result<()> {
@@ -91,10 +92,7 @@ impl Webhook {
         let status = self.status.load(Ordering::SeqCst);
         if status == 200 {
             let body = serde_json::from_slice(&body)?;
-            self.taken
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(body);
+            self.taken.lock().push(body);
         }
         let length = text.len();
         let answer =

@@ -18,7 +18,7 @@ export function Node({ name }) {
   const isDown = node.state !== "ready";
   return html`
     <div class="title"><h1>${node.name}</h1><p>${wordsOf(node)}, ${node.address}</p></div>
-    ${isDown && html`<p class="bad" role="status">${node.message || "It does not answer."} Its tasks start on other nodes.</p>`}
+    ${isDown && html`<p class="bad" role="status">${node.message || "It does not answer."} ${node.state === "down" ? "Its tasks start on other nodes." : "It gets no new tasks."}</p>`}
     ${load && !isDown && html`<${Load} node=${node} load=${load} />`}
     <div class="sides">
       <div class="main"><${Tasks} cells=${cells} by="service" /></div>

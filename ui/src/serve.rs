@@ -7,12 +7,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use skep_share::accept;
+use skep_plumbing::{accept, chain};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::core::token::Key;
 use crate::io::tls::{self, CertificateError, Named};
-use answer::answer;
+use answer::{Server, answer};
 use visit::{Visit, Visits};
 
 mod answer;
@@ -50,12 +50,6 @@ pub struct Settings {
     pub allows_changes: bool,
     /// The Unix socket of this node's API.
     pub api: PathBuf,
-}
-
-struct Server {
-    key: Key,
-    allows_changes: bool,
-    api: PathBuf,
 }
 
 /// # Errors
@@ -130,7 +124,7 @@ async fn connection(server: Arc<Server>, visit: Arc<Visit>, acceptor: TlsAccepto
         run(connection, &visit, http1::Connection::graceful_shutdown).await
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection to the live page ended");
+        tracing::debug!(error = %chain(&error), "a connection to the live page ended");
     }
 }
 
@@ -142,10 +136,4 @@ async fn run<C: Future>(connection: C, visit: &Visit, close: impl FnOnce(Pin<&mu
         () = visit.overdue(Duration::ZERO) => close(connection.as_mut()),
     }
     connection.await
-}
-
-/// Unix seconds.
-fn now() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }

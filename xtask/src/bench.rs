@@ -9,6 +9,7 @@ pub mod gateway;
 mod goal;
 pub mod ingress;
 pub mod net;
+mod report;
 mod statistics;
 mod stress;
 
@@ -20,20 +21,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use skep_tests::{Cluster, Node, swarm, until};
 
-use crate::setup::Purpose;
-use crate::{build_ebpf, need_root, setup, step, test};
+pub use self::agent::Agent;
+use crate::setup::{self, Purpose, need_root};
+use crate::step;
 
 const REPLICAS: usize = 6;
 const ROUNDS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(60);
 const STATISTICS: &str = "/proc/sys/kernel/bpf_stats_enabled";
 
-/// Builds a release, starts three nodes, measures and prints.
-pub fn run() -> Result<()> {
+/// Starts three nodes, measures and prints.
+pub fn run(agent: &Agent) -> Result<()> {
     need_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
-    build_ebpf::run()?;
-    let binary = test::build_for_nodes(true)?;
+    let binary = agent.binary()?;
+    println!("{agent}");
     println!(
         "binary: {:.1} MiB",
         fs::metadata(&binary)?.len() as f64 / 1048576.0

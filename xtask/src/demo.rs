@@ -10,14 +10,13 @@ pub mod trace;
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use skep_tests::{Cluster, cluster};
 
-use crate::setup::Purpose;
-use crate::{build_ebpf, need_root, setup, step, test};
+use crate::setup::{self, Purpose, need_root};
+use crate::{build_agent, build_ebpf, step};
 use stage::Stage;
 
 const LABEL: &str = "demo";
@@ -42,7 +41,7 @@ pub fn run(what: Option<What>, keep: bool, release: bool) -> Result<()> {
         false,
     )?;
     step::timed("build the eBPF programs", build_ebpf::run)?;
-    let binary = test::build_for_nodes(release)?;
+    let binary = build_agent::for_nodes(release)?;
     let cluster = step::timed("start three nodes", || start(keep, binary.clone()))?;
     let stage = Stage::new(&cluster, binary);
     stage.explain();
@@ -138,6 +137,3 @@ pub fn down() -> Result<()> {
     }
     Ok(())
 }
-
-/// Long enough for the slowest machine, short enough to end.
-const PATIENCE: Duration = Duration::from_secs(60);

@@ -3,6 +3,7 @@
 
 mod ahead;
 mod bench;
+mod build_agent;
 mod build_ebpf;
 mod demo;
 mod files;
@@ -15,7 +16,6 @@ mod vm;
 
 use std::process::ExitCode;
 
-use anyhow::{Result, bail};
 use clap::{Parser, Subcommand};
 use setup::Purpose;
 
@@ -60,7 +60,10 @@ enum Command {
     #[command(hide = true)]
     Page { pid: i32 },
     /// Figures of a release build on this machine.
+    #[command(args_conflicts_with_subcommands = true)]
     Bench {
+        #[command(flatten)]
+        agent: bench::Agent,
         #[command(subcommand)]
         what: Option<BenchOf>,
     },
@@ -106,19 +109,13 @@ fn main() -> ExitCode {
         Command::Test { layers, release } => test::run(&layers, release),
         Command::Vm(options) => vm::run(&options),
         Command::Page { pid } => demo::page::relay(pid),
-        Command::Bench { what: None } => bench::run(),
-        Command::Bench {
-            what: Some(BenchOf::Ingress(options)),
-        } => bench::ingress::run(&options),
-        Command::Bench {
-            what: Some(BenchOf::Control(options)),
-        } => bench::control::run(&options),
-        Command::Bench {
-            what: Some(BenchOf::Gateway(options)),
-        } => bench::gateway::run(&options),
-        Command::Bench {
-            what: Some(BenchOf::Net(options)),
-        } => bench::net::run(&options),
+        Command::Bench { what, agent } => match what {
+            None => bench::run(&agent),
+            Some(BenchOf::Ingress(options)) => bench::ingress::run(&options),
+            Some(BenchOf::Control(options)) => bench::control::run(&options),
+            Some(BenchOf::Gateway(options)) => bench::gateway::run(&options),
+            Some(BenchOf::Net(options)) => bench::net::run(&options),
+        },
         Command::Demo { down: true, .. } => demo::down(),
         Command::Demo { trace: true, .. } => demo::trace::run(),
         Command::Demo {
@@ -132,14 +129,4 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Namespaces, mounts and packages are root's to make.
-fn need_root(what: &str) -> Result<()> {
-    if !nix::unistd::geteuid().is_root() {
-        bail!(
-            "{what} needs root: it makes namespaces and starts dockerd in them. Run it with sudo or as root."
-        );
-    }
-    Ok(())
 }

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::{command, target_dir, workspace};
 
 use crate::setup::{self, Purpose};
-use crate::{build_ebpf, step, test};
+use crate::{build_agent, build_ebpf, step};
 
 /// Name and address.
 const MAINTAINER: &str = env!("CARGO_PKG_AUTHORS");
@@ -35,7 +35,7 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     setup::run(Purpose::PACKAGE, false)?;
     build_ebpf::run()?;
-    let program = test::build_agent(!options.debug)?;
+    let program = build_agent::run(!options.debug)?;
     let package = step::timed("make the Debian package", || debian(&program, options.debug))?;
     let archive = step::timed("make the archive", || archive(&package))?;
     println!("{}\n{}", package.display(), archive.display());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use skep_tests::{command, newest_nft, tools};
 
-use crate::{ahead, need_root, step};
+use crate::{ahead, step};
 
 const BPF_LINKER: &str = "0.12.0";
 const CARGO_DEB: &str = "3.8.0";
@@ -628,4 +628,14 @@ fn in_path(program: &str) -> bool {
 /// Standard output of a command that succeeded.
 fn output(command: &mut Command) -> Option<String> {
     command::run(command, Duration::from_secs(30)).ok()?.ok().ok()
+}
+
+/// Fails unless this process runs as root. Only root can make namespaces and mounts, and install packages.
+pub fn need_root(what: &str) -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        bail!(
+            "{what} needs root: it makes namespaces and starts dockerd in them. Run it with sudo or as root."
+        );
+    }
+    Ok(())
 }

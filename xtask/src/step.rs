@@ -6,12 +6,13 @@ use std::fs::{self, File};
 use std::io::IsTerminal;
 use std::path::Path;
 use std::process::Command;
+use std::sync::LazyLock;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 use skep_tests::command;
 
 /// Longer than any single step should ever take, package downloads included.
@@ -60,11 +61,10 @@ pub fn quiet(what: &str, command: &mut Command) -> Result<()> {
     let bar = std::io::stderr().is_terminal().then(spinner).transpose()?;
     let tail = Mutex::new(VecDeque::new());
     let show = |text: &str| {
-        if let Ok(mut tail) = tail.lock() {
-            tail.push_back(text.to_string());
-            if tail.len() > TAIL_LINES {
-                tail.pop_front();
-            }
+        let mut tail = tail.lock();
+        tail.push_back(text.to_string());
+        if tail.len() > TAIL_LINES {
+            tail.pop_front();
         }
         if let Some(bar) = &bar {
             bar.set_message(text.trim().to_string());
@@ -83,8 +83,7 @@ pub fn quiet(what: &str, command: &mut Command) -> Result<()> {
     }
     let output = output.with_context(|| what.to_string())?;
     if !output.success() {
-        let tail = tail.into_inner().unwrap_or_default();
-        let tail: Vec<String> = tail.into_iter().collect();
+        let tail: Vec<String> = tail.into_inner().into();
         bail!(
             "{what}: `{line}` exited with {}\n{}",
             output.code,
@@ -101,7 +100,7 @@ pub fn quiet(what: &str, command: &mut Command) -> Result<()> {
 /// Until the other end of `ended` is dropped. The last line may be old: what takes long prints little.
 fn say_now_and_then(what: &str, begin: Instant, tail: &Mutex<VecDeque<String>>, ended: &Receiver<()>) {
     while ended.recv_timeout(HEARTBEAT) == Err(RecvTimeoutError::Timeout) {
-        let last = tail.lock().ok().and_then(|tail| tail.back().cloned());
+        let last = tail.lock().back().cloned();
         say_that_it_goes_on(what, begin, last.as_deref());
     }
 }

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
-use skep_tests::{suite, testbox};
+use skep_tests::suite;
 
-use crate::setup::Purpose;
-use crate::{build_ebpf, need_root, package, setup, step};
+use crate::setup::{self, Purpose, need_root};
+use crate::{build_agent, build_ebpf, package, step};
 
 /// What a test needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -59,7 +59,16 @@ impl Layer {
             Layer::Unit => &["--lib", "--bins", "--test", "loopback", "--test", "gateway"],
             Layer::Pages => &["--test", "pages", "--test", "browser"],
             Layer::Ebpf => &["--test", "ebpf"],
-            Layer::Node => &["--test", "wireguard", "--test", "network", "--test", "acme"],
+            Layer::Node => &[
+                "--test",
+                "wireguard",
+                "--test",
+                "network",
+                "--test",
+                "acme",
+                "--test",
+                "absent",
+            ],
             Layer::Cluster => &["--test", "harness", "--test", "cluster"],
             Layer::Swarm => &["--test", "swarm"],
             Layer::Web => &["--test", "web"],
@@ -160,10 +169,10 @@ fn test_with(layer: Layer, aside: &[Layer], release: bool) -> Result<Vec<Outcome
 fn build(layers: &[Layer], release: bool) -> Result<()> {
     let targets: Vec<&str> = layers.iter().flat_map(|layer| layer.targets()).copied().collect();
     step::timed("build the tests", || {
-        with_testbox(|| step::loud("build the tests", test_command(&targets).arg("--no-run")))
+        build_agent::with_testbox(|| step::loud("build the tests", test_command(&targets).arg("--no-run")))
     })?;
     if layers.iter().any(|layer| layer.has_nodes()) {
-        let program = build_agent(release)?;
+        let program = build_agent::run(release)?;
         if layers.contains(&Layer::Machines) {
             step::timed("make two packages", || package::make_two_versions(&program))?;
         }
@@ -217,7 +226,7 @@ fn test(layer: Layer, release: bool, run: impl FnOnce(&mut Command) -> Result<()
     }
     if layer.has_nodes() {
         command
-            .env("SKEP_BINARY", agent(release))
+            .env("SKEP_BINARY", build_agent::binary(release))
             .env("SKEP_PACKAGE", package::now())
             .env("SKEP_PACKAGE_BEFORE", package::before())
             .env(suite::FAILURES, failures());
@@ -225,33 +234,6 @@ fn test(layer: Layer, release: bool, run: impl FnOnce(&mut Command) -> Result<()
     let begin = Instant::now();
     let result = step::timed(&format!("test {}", layer.name()), || run(&mut command));
     (layer, begin.elapsed(), result)
-}
-
-/// Builds the agent; the path of its binary.
-pub fn build_agent(release: bool) -> Result<PathBuf> {
-    let mut arguments = vec!["build", "--locked", "--workspace", "--bin", "skep"];
-    if release {
-        arguments.push("--release");
-    }
-    step::timed("build the agent", || {
-        step::quiet("build the agent", &mut step::cargo(&arguments))
-    })?;
-    Ok(agent(release))
-}
-
-/// Builds the agent and all else that runs in nodes on this machine; the path of the agent.
-pub fn build_for_nodes(release: bool) -> Result<PathBuf> {
-    with_testbox(|| build_agent(release).map(drop))?;
-    Ok(agent(release))
-}
-
-/// Builds at the same time what runs in the nodes beside the agent: the end of a large build keeps one core busy at most.
-fn with_testbox(build: impl FnOnce() -> Result<()> + Send) -> Result<()> {
-    step::side_by_side(vec![Box::new(build), Box::new(|| testbox::build().map(drop))])
-}
-
-fn agent(release: bool) -> PathBuf {
-    skep_tests::target_dir().join(if release { "release/skep" } else { "debug/skep" })
 }
 
 /// Always the whole workspace, though few targets of it: a choice of packages is a choice of features,

@@ -15,8 +15,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use self::kernel::Kernel;
-use crate::setup::Purpose;
-use crate::{build_ebpf, need_root, setup, step};
+use crate::setup::{self, Purpose, need_root};
+use crate::{build_ebpf, step};
 
 /// Targets whose tests say how the kernel behaves, and which of them. Without KVM a CPU is too slow for the leases of ingress addresses,
 /// for a flood, and for as many packets as a restart is measured by; Linux 6.1 has no tcx, and does not count what is in a map:

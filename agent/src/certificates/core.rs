@@ -2,7 +2,7 @@
 //!
 //! In reading order:
 //! - [`certificate`]: what a certificate says, and whether a key fits it.
-//! - [`names`]: which names it covers.
+//! - [`names`]: which names a certificate covers.
 //! - [`settings`]: whether the swarm wants certificates to be ordered, and where.
 //! - [`wanted`]: the names that services want certificates for.
 //! - [`stock`]: what the swarm has stored: certificates, orders, answers for the ACME server.

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use skep_control::clock::Clock;
-use skep_control::manager::{ControlError, Manager};
+use skep_control::{Clock, ControlError, Manager};
 use skep_ingress::core::table::Table;
 use skep_swarm::core::gateway::gateway;
 use skep_swarm::core::state::ClusterState;
@@ -31,19 +30,19 @@ use shelf::Shelf;
 
 mod shelf;
 
-/// From one look to the next while nothing is under way. Changes of the swarm are seen at once.
+/// The time between two passes while no order is under way. Changes of the swarm start a pass at once.
 const IDLE: Duration = Duration::from_secs(60);
-/// While an order is under way.
+/// The time between two passes while an order is under way.
 const BUSY: Duration = Duration::from_millis(200);
-/// From one question about an order to the next, while the server or a gateway is waited for.
+/// The time between two questions about an order that waits for the server or a gateway.
 const ASK: Duration = Duration::from_secs(1);
-/// Nodes hear of an answer a moment before their gateways do.
+/// How long to wait after all nodes have an answer, because their gateways get it a moment later.
 const SETTLE: Duration = Duration::from_secs(1);
-/// How long a server is left alone that does not work.
+/// How long a server is not contacted after it has failed.
 const QUIET: Duration = Duration::from_secs(60);
 /// How long an order is left alone after an error. Longer than [`QUIET`], so that other orders come first afterwards.
 const SET_ASIDE: Duration = Duration::from_secs(70);
-/// From some questions about renewals to the next ones. A new leader has one for each certificate.
+/// The time between two batches of questions about renewals. A new leader must ask about each certificate.
 const RENEWALS: Duration = Duration::from_secs(5);
 /// Seconds until a server is asked again when to renew a certificate, if it gave no answer.
 const UNANSWERED: i64 = 6 * 3600;
@@ -80,14 +79,14 @@ pub struct Work {
     renewals: Renewals,
     /// The orders that were lately sent to the server. `None`: before the first pass.
     tries: Option<Vec<Try>>,
-    /// By id of each order: when it is looked at again.
+    /// When each order is looked at again, by the order's id.
     due: BTreeMap<String, Instant>,
     /// Ids of orders whose answers all nodes had at the last look.
     answered: BTreeSet<String>,
     quiet_until: Instant,
 }
 
-/// What a pass goes by.
+/// The facts on which one pass decides.
 struct View {
     state: Arc<ClusterState>,
     stock: Stock,
@@ -118,7 +117,7 @@ impl Work {
         self.manager.state()
     }
 
-    /// Takes each step that can be taken now; how long to wait for the next ones.
+    /// Takes each step that is possible now. Returns how long to wait for the next pass.
     pub async fn pass(&mut self) -> Duration {
         let state = self.manager.state().borrow().clone();
         let Some(gateway) = gateway(&state) else {
@@ -256,11 +255,11 @@ impl Work {
         Ok(acme.place(names, replaces).await?)
     }
 
-    /// One step of an order that the server has; how long to wait for the next one.
+    /// Takes one step of a placed order. Returns how long to wait for the next step.
     async fn advance(&mut self, view: &View, server: &Server, order: &Order) -> Result<Duration, WorkError> {
         let is_late = view.now - order.progress.tried_at > PATIENCE;
         let url = &order.progress.url;
-        // Port 80 may be closed on the way to the swarm, or 443: each try takes the other one.
+        // Tries alternate between ports 80 and 443, because either may be closed on the way to the swarm.
         let by_tls = order.progress.failures % 2 == 1;
         let stand = self.acme(view, server).await?.look(url, by_tls).await;
         let stand = match stand {
@@ -329,7 +328,7 @@ impl Work {
             Ok(Some((window, pause))) => (Some(*window), *pause),
             Ok(None) | Err(_) => (None, UNANSWERED),
         };
-        // What was said before still counts.
+        // Without a new window, the previous window still counts.
         let window = window.or_else(|| self.renewals.get(secret)?.window);
         let ask_at = view.now.saturating_add(pause);
         self.renewals
@@ -353,7 +352,7 @@ impl Work {
         Ok(self.acme.insert(acme))
     }
 
-    /// Notes why an order does not go on. It is lost if the server said so; else it goes on later.
+    /// Records why an order is stuck. If the server refused the order, it has failed. Otherwise it continues later.
     async fn fail(&mut self, view: &View, order: &Order, error: WorkError) -> Result<(), WorkError> {
         let error = match error {
             WorkError::Control(error) => return Err(error.into()),
@@ -406,7 +405,7 @@ impl Work {
     }
 }
 
-/// In PEM.
+/// The key of the order's certificate, in PEM.
 fn key(order: &Order) -> String {
     String::from_utf8_lossy(&order.spec.data).into_owned()
 }

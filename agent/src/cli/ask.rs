@@ -12,6 +12,7 @@ use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use skep_plumbing::http::speak;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
@@ -171,11 +172,7 @@ async fn send(socket: &Path, request: Request<Full<Bytes>>) -> anyhow::Result<Re
         Err(mistake) => format!("the agent is not running, and cannot start: {mistake:#}"),
     };
     let stream = UnixStream::connect(socket).await.with_context(at)?;
-    let connection = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = connection.with_context(|| broken_off(socket))?;
-    tokio::spawn(connection.with_upgrades());
-    let response = sender.send_request(request).await;
-    response.with_context(|| broken_off(socket))
+    speak(stream, request).await.with_context(|| broken_off(socket))
 }
 
 fn broken_off(socket: &Path) -> String {

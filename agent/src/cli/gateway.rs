@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -13,17 +13,20 @@ use skep_ingress::io::{supervisor, worker};
 use skep_swarm::core::gateway::{IMAGE, STRICT};
 use tokio::time::{Instant, sleep};
 
+use super::Output;
 use super::ask::request;
 use super::show::{list, text};
-use super::{Log, Output};
 use crate::gateway::io::files::{PROGRAM, SOCKET};
+use crate::logging::Log;
 use certificate::CertificateCommand;
 use preview::CONSTRAINT;
 use routes::{MiddlewareCommand, Try};
+use service::{known, update};
 
 mod certificate;
 mod preview;
 mod routes;
+mod service;
 mod stats;
 
 const NAME: &str = "skep-gateway";
@@ -177,22 +180,6 @@ async fn on(options: &On) -> anyhow::Result<()> {
         eprintln!("{opened}");
     }
     wait().await
-}
-
-/// The gateway's service, if there is one.
-async fn known() -> anyhow::Result<Option<Value>> {
-    let services = request(Method::GET, "/services", None).await?;
-    let services: Vec<Value> = serde_json::from_slice(&services).context("read the list of services")?;
-    let image = |service: &Value| text(&service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]);
-    Ok(services.into_iter().find(|service| image(service) == IMAGE))
-}
-
-/// # Errors
-/// Somebody else changed the service meanwhile, or the manager refuses.
-async fn update(service: &Value, spec: &Value) -> anyhow::Result<()> {
-    let (id, version) = (text(&service["ID"]), &service["Version"]["Index"]);
-    let path = format!("/services/{id}/update?version={version}");
-    request(Method::POST, &path, Some(spec)).await.map(drop)
 }
 
 fn settings(words: &[String]) -> anyhow::Result<BTreeMap<String, String>> {

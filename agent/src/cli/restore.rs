@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use skep_control::daemon::{AddressOptions, ReconnectRequest, RestoreRequest};
+use skep_control::{AddressOptions, ReconnectRequest, RestoreRequest};
 use skep_swarm::core::backup::{self, Backup, BackupKey};
 use skep_swarm::core::level;
 use skep_swarm::core::state::node_name;

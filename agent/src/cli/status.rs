@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use serde_json::Value;
+use skep_swarm::core::overview::{Count, Overview};
 
 use super::Format;
 use super::ask::ask;
 use super::show::{rows_of, table, text};
-use crate::agent::in_swarm_mode;
 use crate::core::finding::Finding;
-use crate::core::overview::{Count, Overview};
 use crate::docker_socket;
+use crate::docker_socket::in_swarm_mode;
 use crate::io::docker::Engine;
 
 /// A terminal of 24 lines of 80 characters, with the prompt.

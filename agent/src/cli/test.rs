@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
-use self::peer::{Found, Peer};
+use self::peer::{ENCRYPTED, Found, PLAIN, Peer};
 use self::shown::{Entry, Results, shown};
 use super::ask::request;
 use super::show::{list, text};
@@ -30,8 +30,6 @@ const REASONS: Duration = Duration::from_secs(30);
 /// Until all of it is gone.
 const REMOVAL: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(500);
-const PLAIN: &str = "skep-test-plain";
-const ENCRYPTED: &str = "skep-test-encrypted";
 
 #[derive(Debug, Subcommand)]
 pub enum TestCommand {

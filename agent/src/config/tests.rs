@@ -1,6 +1,9 @@
 //! Tests of the configuration file: mistakes in it, which source overrides which, and the example that the package installs.
 
+use clap::CommandFactory;
+
 use super::*;
+use crate::cli::Cli;
 
 const EXAMPLE: &str = include_str!("../../../packaging/skep.toml");
 

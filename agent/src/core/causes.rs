@@ -4,16 +4,7 @@ use bollard::errors::Error as BollardError;
 
 /// An error with its causes on one line.
 pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut text = words(error);
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        cause = inner.source();
-        if cause.is_none() || !is_shell(inner) {
-            text.push_str(": ");
-            text.push_str(&words(inner));
-        }
-    }
-    text
+    skep_plumbing::chain_without(error, is_shell)
 }
 
 /// Whether this is a library's wrapper error, such as "Error in the hyper legacy client". Only its cause is informative.
@@ -24,19 +15,6 @@ fn is_shell(error: &(dyn std::error::Error + 'static)) -> bool {
         || error.is::<hyper::Error>()
         || error.is::<instant_acme::Error>()
         || error.is::<Box<instant_acme::Error>>()
-}
-
-/// Writes system errors in Docker's wording, because scripts search for it: `address already in use`.
-fn words(error: &(dyn std::error::Error + 'static)) -> String {
-    let text = error.to_string();
-    let code = error
-        .downcast_ref::<std::io::Error>()
-        .and_then(std::io::Error::raw_os_error);
-    let plain = code.and_then(|code| text.strip_suffix(&format!(" (os error {code})")));
-    let Some(plain) = plain else { return text };
-    let mut letters = plain.chars();
-    let first = letters.next().into_iter().flat_map(char::to_lowercase);
-    first.chain(letters).collect()
 }
 
 /// Hides passwords in an error message. Older Engines repeat the options of a volume that they cannot mount. A task's error is shown in
@@ -59,13 +37,6 @@ pub fn without_passwords(message: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn errors_of_the_system_read_as_in_docker() {
-        let error = std::io::Error::from_raw_os_error(libc::EADDRINUSE);
-        assert_eq!(chain(&error), "address already in use");
-        assert_eq!(chain(&std::io::Error::other("No such thing")), "No such thing");
-    }
 
     #[test]
     fn a_failed_mount_does_not_show_its_password() {

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use skep_control::daemon::AddressOptions;
+use skep_control::AddressOptions;
 
 use super::address::{self, AddressError, Interface};
 

@@ -2,8 +2,12 @@
 //! start, a failed health check). How a task gets its state: `core/plan.rs`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use skep_swarm::model::{Items, TaskReport, TaskState, TaskStatus};
+
+/// What this node says of its tasks, by task id.
+pub type Statuses = Arc<BTreeMap<String, TaskStatus>>;
 
 /// What the managers were told in one session, by task id.
 #[derive(Debug, Default)]

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::daemon::{Addresses, ApiError, GrantedAttachment};
+use skep_control::{Addresses, ApiError, GrantedAttachment};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{Address, Change, CreateAttachment, NetworkItem, UpdateAttachment, v4, v6};
 
 use super::errors::{client, control, error};
 use crate::common::View;
 use crate::core::causes::chain;
+use crate::core::condition::{Condition, Part};
 use crate::network::Network;
 
 /// How long the assignments may take to bring what was granted.
@@ -53,7 +54,7 @@ pub async fn attach(
         }),
         Err(failure) => {
             if let Err(second) = detach(view, &id).await {
-                tracing::warn!(error = %second, "give a reservation back");
+                tracing::warn!(error = %chain(&second), "give a reservation back");
             }
             Err(failure)
         }
@@ -62,14 +63,9 @@ pub async fn attach(
 
 /// Waits until this node knows the reservation, then makes the network exist.
 async fn place(view: &View, id: &str) -> Result<(Addresses, NetworkItem, String), ApiError> {
-    let mut desired = view.desired.clone();
-    let known = async {
-        desired
-            .wait_for(|d| d.items.attachments.contains_key(id))
-            .await
-            .ok()
-            .map(|d| d.clone())
-    };
+    let known = view.until(&view.desired, |desired| {
+        desired.items.attachments.contains_key(id)
+    });
     let known = tokio::time::timeout(FOLLOW, known).await.ok().flatten();
     let desired = known.ok_or_else(|| {
         error(
@@ -106,18 +102,18 @@ async fn place(view: &View, id: &str) -> Result<(Addresses, NetworkItem, String)
 
 /// Right after an init or a join the network is still coming up: who asks for it waits, unless it has failed.
 async fn network_of(view: &View) -> Result<Arc<Network>, ApiError> {
-    let (mut network, mut failure) = (view.network.clone(), view.network_error.clone());
+    let has_failed = |condition: &Condition| condition.problem(Part::NetworkStart).is_some();
     let up = async {
         tokio::select! {
-            up = network.wait_for(Option::is_some) => up.ok()?.clone(),
-            Ok(_) = failure.wait_for(|failure| !failure.is_empty()) => None,
+            up = view.until(&view.network, Option::is_some) => up.flatten(),
+            _ = view.until(&view.condition, has_failed) => None,
         }
     };
     let up = tokio::time::timeout(NETWORK_START, up).await;
     up.map_err(|_| error(503, "the network of this node is still coming up"))?
         .ok_or_else(|| {
-            let why = view.network_error.borrow().clone();
-            let why = if why.is_empty() { "it has stopped" } else { &why };
+            let why = view.problem(Part::NetworkStart);
+            let why = why.as_deref().unwrap_or("it has stopped");
             error(503, format!("the network of this node is not up: {why}"))
         })
 }
@@ -160,8 +156,7 @@ async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(
                 .map_err(|e| client(&e))?;
         }
     }
-    let mut desired = view.desired.clone();
-    let is_shown = desired.wait_for(|desired| {
+    let is_shown = view.until(&view.desired, |desired| {
         let attachment = desired.items.attachments.get(id);
         attachment.is_none_or(|attachment| Some(&attachment.container_id) == container_id.as_ref())
     });

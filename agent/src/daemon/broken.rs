@@ -5,16 +5,14 @@
 
 use std::path::Path;
 
-use skep_control::ca::Identity;
-use skep_control::daemon::ApiError;
-use skep_control::run::whole::{self, Step};
-use skep_control::run::{RunError, WAY_BACK};
+use skep_control::{ApiError, Identity, RunError, Step, WAY_BACK, state_dir};
 use skep_swarm::model::Role;
 
 use super::errors::error;
 use super::{Daemon, State};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
+use crate::io::blocking::in_place;
 use crate::io::ledger::Ledger;
 use crate::member::{Member, Start};
 
@@ -24,7 +22,7 @@ pub(super) fn take_up(daemon: &Daemon, failure: &RunError, slot: &mut Option<Mem
     if !matches!(failure, RunError::Missing { .. } | RunError::Unfinished { .. }) {
         text = format!("{text}. {WAY_BACK}");
     }
-    tracing::error!(error = %text, "what this node stored of its swarm");
+    tracing::error!(error = text, "what this node stored of its swarm");
     // What is left of an init, a join or a leave is no membership.
     let rest = match failure {
         RunError::Unfinished { .. } => None,
@@ -84,7 +82,7 @@ impl Daemon {
     /// Leaving gives up what is there still, so it has to be asked for by `--force`. What is left of a step that was cut short may
     /// go.
     pub(super) fn refuse_if_not_forced(&self, force: bool) -> Result<(), ApiError> {
-        let is_left_over = matches!(whole::unfinished(&self.common.state_dir), Ok(Some(_)));
+        let is_left_over = matches!(state_dir::unfinished(&self.common.state_dir), Ok(Some(_)));
         match &*self.state.borrow() {
             State::Broken(text, _) if !force && !is_left_over => Err(error(503, text)),
             _ => Ok(()),
@@ -97,7 +95,7 @@ impl Daemon {
 /// # Errors
 /// When the disk does not take the mark. Then the node must not leave: it would be back after the next start.
 pub(super) fn mark_leave(state_dir: &Path) -> Result<(), ApiError> {
-    whole::begin(state_dir, Step::Leave).map_err(|failure| {
+    in_place(|| state_dir::begin(state_dir, Step::Leave)).map_err(|failure| {
         let reason = chain(&failure);
         error(
             500,

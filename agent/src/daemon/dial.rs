@@ -6,11 +6,11 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use skep_control::daemon::ApiError;
-use tokio::task::spawn_blocking;
+use skep_control::ApiError;
 
 use crate::common::View;
 use crate::core::causes::chain;
+use crate::io::blocking::blocking;
 use crate::network::io::namespace::inside;
 
 /// On loopback, a program answers at once unless its queue is full.
@@ -20,8 +20,7 @@ pub async fn dial(view: &View, container_id: &str, port: u16) -> Result<tokio::n
     let refused = |message: String| ApiError { status: 502, message };
     let pid = pid(view, container_id).ok_or_else(|| refused("its container does not run".to_string()))?;
     let path = PathBuf::from(format!("/proc/{pid}/ns/net"));
-    let connected = spawn_blocking(move || inside(&path, || connect(port))).await;
-    let connected = connected.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    let connected = blocking(move || inside(&path, || connect(port))).await;
     let connected = connected.map_err(|error| refused(chain(&error)))?;
     let stream = connected.and_then(|stream| {
         stream.set_nonblocking(true)?;

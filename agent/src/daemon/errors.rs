@@ -1,9 +1,7 @@
 //! Status codes and texts of errors of `docker swarm`: "This node is not part of a swarm", "already part of a swarm", "Timeout
 //! was reached before node joined". Also the status code for each refusal of the managers ("rpc error").
 
-use skep_control::daemon::ApiError;
-use skep_control::manager::ControlError;
-use skep_control::rpc::client::ClientError;
+use skep_control::{ApiError, ClientError, ControlError};
 use skep_swarm::model::{Code, Refused};
 
 pub fn error(status: u16, message: impl Into<String>) -> ApiError {

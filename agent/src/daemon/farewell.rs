@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use skep_control::rpc::client::ClientError;
+use skep_control::ClientError;
 use skep_swarm::model::Code;
 use tokio::time::{Instant, sleep};
 

@@ -1,18 +1,19 @@
-//! What the running agent knows to be wrong with this node and, on a manager, with other nodes: its network, storage, manager, clock,
-//! session and stored files. `skep doctor` and `skep status` show it (`GET /skep/findings`).
+//! What the running agent knows to be wrong with this node: its network, storage, manager, clock, session and stored files.
+//! `skep doctor` and `skep status` show it (`GET /skep/findings`). Faults of the swarm: `swarm/src/core/faults.rs`.
 
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 
-use skep_control::run::kept;
+use skep_control::state_dir::kept;
 
-use super::page::damaged_files;
 use super::{Daemon, State, reach};
-use crate::common::View;
+use crate::common::{Common, View};
+use crate::core::condition::Part;
 use crate::core::finding::Finding;
-use crate::core::overview;
 use crate::core::own_addresses::is_here;
 use crate::doctor::{Known, Member};
-use crate::io::system;
+use crate::io::blocking::in_place;
+use crate::io::{checked, system};
 use crate::network::core::problems::Problem;
 use crate::network::core::reach::words::data_path_port;
 use crate::network::core::tunnel;
@@ -57,7 +58,7 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
         let text = format!("a file was damaged and has been replaced; it is kept as {path}");
         Finding::warning("damaged-file", text, format!("rm {path}"))
     }));
-    found.extend(kept(&daemon.common.state_dir).iter().map(|path| {
+    found.extend(in_place(|| kept(&daemon.common.state_dir)).iter().map(|path| {
         let path = path.display();
         let text = format!("the swarm went on without what this manager had stored, which is kept in {path}");
         let remedy =
@@ -67,11 +68,21 @@ pub fn findings(daemon: &Daemon) -> Vec<Finding> {
     found
 }
 
+/// Damaged files that were replaced. They are kept for whoever wants to know what happened to them.
+pub fn damaged_files(common: &Common) -> Vec<PathBuf> {
+    let folders = [common.state_dir.clone(), common.state_dir.join("network")];
+    in_place(|| {
+        folders
+            .iter()
+            .flat_map(|folder| checked::kept_aside(folder))
+            .collect()
+    })
+}
+
 fn member(view: &View) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut found: Vec<Finding> = view.condition.borrow().findings().collect();
     let mut error = |id: &str, text: String, remedy: &str| found.push(Finding::error(id, text, remedy));
-    let network_error = view.network_error.borrow().clone();
-    if !network_error.is_empty() {
+    if let Some(network_error) = view.problem(Part::NetworkStart) {
         let remedy = match lacks_address(view) {
             true => NEW_HOST,
             false => "sudo skep doctor looks for the reason; the agent tries again by itself",
@@ -82,12 +93,11 @@ fn member(view: &View) -> Vec<Finding> {
             remedy,
         );
     }
-    let storage = view.storage_problem.borrow().clone();
     let is_stranded = view.manager().is_some_and(|manager| manager.is_stranded());
-    if !storage.is_empty() {
+    if let Some(storage) = view.problem(Part::Storage) {
         let text = match is_stranded {
             true => format!("{storage}, so the manager of this node has stopped"),
-            false => storage.clone(),
+            false => storage,
         };
         error(
             "storage",
@@ -105,11 +115,6 @@ fn member(view: &View) -> Vec<Finding> {
     let duty = view.duty.borrow().clone();
     if !duty.error.is_empty() {
         error("role", duty.error, LOG);
-    }
-    let metrics = view.metrics_problem.borrow().clone();
-    if !metrics.is_empty() {
-        let remedy = "ss -ltnp shows who has the port. Choose another one: skep metrics on --listen PORT";
-        error("metrics", metrics, remedy);
     }
     let link = view.link.borrow().clone();
     if link.manager.is_none() && !link.last_error.is_empty() {
@@ -144,7 +149,7 @@ fn lacks_address(view: &View) -> bool {
 
 /// The fault may be this node's own.
 fn reaches_nobody(view: &View) -> bool {
-    let network = view.network.borrow().clone();
+    let network = view.network();
     network.is_none_or(|network| network.hears_nobody())
 }
 
@@ -171,10 +176,6 @@ fn manager(view: &View) -> Vec<Finding> {
             format!("{remedy}. {MOVED}"),
         ));
     }
-    let state = manager.state().borrow().clone();
-    found.extend(overview::nodes(&state, &view.node_id, |raft_id| {
-        manager.reachable(raft_id)
-    }));
     found
 }
 

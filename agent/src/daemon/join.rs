@@ -4,20 +4,20 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use skep_control::daemon::{ApiError, InitRequest, JoinRequest};
-use skep_control::run::{self, InitParams, JoinError, JoinParams};
+use skep_control::{ApiError, InitParams, InitRequest, JoinError, JoinParams, JoinRequest};
 use skep_swarm::model::NodeDescription;
 use tokio::sync::oneshot;
 
 use super::errors::{already_in_a_swarm, error, join_timeout};
-use super::{Daemon, Slot, State, first_assignments};
+use super::{Daemon, Slot, State};
 use crate::common::Common;
 use crate::core::address::{self, AddressError, DEFAULT_PORT, Interface, advertise, parse};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::io::{local_networks, system};
-use crate::member::{Member, Start};
+use crate::member::Start;
 use crate::network::io::nft::{self, NftError};
+use crate::network::take_twins_away;
 
 /// Docker answers after this time, and goes on (moby daemon/cluster: swarmConnectTimeout).
 const JOIN_ANSWER: Duration = Duration::from_secs(20);
@@ -32,7 +32,7 @@ pub(super) struct Addresses {
 
 impl Daemon {
     pub(super) async fn make_swarm(&self, request: InitRequest, slot: Slot) -> Result<String, ApiError> {
-        let mut slot = self.free(slot).await?;
+        let slot = self.free(slot).await?;
         let interfaces = interfaces()?;
         let addresses = addresses(
             &request.listen_addr,
@@ -54,7 +54,7 @@ impl Daemon {
             clock: self.common.clock.clone(),
         };
         let advertise = addresses.advertise.to_string();
-        let made = run::init(&self.common.state_dir, addresses.listen, &advertise, params).await;
+        let made = skep_control::init(&self.common.state_dir, addresses.listen, &advertise, params).await;
         let (running, identity) = made.map_err(|e| error(500, chain(&e)))?;
         let node_id = identity.node_id.clone();
         let start = Start {
@@ -69,9 +69,7 @@ impl Daemon {
             description: Some(description),
             desired: Desired::default(),
         };
-        let view = self.take_up(Member::start(&self.common, start), &mut slot);
-        drop(slot);
-        first_assignments(&view).await;
+        self.begin(start, slot).await;
         Ok(node_id)
     }
 
@@ -80,11 +78,11 @@ impl Daemon {
         let addresses = joining_addresses(&request).await?;
         self.state.send_replace(State::Pending(String::new()));
         let (answer, answered) = oneshot::channel();
-        let (common, state) = (self.common.clone(), self.state.clone());
+        let daemon = self.clone();
         tokio::spawn(async move {
-            let outcome = join(&common, request, addresses, slot, &state).await;
+            let outcome = join(&daemon, request, addresses, slot).await;
             if let Err(failure) = &outcome {
-                tracing::warn!(error = %failure, "join");
+                tracing::warn!(error = %chain(failure), "join");
             }
             // Nobody listens after the timeout.
             drop(answer.send(outcome));
@@ -104,7 +102,7 @@ impl Daemon {
         refuse_without_rules().await?;
         // Local networks of an earlier one, which was not left as it should be, would block their names in this one.
         let has_twins = !self.common.driver.twins().borrow().is_empty();
-        if has_twins && let Err(failure) = self.common.leftover().take_twins_away().await {
+        if has_twins && let Err(failure) = take_twins_away(&self.common.engine, &self.common.driver).await {
             tracing::warn!(error = %chain(&failure), "remove local networks of an earlier swarm");
         }
         Ok(slot)
@@ -117,7 +115,7 @@ async fn refuse_without_rules() -> Result<(), ApiError> {
         Ok(()) => Ok(()),
         // The host is busy.
         Err(failure @ NftError::TimedOut { .. }) => {
-            tracing::warn!(%failure, "try the firewall rules");
+            tracing::warn!(error = %chain(&failure), "try the firewall rules");
             Ok(())
         }
         Err(failure) => {
@@ -131,12 +129,12 @@ async fn refuse_without_rules() -> Result<(), ApiError> {
 }
 
 async fn join(
-    common: &Common,
+    daemon: &Daemon,
     request: JoinRequest,
     addresses: Addresses,
-    mut slot: Slot,
-    state: &tokio::sync::watch::Sender<State>,
+    slot: Slot,
 ) -> Result<(), ApiError> {
+    let common = &daemon.common;
     let description = describe(common).await;
     let address = addresses.advertise.ip().to_string();
     let params = JoinParams {
@@ -149,7 +147,7 @@ async fn join(
     };
     let advertise = addresses.advertise.to_string();
     let remotes: Vec<String> = request.remote_addrs.iter().map(|r| with_port(r)).collect();
-    let joined = run::join(
+    let joined = skep_control::join(
         &common.state_dir,
         addresses.listen,
         &advertise,
@@ -161,7 +159,7 @@ async fn join(
     let joined = match joined {
         Ok(joined) => joined,
         Err(failure) => {
-            state.send_replace(State::Inactive);
+            daemon.state.send_replace(State::Inactive);
             return Err(join_error(&failure));
         }
     };
@@ -177,12 +175,7 @@ async fn join(
         description: Some(description),
         desired: Desired::default(),
     };
-    let member = Member::start(common, start);
-    let view = member.view().clone();
-    *slot = Some(member);
-    state.send_replace(State::Member(view.clone()));
-    drop(slot);
-    first_assignments(&view).await;
+    daemon.begin(start, slot).await;
     Ok(())
 }
 

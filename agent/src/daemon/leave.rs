@@ -4,8 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use skep_control::daemon::ApiError;
-use skep_control::run::whole;
+use skep_control::{ApiError, state_dir};
 use tokio::task::JoinSet;
 
 use super::broken::mark_leave;
@@ -14,6 +13,7 @@ use super::farewell::tell;
 use super::{Daemon, State};
 use crate::common::View;
 use crate::core::causes::chain;
+use crate::io::blocking::in_place;
 use crate::io::docker::Engine;
 use crate::io::docker::create::label;
 use crate::io::memory;
@@ -63,7 +63,10 @@ impl Daemon {
         let ((quiet, removed), told) = tokio::join!(ending, tell(&view, progress));
         self.state.send_replace(State::Inactive);
         drop(view);
-        let mut errors: Vec<String> = self.common.files.clear().iter().map(|e| chain(e)).collect();
+        let mut errors: Vec<String> = in_place(|| self.common.files.clear())
+            .iter()
+            .map(|e| chain(e))
+            .collect();
         errors.extend(quiet.stop(true).await);
         let left = self.forget(errors, removed);
         memory::trim();
@@ -81,7 +84,10 @@ impl Daemon {
         mark_leave(&self.common.state_dir)?;
         self.state.send_replace(State::Inactive);
         let removed = remove_containers(&self.common.engine, label::TASK_ID).await;
-        let mut errors: Vec<String> = self.common.files.clear().iter().map(|e| chain(e)).collect();
+        let mut errors: Vec<String> = in_place(|| self.common.files.clear())
+            .iter()
+            .map(|e| chain(e))
+            .collect();
         errors.extend(self.common.leftover().remove().await.iter().map(|e| chain(e)));
         self.forget(errors, removed)
     }
@@ -89,9 +95,9 @@ impl Daemon {
     /// What this node stored goes last. While containers of the swarm may still run here, the leave is not done: this node says so,
     /// also after a restart, until somebody repeats it.
     fn forget(&self, mut errors: Vec<String>, removed: Result<(), String>) -> Result<(), ApiError> {
-        errors.extend(wipe(&self.common.state_dir, removed.is_ok()));
+        errors.extend(in_place(|| wipe(&self.common.state_dir, removed.is_ok())));
         for failure in errors {
-            tracing::warn!(error = %failure, "leave");
+            tracing::warn!(error = failure, "leave");
         }
         removed.map_err(|reason| {
             let text = format!(
@@ -183,7 +189,7 @@ pub(super) fn wipe(state_dir: &Path, has_left: bool) -> Vec<String> {
     let mut errors = Vec::new();
     for entry in entries
         .flatten()
-        .filter(|e| e.file_name() != KEPT && e.file_name() != whole::MARK)
+        .filter(|e| e.file_name() != KEPT && e.file_name() != state_dir::MARK)
     {
         let path = entry.path();
         let removed = if path.is_dir() {
@@ -196,7 +202,7 @@ pub(super) fn wipe(state_dir: &Path, has_left: bool) -> Vec<String> {
         }
     }
     if has_left && errors.is_empty() {
-        errors.extend(whole::finish(state_dir).err().map(|failure| chain(&failure)));
+        errors.extend(state_dir::finish(state_dir).err().map(|failure| chain(&failure)));
     }
     errors
 }
@@ -220,7 +226,7 @@ mod tests {
         };
         // Somebody has to look at what still runs.
         assert_eq!(wipe(dir.path(), false), Vec::<String>::new());
-        assert_eq!(left(), [KEPT, whole::MARK]);
+        assert_eq!(left(), [KEPT, state_dir::MARK]);
         assert_eq!(wipe(dir.path(), true), Vec::<String>::new());
         assert_eq!(left(), [KEPT]);
     }

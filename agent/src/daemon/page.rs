@@ -2,35 +2,36 @@
 //! Also starts `skep net rekey`, and receives the notice that the host is shutting down. Names of rows and columns: `cli/show.rs`;
 //! values of `skep ingress ls`: `ingress/core/shown.rs`.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use skep_control::daemon::{ApiError, NodeDaemon};
-use skep_control::run::kept;
+use skep_control::{ApiError, state_dir::kept};
 use skep_ebpf_loader::{DropReason, TableUsage};
 use skep_probe::io::clock::monotonic;
 use skep_swarm::core::clock;
+use skep_swarm::core::faults::disk_is_full;
+use skep_swarm::core::overview::{Overview, overview};
 use skep_swarm::model::{Flow, TaskState};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
-use super::{Daemon, State, findings, managers, reach};
+use super::{Daemon, State, errors, findings, managers, reach};
 use crate::alerts;
 use crate::certificates::core::shown::certificates;
 use crate::certificates::core::stock::Known;
-use crate::common::{Common, View};
+use crate::common::View;
 use crate::core::causes::chain;
-use crate::core::finding::health;
-use crate::core::{faults, overview};
+use crate::core::condition::Part;
+use crate::core::finding::{Finding, health};
 use crate::doctor::core::{engine, report};
+use crate::doctor::io::backup;
 use crate::doctor::io::engine::silence;
-use crate::gateway::core::tally::Tally;
+use crate::faults;
 use crate::ingress::core::shown::shown;
-use crate::io::checked;
+use crate::io::blocking::in_place;
 use crate::measure::{disks, measure};
 use crate::metrics;
 use crate::ui;
@@ -38,6 +39,7 @@ use crate::ui;
 /// How long a page waits for a manager that is starting. Commands wait 15 s for the page.
 const SETTLING: Duration = Duration::from_secs(8);
 const LOOK: Duration = Duration::from_millis(100);
+const NOT_UP: &str = "the network of this node is not up";
 const NO_MANAGER: &str = "this node is not a manager: run this command on one";
 
 /// `None` = no such page.
@@ -49,7 +51,9 @@ pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
         }
         "findings" => {
             connected(daemon).await;
-            Some(json!(findings::known(daemon)))
+            let mut known = findings::known(daemon);
+            add_faults(daemon, &mut known.findings).await;
+            Some(json!(known))
         }
         "measure" => Some(json!(measure(&daemon.common, daemon.view().as_ref()).await)),
         "net/drops" => Some(drops(daemon).await),
@@ -75,12 +79,8 @@ pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
 /// Waits, soon after a start, until this node's manager can tell who leads and who answers. Nobody is to take a restart for a fault.
 async fn connected(daemon: &Daemon) {
     let settled = async {
-        daemon.started().await;
-        while daemon
-            .view()
-            .and_then(|view| view.manager())
-            .is_some_and(|manager| manager.is_settling())
-        {
+        daemon.wait_for_manager().await;
+        while daemon.manager().is_some_and(|manager| manager.is_settling()) {
             sleep(LOOK).await;
         }
     };
@@ -104,7 +104,7 @@ pub async fn order(daemon: &Daemon, path: &str) -> Option<Result<Value, ApiError
 }
 
 async fn ui(daemon: &Daemon) -> Value {
-    let Some(manager) = daemon.view().and_then(|view| view.manager()) else {
+    let Some(manager) = daemon.manager() else {
         return json!({"problem": NO_MANAGER});
     };
     if let Err(error) = manager.barrier().await {
@@ -117,10 +117,7 @@ async fn ui(daemon: &Daemon) -> Value {
 /// `ui/link/8h/read`, or `change`.
 async fn ui_link(daemon: &Daemon, path: &str) -> Result<Value, ApiError> {
     let view = daemon.member_view()?;
-    let manager = view.manager().ok_or_else(|| ApiError {
-        status: 503,
-        message: NO_MANAGER.to_string(),
-    })?;
+    let manager = view.manager().ok_or_else(|| errors::error(503, NO_MANAGER))?;
     let mut words = path.split('/').skip(2);
     let (time, kind) = (words.next().unwrap_or_default(), words.next());
     let state = manager.state().borrow().clone();
@@ -133,36 +130,27 @@ async fn ui_link(daemon: &Daemon, path: &str) -> Result<Value, ApiError> {
 
 /// Keys are replaced only where they are in use; answers whether that has begun now.
 async fn rekey(daemon: &Daemon) -> Result<Value, ApiError> {
-    let network = daemon.view().and_then(|view| view.network.borrow().clone());
-    let not_up = |message: &str| ApiError {
-        status: 503,
-        message: message.to_string(),
-    };
-    let network = network.ok_or_else(|| not_up("the network of this node is not up"))?;
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     if !network.tunnel().borrow().up {
-        return Err(not_up("this node has no encrypted network"));
+        return Err(errors::error(503, "this node has no encrypted network"));
     }
-    let begun = network
-        .renew_keys()
-        .await
-        .map_err(|error| not_up(&chain(&error)))?;
+    let begun = network.renew_keys().await;
+    let begun = begun.map_err(|error| errors::error(503, chain(&error)))?;
     Ok(json!({"begun": begun}))
 }
 
 /// Who talks to whom, for as long as the receiver lives.
 pub async fn talk(daemon: &Daemon) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
-    let failed = |message: String| ApiError { status: 503, message };
-    let network = daemon.view().and_then(|view| view.network.borrow().clone());
-    let network = network.ok_or_else(|| failed("the network of this node is not up".to_string()))?;
+    let network = daemon.network().ok_or_else(|| errors::error(503, NOT_UP))?;
     let flows = network.flows(daemon.common.clock.clone()).await;
-    flows.map_err(|error| failed(chain(&error)))
+    flows.map_err(|error| errors::error(503, chain(&error)))
 }
 
 fn tunnel(daemon: &Daemon) -> Value {
     let Some(view) = daemon.view() else {
         return json!({"up": false, "keys": [], "peers": []});
     };
-    let network = view.network.borrow().clone();
+    let network = view.network();
     let state = network
         .map(|network| network.tunnel().borrow().clone())
         .unwrap_or_default();
@@ -180,6 +168,23 @@ fn tunnel(daemon: &Daemon) -> Value {
     })
 }
 
+/// Adds the faults of this node's backup and disks. A manager also adds the faults of the swarm, and returns its numbers.
+async fn add_faults(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overview> {
+    found.extend(backup::failure().await);
+    let view = daemon.view()?;
+    let name = hostname(&view).unwrap_or_else(|| view.node_id.clone());
+    let disk = disk_is_full(&view.node_id, &name, &disks(&daemon.common).await);
+    found.extend(disk.map(|fault| fault.finding));
+    // The state of a manager that has stopped is out of date.
+    let manager = view
+        .manager()
+        .filter(|manager| manager.halted().borrow().is_none())?;
+    let state = manager.state().borrow().clone();
+    let facts = faults::facts(&manager, &state, &mut Known::new(), daemon.common.clock.now_s());
+    found.extend(faults::listed(faults::all(&state, &facts), &view.node_id));
+    Some(overview(&state, &facts.answering))
+}
+
 async fn status(daemon: &Daemon) -> Value {
     let mut found = findings::findings(daemon);
     let engine = match daemon.common.engine.info().await {
@@ -194,24 +199,7 @@ async fn status(daemon: &Daemon) -> Value {
             json!({"error": chain(&failure)})
         }
     };
-    let view = daemon.view();
-    if let Some(view) = &view {
-        let name = hostname(view).unwrap_or_else(|| view.node_id.clone());
-        found.extend(faults::disk(&name, &disks(&daemon.common).await));
-    }
-    let manager = view.and_then(|view| view.manager());
-    // One that has stopped knows only how things were.
-    let manager = manager.filter(|manager| manager.halted().borrow().is_none());
-    let overview = manager.map(|manager| {
-        let state = manager.state().borrow().clone();
-        found.extend(faults::findings(faults::services(&state)));
-        found.extend(faults::findings(faults::runs(&state)));
-        let certificates = faults::certificates(&state, &mut Known::new(), daemon.common.clock.now_s());
-        found.extend(faults::findings(certificates));
-        found.extend(faults::level(&state, daemon.common.clock.now_s()).map(|fault| fault.finding));
-        found.extend(alerts::core::shown::findings(&state));
-        overview::overview(&state, |raft_id| manager.reachable(raft_id))
-    });
+    let overview = add_faults(daemon, &mut found).await;
     let found = report::ordered(found, &[]);
     let state = daemon.state.borrow().clone();
     let membership = match &state {
@@ -229,18 +217,9 @@ async fn status(daemon: &Daemon) -> Value {
         "overview": overview,
         "engine": engine,
         "swarm": membership,
-        "damaged_files": damaged_files(&daemon.common),
-        "kept_stores": kept(&daemon.common.state_dir),
+        "damaged_files": findings::damaged_files(&daemon.common),
+        "kept_stores": in_place(|| kept(&daemon.common.state_dir)),
     })
-}
-
-/// They were replaced, and are kept for whoever wants to know what happened to them.
-pub(super) fn damaged_files(common: &Common) -> Vec<PathBuf> {
-    let folders = [common.state_dir.clone(), common.state_dir.join("network")];
-    folders
-        .iter()
-        .flat_map(|folder| checked::kept_aside(folder))
-        .collect()
 }
 
 fn hostname(view: &View) -> Option<String> {
@@ -251,7 +230,7 @@ fn hostname(view: &View) -> Option<String> {
 fn member(view: &View) -> Value {
     let desired = view.desired.borrow().clone();
     let link = view.link.borrow().clone();
-    let network = view.network.borrow().clone();
+    let network = view.network();
     let manager = view.manager();
     let leader = manager.as_ref().and_then(|m| m.leader().borrow().clone());
     let duty = view.duty.borrow().clone();
@@ -270,7 +249,7 @@ fn member(view: &View) -> Value {
         "state": "active",
         "role": if manager.is_some() || duty.is_starting { "manager" } else { "worker" },
         "role_error": duty.error,
-        "storage_error": view.storage_problem.borrow().clone(),
+        "storage_error": view.problem(Part::Storage).unwrap_or_default(),
         "node_id": view.node_id,
         "hostname": hostname(view),
         "cluster_id": view.cluster_id,
@@ -286,7 +265,7 @@ fn member(view: &View) -> Value {
         "assignments": {"index": desired.index, "complete": desired.complete, "items": desired.items.len()},
         "network": {
             "applied": network.as_ref().map(|n| *n.applied().borrow()),
-            "error": view.network_error.borrow().clone(),
+            "error": view.problem(Part::NetworkStart).unwrap_or_default(),
             "problems": problems,
         },
         "nodes": peers.collect::<Vec<_>>(),
@@ -321,7 +300,7 @@ fn ingress(daemon: &Daemon) -> Value {
         return json!({"addresses": []});
     };
     let items = view.desired.borrow().items.clone();
-    let network = view.network.borrow().clone();
+    let network = view.network();
     let (local_ingress, held) = network
         .map(|network| (network.local_ingress(), network.held().borrow().clone()))
         .unwrap_or_default();
@@ -330,12 +309,12 @@ fn ingress(daemon: &Daemon) -> Value {
 
 /// Whether this node can answer, or does, for the swarm's DNS zones. `None`: its network is not up.
 async fn answering(daemon: &Daemon) -> Option<Value> {
-    let network = daemon.view()?.network.borrow().clone()?;
+    let network = daemon.network()?;
     Some(json!(network.answering().await.ok()?))
 }
 
 async fn alerts(daemon: &Daemon) -> Value {
-    let Some(manager) = daemon.view().and_then(|view| view.manager()) else {
+    let Some(manager) = daemon.manager() else {
         return json!({"error": NO_MANAGER});
     };
     match alerts::list(&manager, daemon.common.clock.now_s()).await {
@@ -347,15 +326,12 @@ async fn alerts(daemon: &Daemon) -> Value {
 async fn test_alert(daemon: &Daemon) -> Result<Value, ApiError> {
     let view = daemon.view();
     let manager = view.as_ref().and_then(|view| Some((view, view.manager()?)));
-    let (view, manager) = manager.ok_or_else(|| ApiError {
-        status: 503,
-        message: NO_MANAGER.to_string(),
-    })?;
+    let (view, manager) = manager.ok_or_else(|| errors::error(503, NO_MANAGER))?;
     alerts::send_test(&manager, &view.node_id).await
 }
 
 fn gateway_certificates(daemon: &Daemon) -> Value {
-    let Some(manager) = daemon.view().and_then(|view| view.manager()) else {
+    let Some(manager) = daemon.manager() else {
         return json!({"error": NO_MANAGER});
     };
     let state = manager.state().borrow().clone();
@@ -363,22 +339,16 @@ fn gateway_certificates(daemon: &Daemon) -> Value {
 }
 
 fn gateway_stats(daemon: &Daemon) -> Value {
-    match (requests(daemon), monotonic()) {
-        (Some(requests), Ok(now)) => json!(requests.borrow().rows(now)),
-        (None, _) => json!({"error": "the network of this node is not up"}),
+    match (daemon.network(), monotonic()) {
+        (Some(network), Ok(now)) => json!(network.requests().borrow().rows(now)),
+        (None, _) => json!({"error": NOT_UP}),
         (_, Err(error)) => json!({"error": format!("cannot read the clock: {error}")}),
     }
 }
 
-fn requests(daemon: &Daemon) -> Option<watch::Receiver<Tally>> {
-    let network = daemon.view()?.network.borrow().clone()?;
-    Some(network.requests())
-}
-
 async fn drops(daemon: &Daemon) -> Value {
-    let network = daemon.view().and_then(|view| view.network.borrow().clone());
-    let Some(network) = network else {
-        return json!({"drops": [], "error": "the network of this node is not up"});
+    let Some(network) = daemon.network() else {
+        return json!({"drops": [], "error": NOT_UP});
     };
     match network.drops().await {
         Ok(drops) => {
@@ -390,9 +360,8 @@ async fn drops(daemon: &Daemon) -> Value {
 }
 
 async fn flows(daemon: &Daemon) -> Value {
-    let network = daemon.view().and_then(|view| view.network.borrow().clone());
-    let Some(network) = network else {
-        return json!({"tables": [], "error": "the network of this node is not up"});
+    let Some(network) = daemon.network() else {
+        return json!({"tables": [], "error": NOT_UP});
     };
     let row = |name: &str, table: TableUsage| json!({"table": name, "used": table.used, "limit": table.limit, "bytes": table.bytes});
     match network.flow_usage().await {

@@ -11,7 +11,7 @@ use crate::core::local_networks::overlaps;
 use crate::network::core::reach::words::Hosts;
 
 pub fn findings(view: &View) -> Vec<Finding> {
-    let network = view.network.borrow().clone();
+    let network = view.network();
     let report = network
         .map(|network| network.reach().borrow().clone())
         .unwrap_or_default();
@@ -27,7 +27,7 @@ pub fn findings(view: &View) -> Vec<Finding> {
             .filter(|fault| !is_told(fault.receiver(own)));
         findings.extend(Hosts { items: &items, own }.findings(&outward.cloned().collect()));
     }
-    findings.extend(overlaps(&items, &view.local_networks.borrow()));
+    findings.extend(overlaps(&items, &view.condition.borrow().local_networks));
     let clock = items
         .swarm
         .as_ref()

@@ -2,21 +2,22 @@
 //! one. Which address that is: `core/own_addresses.rs`. What the node tries by itself: `member/search.rs`.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
-use skep_control::ca::UnlockKey;
-use skep_control::daemon::{AddressOptions, ApiError, ReconnectRequest};
-use skep_control::rpc::client::greet::GreetError;
-use skep_control::run::{self, Facts};
+use skep_control::{
+    AddressOptions, ApiError, Facts, GreetError, ReconnectRequest, UnlockKey, greet, state_dir,
+};
 use tokio::time::{Instant, sleep};
 
-use super::alone::lock_of;
 use super::errors::{error, not_in_a_swarm};
 use super::join::{interfaces, with_port};
 use super::{Daemon, Slot, State, restart};
 use crate::common::View;
 use crate::core::causes::chain;
+use crate::core::desired::Desired;
 use crate::core::own_addresses::OwnAddresses;
+use crate::io::blocking::in_place;
 use crate::io::cards::CardFile;
 use crate::io::ledger::Ledger;
 use crate::io::system;
@@ -38,7 +39,7 @@ impl Daemon {
             ));
         }
         let member = slot.as_ref().ok_or_else(not_in_a_swarm)?;
-        let lock = lock_of(member)?;
+        let lock = restart::lock_of(member)?;
         let towards = system::address_towards(manager).map_err(|failure| error(503, chain(&failure)))?;
         let (before, next) =
             self.own_addresses(member.view(), lock.as_ref(), &request.addresses, Some(towards))?;
@@ -46,7 +47,7 @@ impl Daemon {
             self.move_to(next, lock, &mut slot).await?;
         }
         drop(slot);
-        greet(&self.member_view()?, manager.to_string()).await
+        wait_for_answer(&self.member_view()?, manager.to_string()).await
     }
 
     /// The addresses that this node has stored, and the addresses that it should have.
@@ -74,7 +75,7 @@ impl Daemon {
     }
 
     fn facts(&self, lock: Option<&UnlockKey>) -> Result<Facts, ApiError> {
-        let stored = run::stored(&self.common.state_dir, lock);
+        let stored = in_place(|| state_dir::stored(&self.common.state_dir, lock));
         let stored = stored.map_err(|failure| error(500, chain(&failure)))?;
         Ok(stored.ok_or_else(not_in_a_swarm)?.0)
     }
@@ -88,10 +89,7 @@ impl Daemon {
     ) -> Result<(), ApiError> {
         let member = slot.take().ok_or_else(not_in_a_swarm)?;
         let node_id = member.view().node_id.clone();
-        for failure in member.stop(false).await {
-            tracing::warn!(error = %failure, "go on at another address");
-        }
-        self.state.send_replace(State::Pending(String::new()));
+        self.suspend(member).await;
         let stored = self.store_addresses(&node_id, next, lock.as_ref());
         restart::take_up(self, lock, slot).await;
         stored
@@ -109,14 +107,20 @@ impl Daemon {
             advertise: next.advertise.to_string(),
             ..self.facts(lock)?
         };
-        let ledger = Ledger::new(state_dir);
-        let mut desired = ledger.load(node_id);
-        desired.move_to(next.data_path.to_string());
-        ledger
-            .store(&desired)
-            .map_err(|failure| error(500, chain(&failure)))?;
-        run::store_facts(state_dir, &facts).map_err(|failure| error(500, chain(&failure)))
+        move_in_ledger(state_dir, node_id, next.data_path)?;
+        in_place(|| state_dir::store_facts(state_dir, &facts)).map_err(|failure| error(500, chain(&failure)))
     }
+}
+
+/// Writes this node's new data path address into the ledger, and returns the ledger's set.
+pub(super) fn move_in_ledger(state_dir: &Path, node_id: &str, address: IpAddr) -> Result<Desired, ApiError> {
+    let ledger = Ledger::new(state_dir);
+    let mut desired = ledger.load(node_id);
+    desired.move_to(address.to_string());
+    ledger
+        .store(&desired)
+        .map_err(|failure| error(500, chain(&failure)))?;
+    Ok(desired)
 }
 
 async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
@@ -127,11 +131,11 @@ async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
 }
 
 /// The node keeps the address even if nobody answers there yet: the manager may be about to be restored.
-async fn greet(view: &View, address: String) -> Result<String, ApiError> {
+async fn wait_for_answer(view: &View, address: String) -> Result<String, ApiError> {
     let end = Instant::now() + PATIENCE;
     loop {
-        let greeted = view.finder.greet(&address).await;
-        view.finder.add(&address);
+        let greeted = greet(&view.credentials, &address).await;
+        view.add_manager(&address);
         match greeted {
             Ok(()) => return Ok(address),
             Err(GreetError::Nobody { .. }) if Instant::now() < end => sleep(PAUSE).await,

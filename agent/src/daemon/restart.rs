@@ -4,14 +4,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use skep_control::ca::{Identity, UnlockKey};
-use skep_control::daemon::ApiError;
-use skep_control::run::{self, Facts, RunError, RunningManager};
+use skep_control::{ApiError, Facts, Identity, RunError, RunningManager, UnlockKey, state_dir};
 
 use super::errors::error;
-use super::{Daemon, MANAGER_START, State, broken, moved};
+use super::{Daemon, MANAGER_START, State, broken, cards};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
+use crate::io::blocking::in_place;
 use crate::io::ledger::Ledger;
 use crate::member::{Member, Start};
 
@@ -28,7 +27,7 @@ pub(super) async fn take_up(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &m
     let Err(error) = take_up_stored(daemon, unlock, slot).await else {
         return;
     };
-    match (error, run::stored_node_id(&daemon.common.state_dir)) {
+    match (error, state_dir::stored_node_id(&daemon.common.state_dir)) {
         (RunError::Locked, Ok(Some(node_id))) => {
             tracing::info!(node = %node_id, "this manager is locked");
             let why = "this manager is locked; run `docker swarm unlock`";
@@ -54,14 +53,12 @@ pub async fn unlock(daemon: &Daemon, key: UnlockKey) -> Result<(), ApiError> {
         Err(failure) => return Err(failed(chain(&failure))),
     }
     drop(slot);
-    let Some(mut view) = daemon.view() else {
+    let Some(view) = daemon.view() else {
         return Ok(());
     };
-    let tried = view
-        .duty
-        .wait_for(|duty| !duty.is_starting || !duty.error.is_empty());
+    let tried = view.until(&view.duty, |duty| !duty.is_starting || !duty.error.is_empty());
     match tokio::time::timeout(MANAGER_START, tried).await {
-        Ok(Ok(duty)) if duty.is_starting => Err(failed(duty.error.clone())),
+        Ok(Some(duty)) if duty.is_starting => Err(failed(duty.error)),
         // It goes on in the background.
         _ => Ok(()),
     }
@@ -73,15 +70,15 @@ async fn take_up_stored(
     slot: &mut Option<Member>,
 ) -> Result<(), RunError> {
     let state_dir = &daemon.common.state_dir;
-    let Some((mut facts, identity)) = run::stored(state_dir, unlock.as_ref())? else {
+    let Some((mut facts, identity)) = in_place(|| state_dir::stored(state_dir, unlock.as_ref()))? else {
         daemon.state.send_replace(State::Inactive);
         return Ok(());
     };
     let mut desired = Ledger::new(state_dir).load(&identity.node_id);
-    moved::follow(&daemon.common, &mut facts, &mut desired).await;
+    cards::follow(&daemon.common, &mut facts, &mut desired).await;
     tracing::info!(node = %identity.node_id, index = desired.index, items = desired.items.len(), "resume");
     let start = start(facts, identity, None, unlock, desired);
-    daemon.take_up(Member::start(&daemon.common, start), slot);
+    daemon.take_up(start, slot);
     Ok(())
 }
 
@@ -124,4 +121,15 @@ pub(super) fn start(
         description: None,
         desired,
     }
+}
+
+/// What the stored keys of a manager are locked with.
+pub(super) fn lock_of(member: &Member) -> Result<Option<UnlockKey>, ApiError> {
+    let Some(manager) = member.view().manager() else {
+        let is_starting = member.view().duty.borrow().is_starting;
+        return Ok(member.first_lock().filter(|_| is_starting));
+    };
+    let state = manager.state().borrow().clone();
+    let key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);
+    UnlockKey::stored(key).map_err(|failure| error(500, format!("the swarm's unlock key: {failure}")))
 }

@@ -2,18 +2,18 @@
 //! `control/src/run/restore.rs`; the command: `cli/restore.rs`.
 
 use bytes::Bytes;
-use skep_control::daemon::{AddressOptions, ApiError, RestoreRequest};
-use skep_control::run::{self, RunError};
+use skep_control::{AddressOptions, ApiError, RestoreRequest, RunError};
 use skep_swarm::core::backup::{Backup, BackupKey};
 use skep_swarm::core::restore::Host;
 
 use super::errors::error;
 use super::join::{addresses, describe, interfaces};
-use super::{Daemon, State, first_assignments};
+use super::{Daemon, State};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::core::own_addresses::{OwnError, is_here};
-use crate::member::{Member, Start};
+use crate::io::blocking::blocking;
+use crate::member::Start;
 
 fn in_a_swarm() -> ApiError {
     let text = "this host is in a swarm already. To give that swarm up on this host, with its containers, run \
@@ -35,9 +35,9 @@ impl Daemon {
         }
         let backup = open(file, &request.key, self.common.newest_level).await?;
         let (listen, host) = self.host(&request.addresses).await?;
-        let mut slot = self.free(slot).await?;
+        let slot = self.free(slot).await?;
         let (state_dir, clock) = (&self.common.state_dir, self.common.clock.clone());
-        let restored = run::restore(state_dir, backup, listen, &host, clock).await;
+        let restored = skep_control::restore(state_dir, backup, listen, &host, clock).await;
         let (running, lock) = restored.map_err(|failure| match failure {
             RunError::AlreadyMember => in_a_swarm(),
             RunError::StillRuns { .. } => error(409, chain(&failure)),
@@ -55,9 +55,7 @@ impl Daemon {
             description: Some(host.description),
             desired: Desired::default(),
         };
-        let view = self.take_up(Member::start(&self.common, start), &mut slot);
-        drop(slot);
-        first_assignments(&view).await;
+        self.begin(start, slot).await;
         Ok(host.manager_address)
     }
 
@@ -94,7 +92,6 @@ impl Daemon {
 
 async fn open(file: Bytes, key: &str, newest_level: u32) -> Result<Backup, ApiError> {
     let key = BackupKey::parse(key).map_err(|failure| error(400, chain(&failure)))?;
-    let opened = tokio::task::spawn_blocking(move || Backup::open(&file, &key, newest_level)).await;
-    let opened = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+    let opened = blocking(move || Backup::open(&file, &key, newest_level)).await;
     opened.map_err(|failure| error(400, chain(&failure)))
 }

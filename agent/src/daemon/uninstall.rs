@@ -8,16 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use skep_control::ca::Identity;
-use skep_control::clock::Clock;
-use skep_control::rpc::channel::Credentials;
-use skep_control::rpc::client::NodeClient;
-use skep_control::run::{self, Facts};
-use tokio::sync::watch;
+use skep_control::{Clock, Facts, Identity, state_dir};
 
 use super::leave::{remove_containers, wipe};
 use super::restart::start;
-use crate::agent::Options;
+use crate::common::View;
 use crate::config;
 use crate::core::causes::chain;
 use crate::docker_socket;
@@ -27,6 +22,7 @@ use crate::io::ledger::Ledger;
 use crate::io::system;
 use crate::io::task_files::TaskFiles;
 use crate::network::{Leftover, serve_driver, withdraw_driver};
+use crate::options::Options;
 
 /// What `packaging/scripts/postrm` runs. systemd makes `/var/lib/skep` on each host.
 const KEPT: &str = "/var/lib/skep/uninstall";
@@ -39,7 +35,7 @@ const TELL: Duration = Duration::from_secs(5);
 /// When it cannot be stored.
 pub fn keep(options: &Options) -> anyhow::Result<()> {
     // What cannot be read was a swarm's, too.
-    if matches!(run::stored_node_id(&options.state_dir), Ok(None)) {
+    if matches!(state_dir::stored_node_id(&options.state_dir), Ok(None)) {
         return Ok(());
     }
     let kept = Path::new(KEPT);
@@ -85,7 +81,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     // Docker asks it when a network is removed.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
     tell(&options.state_dir).await;
-    if has_docker && let Ok(Some(node_id)) = run::stored_node_id(&options.state_dir) {
+    if has_docker && let Ok(Some(node_id)) = state_dir::stored_node_id(&options.state_dir) {
         // Docker's own Swarm may have tasks here by now.
         let ours = format!("{}={node_id}", label::NODE_ID);
         if let Err(left) = remove_containers(&engine, &ours).await {
@@ -116,7 +112,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
 
 /// The managers forget a node that leaves at once, if one of them answers.
 async fn tell(state_dir: &Path) {
-    let reason = match run::stored(state_dir, None) {
+    let reason = match state_dir::stored(state_dir, None) {
         Ok(None) => return,
         Ok(Some((facts, identity))) => told(state_dir, facts, identity).await,
         Err(failure) => Err(chain(&failure)),
@@ -138,13 +134,8 @@ async fn told(state_dir: &Path, facts: Facts, identity: Identity) -> Result<(), 
     if managers.addresses.is_empty() {
         return Ok(());
     }
-    let (identity, managers) = (watch::Sender::new(identity), watch::Sender::new(managers));
-    let client = NodeClient::new(Credentials {
-        identity: identity.subscribe(),
-        managers: managers.subscribe(),
-        clock: Clock::default(),
-    });
-    let answer = tokio::time::timeout(TELL, client.leave()).await;
+    let view = View::new(identity, managers, Clock::default());
+    let answer = tokio::time::timeout(TELL, view.client.leave()).await;
     let answer = answer.map_err(|_| "they do not answer".to_string())?;
     answer.map_err(|failure| chain(&failure))
 }

@@ -5,20 +5,24 @@
 //! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker therefore does not close the
 //! socket, and containers that have mounted it can keep using it.
 
+use std::convert::Infallible;
 use std::io::{self, stdin};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 
 use sd_notify::NotifyState;
-use skep_control::api::is_about_the_swarm;
+use skep_control::is_about_the_swarm;
+use skep_plumbing::next_connection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional, sink};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::core::causes::chain;
 use crate::io::systemd::property;
 
 /// For so long, requests wait for an agent that is away. Later ones go to the Engine at once.
@@ -45,15 +49,15 @@ pub struct Relay {
 /// Serves the socket that systemd passes as standard input.
 ///
 /// # Errors
-/// When there is none, or it breaks.
+/// When standard input is no Unix socket.
 pub async fn run(agent: PathBuf, engine: PathBuf) -> anyhow::Result<()> {
     let socket = std::os::unix::net::UnixListener::from(stdin().as_fd().try_clone_to_owned()?);
+    socket.local_addr().context("standard input is no Unix socket")?;
     socket.set_nonblocking(true)?;
     let listener = UnixListener::from_std(socket).context("take the socket from systemd")?;
     sd_notify::notify(&[NotifyState::Ready]).context("tell systemd")?;
-    Relay::new(agent, engine, Some("skep.service"), PATIENCE)
-        .serve(listener)
-        .await
+    let relay = Relay::new(agent, engine, Some("skep.service"), PATIENCE);
+    match relay.serve(listener).await {}
 }
 
 /// Where the agent hears from the relay alone, beside its own socket: only root may connect. Each connection begins with the id of the
@@ -78,15 +82,13 @@ impl Relay {
         })
     }
 
-    /// # Errors
-    /// When no connection can be accepted.
-    pub async fn serve(self: Arc<Relay>, listener: UnixListener) -> anyhow::Result<()> {
+    pub async fn serve(self: Arc<Relay>, listener: UnixListener) -> Infallible {
         loop {
-            let (client, _) = listener.accept().await.context("accept a connection")?;
+            let client = next_connection(&listener).await;
             let relay = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = relay.answer(client).await {
-                    tracing::debug!(%error, "a connection ended");
+                    tracing::debug!(error = %chain(&error), "a connection ended");
                 }
             });
         }
@@ -122,7 +124,7 @@ impl Relay {
         let mut was_stopped = false;
         loop {
             if let Ok(agent) = self.connect(uid).await {
-                *self.away() = None;
+                *self.away.lock() = None;
                 return Some(agent);
             }
             // During a restart, systemd calls the unit inactive for a moment.
@@ -146,12 +148,8 @@ impl Relay {
         }
     }
 
-    fn away(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.away.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn away_for(self: &Arc<Relay>) -> Duration {
-        let mut away = self.away();
+        let mut away = self.away.lock();
         if away.is_none() {
             tokio::spawn(self.clone().notice_return());
         }
@@ -163,7 +161,7 @@ impl Relay {
         while UnixStream::connect(&self.agent).await.is_err() {
             sleep(PAUSE).await;
         }
-        *self.away() = None;
+        *self.away.lock() = None;
     }
 
     async fn is_stopped(&self) -> bool {

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::hosts::{self, AROUND_REMEDY, Hosts, Listening, around};
 use super::{DROP_IN, MOVED, PLAIN, is_taken, live_restore, of_engine};
-use crate::agent::in_swarm_mode;
+use crate::docker_socket::in_swarm_mode;
 use crate::io::docker::Engine;
 use crate::io::systemd::{is_active, property, systemctl};
 

@@ -7,12 +7,14 @@
 //! - [`opening`]: the commands that open ports.
 //! - [`packets`]: whether a firewall lets a packet pass.
 //! - [`iptables`], [`nft`]: read a firewall's rules.
+//! - [`known`]: what the running agent adds.
 //! - [`report`]: what is printed.
 
 pub mod engine;
 pub mod firewall;
 pub mod host;
 pub mod iptables;
+pub mod known;
 pub mod nft;
 pub mod opening;
 pub mod packets;

@@ -1,4 +1,4 @@
-//! Tests that `docs/troubleshooting.md` explains every finding that the agent and the doctor can have, and no other.
+//! Tests that `docs/troubleshooting.md` explains every finding of the agent, the doctor and the swarm's rules, and no other.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -39,7 +39,7 @@ fn all_names(folder: &Path, found: &mut BTreeSet<String>) {
         let path = entry.unwrap().path();
         if path.is_dir() {
             all_names(&path, found);
-        } else {
+        } else if !path.ends_with("tests.rs") {
             let source = std::fs::read_to_string(&path).unwrap();
             if source.contains("Finding::") || source.contains("Problem::warning") {
                 found.extend(names(&source));
@@ -53,6 +53,9 @@ fn the_page_explains_every_finding() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = BTreeSet::new();
     all_names(&root.join("src"), &mut found);
+    found.extend(names(
+        &std::fs::read_to_string(root.join("../swarm/src/core/faults.rs")).unwrap(),
+    ));
     assert!(found.contains("bpffs") && found.contains("network"), "{found:?}");
     let page = std::fs::read_to_string(root.join("../docs/troubleshooting.md")).unwrap();
     assert_eq!(explained(&page), found);

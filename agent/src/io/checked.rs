@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
+use crate::io::blocking::in_place;
+
 /// What a damaged file is called from then on.
 const ASIDE: &str = "damaged";
 
@@ -22,7 +24,7 @@ pub enum Content {
 
 /// Reads a file that [`write`] made. Whatever is wrong with it is damage: there is nothing else to do about it.
 pub fn read(path: &Path) -> Content {
-    let mut bytes = match fs::read(path) {
+    let mut bytes = match in_place(|| fs::read(path)) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => return Content::Missing,
         Err(error) => return Content::Damaged(error.to_string()),
@@ -42,6 +44,10 @@ pub fn read(path: &Path) -> Content {
 /// # Errors
 /// The old content stays.
 pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
+    in_place(|| replace(path, content, durable))
+}
+
+fn replace(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
     let temporary = path.with_extension("new");
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);

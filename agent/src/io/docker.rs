@@ -18,6 +18,7 @@ use futures_util::{Stream, StreamExt};
 use skep_swarm::model::{GenericResource, NetworkAttachment, NodeDescription, Platform};
 use tokio::sync::watch;
 
+use crate::core::causes::chain;
 use crate::core::causes::without_passwords;
 use crate::core::plan::Container;
 use crate::core::remap::Remap;
@@ -32,6 +33,8 @@ mod state;
 
 use create::{Creation, label};
 
+/// The name of Skep's network driver, and of the driver's socket.
+pub const DRIVER: &str = "skep";
 /// A call that only reads.
 const READ: Duration = Duration::from_secs(10);
 /// Creating and starting: the network driver and the disk take part.
@@ -306,7 +309,7 @@ impl Engine {
             );
             if let Err(error) = joined.await {
                 if let Err(second) = self.remove(&id).await {
-                    tracing::warn!(container = %id, error = %second, "remove a half-made container");
+                    tracing::warn!(container = %id, error = %chain(&second), "remove a half-made container");
                 }
                 return Err(error);
             }
@@ -487,7 +490,7 @@ fn plugins(info: PluginsInfo) -> Vec<String> {
         let names = names.unwrap_or_default().into_iter();
         names.map(move |name| format!("{kind}/{name}"))
     });
-    let own = format!("Network/{}", networks::DRIVER);
+    let own = format!("Network/{DRIVER}");
     let told = told.filter(|name| *name != own);
     let all: BTreeSet<String> = told.chain(["Network/overlay".to_string()]).collect();
     all.into_iter().collect()
@@ -518,7 +521,7 @@ mod tests {
     #[test]
     fn our_driver_is_told_as_that_of_overlay_networks() {
         let info = PluginsInfo {
-            network: Some(["bridge", networks::DRIVER].map(String::from).to_vec()),
+            network: Some(["bridge", DRIVER].map(String::from).to_vec()),
             ..PluginsInfo::default()
         };
         assert_eq!(plugins(info), ["Network/bridge", "Network/overlay"]);

@@ -12,6 +12,7 @@ use prost::Message;
 use skep_swarm::model::Items;
 
 use super::checked::{self, Content};
+use crate::core::causes::chain;
 use crate::core::desired::Desired;
 
 const FORMAT: u32 = 1;
@@ -95,7 +96,7 @@ impl Ledger {
                 tracing::error!(%path, reason, kept_as = %aside, "the ledger is damaged: this node waits for its managers");
             }
             Err(error) => {
-                tracing::error!(%path, reason, %error, "the ledger is damaged, and stays where it is");
+                tracing::error!(%path, reason, error = %chain(&error), "the ledger is damaged, and stays where it is");
             }
         }
     }

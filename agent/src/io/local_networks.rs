@@ -9,12 +9,13 @@ use futures_util::TryStreamExt;
 use ipnet::Ipv4Net;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{RouteMessageBuilder, new_connection};
-use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::common::View;
 use crate::core::causes::chain;
 use crate::core::local_networks::local_networks;
-use crate::network::io::links::{Links, PROTOCOL};
+use crate::network::core::fixed::PROTOCOL;
+use crate::network::io::links::Links;
 
 /// Changes come in bursts, most of them for containers.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -55,8 +56,8 @@ fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
     .ok()
 }
 
-/// Tells the networks whenever they change, until it is dropped.
-pub async fn run(networks: watch::Sender<Vec<String>>) {
+/// Keeps the networks in the node's condition up to date. Runs until it is dropped.
+pub async fn run(view: View) {
     let mut changes = match Links::watch() {
         Ok(changes) => changes,
         Err(error) => {
@@ -67,11 +68,7 @@ pub async fn run(networks: watch::Sender<Vec<String>>) {
     loop {
         match read().await {
             Ok(now) => {
-                networks.send_if_modified(|known| {
-                    let is_new = *known != now;
-                    *known = now;
-                    is_new
-                });
+                view.note(|condition| condition.local_networks = now);
             }
             Err(error) => tracing::warn!(error = %chain(&error), "read the networks of this node"),
         }

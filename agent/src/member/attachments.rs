@@ -2,17 +2,14 @@
 //! is reserved for a container that is not created yet. Getting an address: `daemon/attach.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use skep_control::rpc::client::NodeClient;
 use skep_swarm::model::{AttachmentItem, UpdateAttachment};
-use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::common::View;
 use crate::core::causes::chain;
-use crate::core::desired::Desired;
 use crate::io::docker::{Engine, EngineError};
 
 /// All attachments are compared with all containers this often; events make it quicker.
@@ -20,10 +17,10 @@ const SWEEP: Duration = Duration::from_secs(30);
 /// A reservation that became no container after this time is given back.
 const RESERVATION: Duration = Duration::from_secs(120);
 
-pub async fn run(engine: Engine, client: Arc<NodeClient>, desired: watch::Receiver<Desired>) {
+pub async fn run(engine: Engine, view: View) {
     let mut empty_since = BTreeMap::new();
     loop {
-        if let Err(error) = sweep(&engine, &client, &desired, &mut empty_since).await {
+        if let Err(error) = sweep(&engine, &view, &mut empty_since).await {
             tracing::debug!(error = %chain(&error), "look for containers of attachments");
         }
         wait(&engine).await;
@@ -50,11 +47,10 @@ async fn wait(engine: &Engine) {
 
 async fn sweep(
     engine: &Engine,
-    client: &NodeClient,
-    desired: &watch::Receiver<Desired>,
+    view: &View,
     empty_since: &mut BTreeMap<String, Instant>,
 ) -> Result<(), EngineError> {
-    let desired = desired.borrow().clone();
+    let desired = view.desired.borrow().clone();
     let attachments = &desired.items.attachments;
     empty_since.retain(|id, _| attachments.contains_key(id));
     if attachments.is_empty() || !desired.complete {
@@ -71,21 +67,21 @@ async fn sweep(
             !present.contains(&attachment.container_id)
         };
         if gone {
-            give_back(client, attachment, &desired.node_id).await;
+            give_back(view, attachment).await;
         }
     }
     Ok(())
 }
 
 /// A failure is tried again with the next sweep.
-async fn give_back(client: &NodeClient, attachment: &AttachmentItem, node_id: &str) {
+async fn give_back(view: &View, attachment: &AttachmentItem) {
     let request = UpdateAttachment {
         id: attachment.id.clone(),
-        node_id: node_id.to_string(),
+        node_id: view.node_id.clone(),
         container_id: None,
         remove: true,
     };
-    match client.update_attachment(request).await {
+    match view.client.update_attachment(request).await {
         Ok(_) => tracing::info!(attachment = %attachment.id, "the address of a removed container is free"),
         Err(error) => tracing::warn!(error = %chain(&error), "give an address back"),
     }

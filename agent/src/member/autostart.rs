@@ -5,32 +5,24 @@
 //! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go, RestartSwarmContainers).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
+use crate::common::View;
 use crate::core::autostart::is_due;
 use crate::core::backoff::Backoff;
 use crate::core::causes::chain;
-use crate::core::desired::Desired;
 use crate::io::docker::{Engine, EngineError};
-use crate::network::Network;
 
 /// The first look after the network has come up finds nearly all. Later looks find what failed on an overloaded node.
 const LOOK: Duration = Duration::from_secs(60);
 
-pub async fn run(
-    engine: Engine,
-    desired: watch::Receiver<Desired>,
-    mut network: watch::Receiver<Option<Arc<Network>>>,
-) {
-    if network.wait_for(Option::is_some).await.is_err() {
+pub async fn run(engine: Engine, view: View) {
+    if view.until(&view.network, Option::is_some).await.is_none() {
         return;
     }
     let mut backoff = Backoff::new(Duration::from_secs(1), LOOK);
     loop {
-        let items = desired.borrow().items.clone();
+        let items = view.desired.borrow().items.clone();
         let attached = items.attachments.values().map(|item| item.container_id.as_str());
         let pause = match start_due(&engine, &attached.collect()).await {
             Ok(()) => {

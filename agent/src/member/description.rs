@@ -10,8 +10,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::core::causes::chain;
+use crate::io::blocking::blocking;
 use crate::io::docker::{Engine, EngineError};
 use crate::io::system;
+use crate::publish::publish;
 
 /// The Engine is asked again this often, whatever its events said: for each answer it starts two processes.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -50,20 +52,14 @@ async fn follow(
     let mut changes = std::pin::pin!(engine.changes()?);
     let mut due = Instant::now() + PERIOD;
     loop {
-        let drivers = tokio::task::spawn_blocking(system::plugin_files).await;
-        let drivers = drivers.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let drivers = blocking(system::plugin_files).await;
         let is_new = drivers != *known;
         if is_new {
             engine.find_volume_drivers().await?;
             *known = drivers;
         }
         if is_new || due <= Instant::now() {
-            let now = Some(engine.info().await?.description);
-            description.send_if_modified(|told| {
-                let is_other = *told != now;
-                *told = now;
-                is_other
-            });
+            publish(description, Some(engine.info().await?.description));
             found.mark_unchanged();
             due = Instant::now() + PERIOD;
         }

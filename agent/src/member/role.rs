@@ -8,23 +8,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::ca::{Identity, InvalidKey, UnlockKey};
-use skep_control::clock::Clock;
-use skep_control::manager::Manager;
-use skep_control::rpc::client::{ClientError, NodeClient};
-use skep_control::run::{self, JoinError, RunError, RunningManager};
+use skep_control::{
+    ClientError, Identity, InvalidKey, JoinError, RunError, RunningManager, UnlockKey, state_dir,
+};
 use skep_swarm::core::root;
 use skep_swarm::core::state::ClusterState;
-use skep_swarm::model::Managers;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
-use crate::common::Duty;
+use crate::common::{Duty, View};
 use crate::core::backoff::Backoff;
 use crate::core::causes::chain;
+use crate::core::condition::Part;
 use crate::core::desired::Desired;
 use crate::core::role::{Own, Step, may_replace, next, term};
+use crate::io::blocking::blocking;
+use crate::publish::publish;
 
 /// The clock may be set, so the time is looked at anew at least this often.
 const LOOK: Duration = Duration::from_secs(3600);
@@ -35,25 +34,15 @@ const DISK: Duration = Duration::from_secs(5);
 pub type Running = Arc<Mutex<Option<RunningManager>>>;
 
 pub struct Setup {
+    pub view: View,
     pub state_dir: PathBuf,
-    pub client: Arc<NodeClient>,
-    pub identity: watch::Sender<Identity>,
-    pub desired: watch::Receiver<Desired>,
-    pub managers: watch::Receiver<Managers>,
-    pub manager: watch::Sender<Option<Arc<Manager>>>,
     pub running: Running,
     /// Raft id of the manager that this node had when its agent ended, until it is started again.
     pub stored: Option<u64>,
-    pub duty: watch::Sender<Duty>,
     /// What the stored keys are locked with now.
     pub lock: Option<UnlockKey>,
-    pub clock: Clock,
     /// The certificate in use is not on the disk: a full disk must not end this node's membership.
     pub is_unsaved: bool,
-    /// Why the state directory cannot be written; empty: it can.
-    pub storage_problem: watch::Receiver<String>,
-    /// The membership ends.
-    pub shutdown: CancellationToken,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +79,8 @@ pub async fn run(mut setup: Setup) {
     let started = Instant::now();
     let mut renewed = None;
     let mut is_refused = false;
-    let shutdown = setup.shutdown.clone();
+    let shutdown = setup.view.shutdown.clone();
+    let mut desired = setup.view.desired.subscribe();
     while !shutdown.is_cancelled() {
         // Before anything is decided by it: what changes from now on is looked at again.
         let state = setup.state();
@@ -99,7 +89,7 @@ pub async fn run(mut setup: Setup) {
             is_refused,
             ..setup.own(due_in.is_zero()).await
         };
-        let step = next(&own, setup.desired.borrow_and_update().items.swarm.as_ref());
+        let step = next(&own, desired.borrow_and_update().items.swarm.as_ref());
         if step != Step::Rest {
             tracing::info!(?step, "role of this node");
         }
@@ -124,7 +114,7 @@ pub async fn run(mut setup: Setup) {
                 backoff.reset();
                 let look = if own.raft_id.is_some() { DISK } else { LOOK };
                 shutdown
-                    .run_until_cancelled(setup.changed(state, due_in.min(look)))
+                    .run_until_cancelled(changed(&mut desired, state, due_in.min(look)))
                     .await;
             }
             (Ok(()), Step::Renew) => (chance, renewed) = (rand::random(), Some(Instant::now())),
@@ -142,10 +132,11 @@ impl Setup {
     /// Until the certificate is to be renewed; zero when it is time. `renewed`: when this run of the agent did it last. That counts
     /// before any clock: by one that is months ahead it would always be time, and by one that is months behind never.
     fn due_in(&self, chance: f64, started: Instant, renewed: Option<Instant>) -> Duration {
-        let Some(names) = self.identity.borrow().names() else {
+        let Some(names) = self.view.identity.borrow().names() else {
             return Duration::ZERO;
         };
-        let by_clock = || u64::try_from(self.clock.now_s().saturating_sub(names.issued)).unwrap_or(0);
+        let by_clock =
+            || u64::try_from(self.view.credentials.clock.now_s().saturating_sub(names.issued)).unwrap_or(0);
         let used = match renewed {
             Some(at) => at.elapsed(),
             None => Duration::from_secs(by_clock()).max(started.elapsed()),
@@ -155,7 +146,7 @@ impl Setup {
 
     async fn own(&self, due: bool) -> Own {
         let running = self.running.lock().await;
-        let identity = self.identity.borrow().clone();
+        let identity = self.view.identity.borrow().clone();
         Own {
             certified: identity.raft_id,
             trust_digest: root::digest(&identity.root_pem),
@@ -165,7 +156,7 @@ impl Setup {
             stored: self.stored,
             is_refused: false,
             is_stranded: running.as_ref().is_some_and(RunningManager::is_stranded)
-                && self.storage_problem.borrow().is_empty(),
+                && self.view.problem(Part::Storage).is_none(),
         }
     }
 
@@ -183,40 +174,24 @@ impl Setup {
             is_starting: self.stored.is_some(),
             error: error.map(|error| chain(error)).unwrap_or_default(),
         };
-        self.duty.send_if_modified(|known| {
-            let is_new = *known != duty;
-            *known = duty;
-            is_new
-        });
+        // The other managers learn only why a manager does not start again.
+        self.view
+            .set_problem(Part::Role, duty.is_starting.then(|| duty.error.clone()));
+        publish(&self.view.duty, duty);
     }
 
     /// The swarm's state as this node's manager has it, all of it seen.
     fn state(&self) -> Option<watch::Receiver<Arc<ClusterState>>> {
-        let mut state = self.manager.borrow().as_ref()?.state();
+        let mut state = self.view.manager.borrow().as_ref()?.state();
         state.mark_unchanged();
         Some(state)
     }
 
-    /// Waits for another word of the managers, another state, or the time.
-    async fn changed(&mut self, state: Option<watch::Receiver<Arc<ClusterState>>>, limit: Duration) {
-        let state = async {
-            match state {
-                Some(mut state) => state.changed().await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            Ok(()) = self.desired.changed() => {}
-            Ok(()) = state => {}
-            () = tokio::time::sleep(limit) => {}
-        }
-    }
-
     /// A new certificate that has worked once.
     async fn fetch(&self) -> Result<Identity, RoleError> {
-        let renewed = self.client.renew().await.map_err(RoleError::Renew)?;
-        let now = self.clock.now_s();
-        let old = self.identity.borrow().names();
+        let renewed = self.view.client.renew().await.map_err(RoleError::Renew)?;
+        let now = self.view.credentials.clock.now_s();
+        let old = self.view.identity.borrow().names();
         let is_better = old
             .zip(renewed.names())
             .is_none_or(|(old, new)| may_replace(&old, &new, now));
@@ -224,12 +199,13 @@ impl Setup {
             return Err(RoleError::Ended);
         }
         // Until it has worked, a crash leaves the old one.
-        self.client.prove(&renewed).await.map_err(RoleError::Prove)?;
+        self.view.client.prove(&renewed).await.map_err(RoleError::Prove)?;
         Ok(renewed)
     }
 
     async fn renew(&mut self) -> Result<(), RoleError> {
         let Some(renewed) = self
+            .view
             .shutdown
             .run_until_cancelled(self.fetch())
             .await
@@ -240,12 +216,12 @@ impl Setup {
         if let Some(running) = &*self.running.lock().await {
             running.renewed(renewed.clone());
         }
-        let told = self.desired.borrow().items.swarm.clone();
+        let told = self.view.desired.borrow().items.swarm.clone();
         let early = told.is_some_and(|told| {
             let role = told.raft_id.is_some_and(|id| id != renewed.raft_id);
             role || (!told.trust_digest.is_empty() && told.trust_digest != root::digest(&renewed.root_pem))
         });
-        self.identity.send_replace(renewed);
+        self.view.identity.send_replace(renewed);
         self.save().await?;
         if early { Err(RoleError::Early) } else { Ok(()) }
     }
@@ -253,8 +229,8 @@ impl Setup {
     async fn save(&mut self) -> Result<(), RoleError> {
         self.is_unsaved = true;
         let (state_dir, lock) = (self.state_dir.clone(), self.lock.clone());
-        let identity = self.identity.borrow().clone();
-        blocking(move || run::store_identity(&state_dir, &identity, lock.as_ref()))
+        let identity = self.view.identity.borrow().clone();
+        blocking(move || state_dir::store_identity(&state_dir, &identity, lock.as_ref()))
             .await
             .map_err(RoleError::Store)?;
         self.is_unsaved = false;
@@ -270,11 +246,14 @@ impl Setup {
     }
 
     async fn start(&mut self, raft_id: u64) -> Result<(), RoleError> {
-        let identity = self.identity.borrow().clone();
-        let (told, clock) = (self.managers.borrow().roster.clone(), self.clock.clone());
+        let identity = self.view.identity.borrow().clone();
+        let (told, clock) = (
+            self.view.managers.borrow().roster.clone(),
+            self.view.credentials.clock.clone(),
+        );
         // Held throughout: who ends the membership finds it here or not at all.
         let mut slot = self.running.lock().await;
-        let started = run::promote(
+        let started = skep_control::promote(
             &self.state_dir,
             &identity,
             raft_id,
@@ -285,7 +264,9 @@ impl Setup {
         .await;
         let running = slot.insert(started.map_err(RoleError::Start)?);
         if self.stored.take() == Some(raft_id) {
-            self.manager.send_replace(Some(Arc::new(running.manager.clone())));
+            self.view
+                .manager
+                .send_replace(Some(Arc::new(running.manager.clone())));
         }
         Ok(())
     }
@@ -294,34 +275,37 @@ impl Setup {
     async fn enter(&mut self) -> Result<(), RoleError> {
         let running = self.running.lock().await;
         let Some(running) = &*running else { return Ok(()) };
-        let mut managers = self.managers.borrow().clone();
+        let mut managers = self.view.managers.borrow().clone();
         let listed = managers.addresses.clone();
         managers.addresses.retain(|address| *address != running.advertise);
         // A voter that only has another address may be the one that leads.
         let own = running.is_voter().then(|| running.advertise.clone());
         managers.addresses.extend(own);
         // The leader may have moved too. This step is then taken again with the leader's new address.
-        let mut told = self.managers.clone();
+        let mut told = self.view.managers.subscribe();
         let has_news = async { told.wait_for(|now| now.addresses != listed).await.is_ok() };
         tokio::select! {
-            entered = run::enter(running, managers) => entered.map_err(RoleError::Enter)?,
+            entered = skep_control::enter(running, managers) => entered.map_err(RoleError::Enter)?,
             true = has_news, if running.is_voter() => return Ok(()),
         }
-        self.manager.send_replace(Some(Arc::new(running.manager.clone())));
+        self.view
+            .manager
+            .send_replace(Some(Arc::new(running.manager.clone())));
         Ok(())
     }
 
     async fn stop(&mut self) -> Result<(), RoleError> {
-        self.manager.send_replace(None);
+        self.view.manager.send_replace(None);
         let running = self.running.lock().await.take();
         let generation = self
+            .view
             .desired
             .borrow()
             .items
             .swarm
             .as_ref()
             .map_or(0, |swarm| swarm.generation);
-        run::demote(&self.state_dir, running, generation, self.lock.as_ref())
+        skep_control::demote(&self.state_dir, running, generation, self.lock.as_ref())
             .await
             .map_err(RoleError::Stop)?;
         self.stored = None;
@@ -332,7 +316,7 @@ impl Setup {
 
     /// Locks with the swarm's unlock key, or opens, as the swarm's spec says.
     async fn relock(&mut self) -> Result<(), RoleError> {
-        let manager = self.manager.borrow().clone();
+        let manager = self.view.manager();
         let Some(manager) = manager else { return Ok(()) };
         let state = manager.state().borrow().clone();
         let Some(cluster) = &state.cluster else {
@@ -342,9 +326,9 @@ impl Setup {
         if wanted == self.lock {
             return Ok(());
         }
-        let (state_dir, identity) = (self.state_dir.clone(), self.identity.borrow().clone());
+        let (state_dir, identity) = (self.state_dir.clone(), self.view.identity.borrow().clone());
         let (old, new) = (self.lock.clone(), wanted.clone());
-        blocking(move || run::relock(&state_dir, &identity, old.as_ref(), new.as_ref()))
+        blocking(move || state_dir::relock(&state_dir, &identity, old.as_ref(), new.as_ref()))
             .await
             .map_err(RoleError::Lock)?;
         tracing::info!(locked = wanted.is_some(), "the lock of this manager changed");
@@ -353,9 +337,23 @@ impl Setup {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+/// Waits for another word of the managers, another state, or the time.
+async fn changed(
+    desired: &mut watch::Receiver<Desired>,
+    state: Option<watch::Receiver<Arc<ClusterState>>>,
+    limit: Duration,
+) {
+    let state = async {
+        match state {
+            Some(mut state) => state.changed().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        Ok(()) = desired.changed() => {}
+        Ok(()) = state => {}
+        () = tokio::time::sleep(limit) => {}
+    }
 }
 
 #[cfg(test)]

@@ -8,12 +8,13 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use skep_control::rpc::client::greet::GreetError;
+use skep_control::{GreetError, greet};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::common::View;
 use crate::core::address::DEFAULT_PORT;
+use crate::core::causes::chain;
 
 const PROBES_PAUSE: Duration = Duration::from_secs(1);
 /// An ordinary change of the leader is over sooner, and asks no DNS server.
@@ -39,12 +40,10 @@ pub async fn run(view: View) {
 
 /// Returns when the node had no session both before and after a pause.
 async fn wait_while_lost(view: &View, pause: Duration) {
-    let mut link = view.link.clone();
+    let mut link = view.link.subscribe();
     loop {
-        if link.wait_for(|link| link.manager.is_none()).await.is_err() {
-            // The session has ended with the membership.
-            std::future::pending::<()>().await;
-        }
+        // The view keeps the channel open.
+        drop(link.wait_for(|link| link.manager.is_none()).await);
         sleep(pause).await;
         if link.borrow().manager.is_none() {
             return;
@@ -62,7 +61,7 @@ fn share_known(view: &View) {
 
 /// Addresses that probes come from, but that the senders are not known by.
 fn probe_sources(view: &View) -> Vec<IpAddr> {
-    let network = view.network.borrow().clone();
+    let network = view.network();
     network.map(|network| network.new_sources()).unwrap_or_default()
 }
 
@@ -83,7 +82,7 @@ async fn resolve(names: Vec<String>) -> Vec<IpAddr> {
         drop(sender.send(found.flatten().map(|address| address.ip()).collect()));
     };
     if let Err(error) = std::thread::Builder::new().spawn(look_up) {
-        tracing::warn!(%error, "look up the names of the managers");
+        tracing::warn!(error = %chain(&error), "look up the names of the managers");
     }
     resolved.await.unwrap_or_default()
 }
@@ -105,12 +104,14 @@ async fn try_hosts(view: &View, hosts: Vec<IpAddr>) {
 }
 
 async fn try_address(view: &View, address: String) {
-    match view.finder.greet(&address).await {
+    match greet(&view.credentials, &address).await {
         // The session shows a refusal in `skep status`.
         Ok(()) | Err(GreetError::Refused { .. }) => {
             tracing::info!(address, "found a manager at a new address");
-            view.finder.add(&address);
+            view.add_manager(&address);
         }
-        Err(error @ GreetError::Nobody { .. }) => tracing::debug!(%error, "look for the managers"),
+        Err(error @ GreetError::Nobody { .. }) => {
+            tracing::debug!(error = %chain(&error), "look for the managers")
+        }
     }
 }

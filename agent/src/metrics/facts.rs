@@ -4,22 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::manager::Manager;
+use skep_control::Manager;
 use skep_dns::Outcome;
-use skep_swarm::core::gateway::gateway;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::TaskItem;
-use tokio::task::spawn_blocking;
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::core::cadvisor::Container;
 use super::core::exporter::Host;
-use super::core::swarm::Life;
+use super::core::node::Life;
+use super::core::swarm::Failures;
+use super::core::usage::Usage;
 use super::core::{node, swarm};
-use super::{Counters, Source, io};
-use crate::certificates::core::names::title;
-use crate::certificates::core::stock::{Stock, stock};
+use super::io;
+use crate::certificates::core::stock::Known;
+use crate::common::{Common, View};
 use crate::core::causes::chain;
+use crate::faults;
+use crate::io::blocking::blocking;
 use crate::io::docker::create::label;
 use crate::measure::io::{MemoryUse, interfaces, memory, mounts};
 use crate::measure::{measure, processes};
@@ -28,27 +31,38 @@ use crate::network::core::links::{TUNNEL_NAME, VXLAN_NAME};
 /// Longer than a swarm is without a leader when one dies.
 const ELECTION: Duration = Duration::from_secs(10);
 
-/// Of a task that panicked, the panic goes on.
-async fn read<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = spawn_blocking(work).await;
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+/// What metrics are made of.
+pub struct Source {
+    pub common: Common,
+    pub view: View,
+    pub counters: Mutex<Counters>,
+}
+
+/// What goes on from one answer to the next.
+#[derive(Default)]
+pub struct Counters {
+    pub usage: Usage,
+    pub failures: Failures,
+    certificates: Known,
+    /// When this manager had a leader last.
+    led_at: Option<Instant>,
 }
 
 pub async fn node(source: &Source) -> node::Facts {
     let view = &source.view;
     let measure = measure(&source.common, Some(view)).await;
-    let (process, interfaces) = read(|| (io::process(), interfaces())).await;
+    let (process, interfaces) = blocking(|| (io::process(), interfaces())).await;
     let mut facts = node::Facts {
         measure,
         process,
         overlay: [VXLAN_NAME, TUNNEL_NAME].map(|name| interfaces.get(name).copied()),
-        certificate: source.identity.borrow().names().map(|names| Life {
+        certificate: view.identity.borrow().names().map(|names| Life {
             begin: names.issued,
             end: names.not_after,
         }),
         ..node::Facts::default()
     };
-    let network = view.network.borrow().clone();
+    let network = view.network();
     if let Some(network) = network {
         facts.flows = match network.flow_usage().await {
             Ok(usage) => Some(usage),
@@ -87,33 +101,20 @@ pub fn swarm(
     state: &ClusterState,
     counters: &mut Counters,
 ) -> swarm::Facts {
-    let managers = state.nodes.values().map(|node| node.raft_id);
+    let now = source.common.clock.now_s();
+    let known = faults::facts(manager, state, &mut counters.certificates, now);
     let has_leader = manager.leader().borrow().is_some();
     if has_leader {
         counters.led_at = Some(Instant::now());
     }
     swarm::Facts {
-        answering: managers.filter(|id| *id != 0 && manager.reachable(*id)).collect(),
+        faults: faults::all(state, &known),
+        known,
         is_leader: leads(source, manager),
         has_leader,
         is_current: counters.led_at.is_some_and(|at| at.elapsed() < ELECTION),
         log: manager.log_figures(),
-        certificates: match gateway(state) {
-            Some(_) => lives(&stock(state, &mut counters.certificates)),
-            None => BTreeMap::new(),
-        },
     }
-}
-
-fn lives(stock: &Stock) -> BTreeMap<String, Life> {
-    let newest = stock.newest().map(|(_, certificate)| {
-        let life = Life {
-            begin: certificate.not_before,
-            end: certificate.not_after,
-        };
-        (title(&certificate.names), life)
-    });
-    newest.collect()
 }
 
 /// The tasks' containers that run here, and the host.
@@ -121,7 +122,7 @@ pub async fn containers(source: &Source) -> (Vec<Container>, Host) {
     let view = &source.view;
     let mut measure = measure(&source.common, Some(view)).await;
     let (pids, now) = (processes(view), source.common.clock.now_s());
-    let (mut host, memory) = read(move || {
+    let (mut host, memory) = blocking(move || {
         let mounts = mounts();
         let memory = pids
             .into_iter()

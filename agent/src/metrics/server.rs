@@ -15,7 +15,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use skep_share::{Limits, Place, Places, accept};
+use skep_plumbing::accept;
+use skep_share::{Limits, Place, Places};
 use skep_swarm::model::MetricsItem;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,8 +24,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::Source;
 use super::core::readers::{may_read, refusal};
+use super::facts::Source;
+use crate::core::causes::chain;
 
 #[cfg(test)]
 mod tests;
@@ -100,7 +102,7 @@ async fn talk<F: Future<Output = Answer>>(
     tokio::select! {
         Err(_) = timeout(FIRST, asked.notified()) => tracing::debug!("a client of the metrics asked nothing"),
         ended = connection => if let Err(error) = ended {
-            tracing::debug!(%error, "a client of the metrics left");
+            tracing::debug!(error = %chain(&error), "a client of the metrics left");
         },
     }
 }

@@ -5,18 +5,19 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_control::manager::LogFigures;
+use skep_control::LogFigures;
 use skep_dns::Outcome;
 use skep_ebpf_loader::{FlowUsage, TableUsage};
 use skep_ingress::feed::{Counted, Counts};
+use skep_swarm::core::faults;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::*;
 
 use super::core::cadvisor::{self, Container};
 use super::core::exporter::{self, Host};
-use super::core::node::{self, Process};
+use super::core::node::{self, Life, Process};
 use super::core::readers::{may_read, targets};
-use super::core::swarm::{self, Failures, Life};
+use super::core::swarm::{self, Failures};
 use super::core::text::Text;
 use super::core::usage::Usage;
 use crate::gateway::core::tally::Tally;
@@ -207,8 +208,19 @@ fn a_manager_says_this_of_the_swarm() {
     with_task(&mut state, "new", TaskState::Failed);
     failures.take(&state);
     failures.take(&state);
-    let facts = swarm::Facts {
+    let certificate = faults::Certificate {
+        begin: 1_790_000_000,
+        end: 1_800_000_000,
+        ..faults::Certificate::default()
+    };
+    let known = faults::Facts {
         answering: [1, 2].into(),
+        certificates: [("shop.example.com".to_string(), certificate)].into(),
+        ..faults::Facts::default()
+    };
+    let facts = swarm::Facts {
+        faults: faults::find(&state, &known),
+        known,
         is_leader: true,
         has_leader: true,
         is_current: true,
@@ -218,13 +230,6 @@ fn a_manager_says_this_of_the_swarm() {
             applied: 119,
             snapshot: 100,
         },
-        certificates: BTreeMap::from([(
-            "shop.example.com".to_string(),
-            Life {
-                begin: 1_790_000_000,
-                end: 1_800_000_000,
-            },
-        )]),
     };
     let mut text = Text::default();
     swarm::write(&mut text, &state, &facts, &failures);

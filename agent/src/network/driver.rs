@@ -18,18 +18,19 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::core::autostart::{NOT_APPLIED, NOT_UP};
+use crate::core::causes::chain;
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::links::{Snapshot, network_mtu};
 use crate::network::core::ports::{Port, published_ports};
 use crate::network::core::records::{DriverRecords, JoinPlan, JoinRecord, Local, PortRecord, Refusal};
 use crate::network::core::tables;
 use crate::network::core::wire;
-use crate::network::io::driver_socket::{self, SocketError};
 use crate::network::io::links::{LinkError, Links};
 use crate::network::io::records_file::{RecordsFile, RecordsFileError};
 use crate::network::io::sandbox::{self, SandboxError};
 use crate::network::io::sysctl::{self, SysctlError};
 use crate::network::{Feed, tunnel};
+use crate::publish::publish;
 
 /// How long a call waits for the data plane. The data plane starts from files on disk, moments after the socket appears.
 const PLANE_DEADLINE: Duration = Duration::from_secs(10);
@@ -66,8 +67,6 @@ pub enum DriverError {
     Sysctl(#[from] SysctlError),
     #[error(transparent)]
     Sandbox(#[from] SandboxError),
-    #[error(transparent)]
-    Socket(#[from] SocketError),
 }
 
 /// What the driver needs from a running network.
@@ -116,17 +115,17 @@ impl State {
     /// Saves the records after a removal. A failure is only logged, because [`Driver::prune`] removes a stale endpoint again.
     fn keep(&mut self, durable: bool) {
         if let Err(error) = self.save(durable) {
-            tracing::warn!(%error, "forget what has gone");
+            tracing::warn!(error = %chain(&error), "forget what has gone");
         }
     }
 }
 
 impl Driver {
-    /// Reads the records and serves the socket.
+    /// Reads the records.
     ///
     /// # Errors
-    /// When the records cannot be kept in memory, or the socket cannot be made.
-    pub async fn serve(state_dir: &Path, run_dir: &Path, plugin_dir: &Path) -> Result<Self, DriverError> {
+    /// When the records cannot be kept in memory, or the interfaces cannot be listed.
+    pub async fn open(state_dir: &Path, run_dir: &Path) -> Result<Self, DriverError> {
         let mut file = RecordsFile::open(state_dir, run_dir)?;
         let mut records = file.load();
         for endpoint in records.endpoints.values_mut() {
@@ -156,7 +155,6 @@ impl Driver {
             shared: Arc::new(shared),
         };
         driver.prune().await?;
-        driver_socket::serve(plugin_dir, driver.clone())?;
         Ok(driver)
     }
 
@@ -395,7 +393,10 @@ impl Driver {
                 return;
             }
             if let Err(error) = sandbox::release_names(&namespace).await {
-                tracing::warn!(%error, "a container that left the swarm's networks does not resolve names");
+                tracing::warn!(
+                    error = %chain(&error),
+                    "a container that left the swarm's networks does not resolve names"
+                );
             }
         });
     }
@@ -472,19 +473,9 @@ impl Driver {
 
     fn publish(&self, state: &State) {
         let (locals, twins) = (state.records.locals(), state.records.twin_ids());
-        replace_if_new(&self.shared.locals, locals);
-        replace_if_new(&self.shared.twins, twins);
+        publish(&self.shared.locals, Arc::new(locals));
+        publish(&self.shared.twins, Arc::new(twins));
     }
-}
-
-fn replace_if_new<T: PartialEq>(sender: &watch::Sender<Arc<T>>, value: T) {
-    sender.send_if_modified(|old| {
-        let new = **old != value;
-        if new {
-            *old = Arc::new(value);
-        }
-        new
-    });
 }
 
 /// Waits for the tunnel. A container of an encrypted network starts only on a node that can encrypt.

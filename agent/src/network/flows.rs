@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
+use crate::core::causes::chain;
 use crate::network::NetworkError;
 use crate::network::core::crowding::Crowding;
 use crate::network::core::problems::Problem;
@@ -30,7 +31,7 @@ pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Prob
     let is_pressed = || {
         let pressed = Datapath::now().and_then(|now| tables.is_pressed(now));
         pressed
-            .inspect_err(|error| tracing::warn!(%error, "pressure on the flow table not read"))
+            .inspect_err(|error| tracing::warn!(error = %chain(error), "pressure on the flow table not read"))
             .unwrap_or(false)
     };
     let mut pace = Pace::new();
@@ -45,7 +46,7 @@ pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Prob
                 tracing::trace!(?report, "flows collected");
                 warning.send_replace(crowding.judge(&report, now));
             }
-            Err(error) => tracing::warn!(%error, "flows not collected"),
+            Err(error) => tracing::warn!(error = %chain(&error), "flows not collected"),
         }
     }
 }

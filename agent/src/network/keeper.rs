@@ -48,6 +48,7 @@ use crate::network::lookout::Seen;
 use crate::network::remove::remove_host_objects;
 use crate::network::tunnel::State;
 use crate::network::{Feed, NetworkConfig, NetworkError, flows, zones};
+use crate::publish::publish;
 
 /// How often a pass is made without a known change: to repeat a failed pass, and to find changes that nobody reported.
 const TICK: Duration = Duration::from_secs(5);
@@ -238,19 +239,11 @@ impl Keeper {
         problems.extend(self.crowding.borrow().clone());
         let result = self.apply(&desired, &mut problems).await;
         if let Err(error) = &result {
-            tracing::warn!(%error, index = desired.index, "network pass failed");
+            tracing::warn!(error = %chain(error), index = desired.index, "network pass failed");
             problems.push(error.to_string());
         }
-        // The outage is reported first, because readers of the problems also look at it.
         self.tell_outage(&result);
-        let problems = problems.sorted();
-        self.sinks.problems.send_if_modified(|old| {
-            let new = *old != problems;
-            if new {
-                *old = problems;
-            }
-            new
-        });
+        publish(&self.sinks.problems, problems.sorted());
         tracing::debug!(index = desired.index, took = ?began.elapsed(), "network pass");
         // The index is reported last, so that whoever waits for it already finds its problems.
         if result.is_ok() {
@@ -268,9 +261,7 @@ impl Keeper {
         };
         let outage = error.map(ToString::to_string).unwrap_or_default();
         self.has_stood |= result.is_ok();
-        self.sinks
-            .outage
-            .send_if_modified(|old| replace_if_new(old, outage));
+        publish(&self.sinks.outage, outage);
     }
 
     async fn apply(&mut self, desired: &Feed, problems: &mut Problems) -> Result<(), NetworkError> {
@@ -320,12 +311,8 @@ impl Keeper {
         let dns = names::table(&visible, &namespaces(&locals));
         self.sinks.dns.send_replace(Arc::new(dns));
         let gateway = told(&visible, &locals).map(Arc::new);
-        self.sinks
-            .gateway
-            .send_if_modified(|old| replace_if_new(old, gateway));
-        self.sinks
-            .watched
-            .send_if_modified(|old| replace_if_new(old, watched(desired)));
+        publish(&self.sinks.gateway, gateway);
+        publish(&self.sinks.watched, watched(desired));
         let index = self.config.self_index;
         self.zones
             .follow(&desired.items, &alive, &silent, index, &uplinks, problems)
@@ -373,9 +360,7 @@ impl Keeper {
     fn read_name_servers(&self, problems: &mut Problems) {
         match resolv_conf::upstreams() {
             Ok(servers) => {
-                self.sinks
-                    .name_servers
-                    .send_if_modified(|old| replace_if_new(old, servers));
+                publish(&self.sinks.name_servers, servers);
             }
             Err(error) => problems.push(format!("the node's name servers stay as they were: {error}")),
         }
@@ -441,7 +426,7 @@ impl Keeper {
                 RESOLVER,
             )
             .await?;
-        self.sinks.mtu.send_if_modified(|old| replace_if_new(old, mtu));
+        publish(&self.sinks.mtu, mtu);
         if links != self.links {
             tracing::warn!("the node's interfaces were made anew; the data plane is attached again");
             let config = datapath_config(&self.config, links);
@@ -595,12 +580,4 @@ fn watched(desired: &Feed) -> Arc<Watched> {
         leases: leases.collect(),
         withdrawn: desired.ended.as_ref().clone(),
     })
-}
-
-fn replace_if_new<T: PartialEq>(old: &mut T, new: T) -> bool {
-    let changed = *old != new;
-    if changed {
-        *old = new;
-    }
-    changed
 }

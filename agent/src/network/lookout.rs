@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::core::causes::chain;
 use crate::network::NetworkError;
 use crate::network::io::nft_events::NftEvents;
 use crate::network::io::{firewalld, iptables, nft, sysctl};
@@ -58,7 +59,10 @@ async fn loss(events: Option<&NftEvents>) -> io::Result<()> {
 }
 
 fn log_deafness(error: &io::Error) {
-    tracing::warn!(%error, "cannot hear of changes to nftables; flushed rules are found within {} s", TICK.as_secs());
+    tracing::warn!(
+        error = %chain(error),
+        "cannot hear of changes to nftables; flushed rules are found within {} s", TICK.as_secs()
+    );
 }
 
 async fn look(seen: &watch::Sender<Seen>) {

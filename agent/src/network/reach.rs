@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::core::causes::chain;
 use crate::core::finding::Finding;
 use crate::network::Feed;
 use crate::network::core::probe_keys::probe_keys;
@@ -82,7 +83,7 @@ struct Tester<'a> {
 pub async fn run(mut setup: Setup) {
     loop {
         if let Err(error) = test(&mut setup).await {
-            tracing::warn!(%error, "the network to other nodes is not tested");
+            tracing::warn!(error = %chain(&error), "the network to other nodes is not tested");
         }
         sleep(REOPEN).await;
     }
@@ -191,7 +192,7 @@ impl Tester<'_> {
         for Packet { to, test, size } in packets {
             // A packet that cannot be sent counts as lost.
             if let Err(error) = self.socket.send(test.way, *to, &test.seal(key, *size)) {
-                tracing::debug!(%error, %to, "send a test of the network");
+                tracing::debug!(error = %chain(&error), %to, "send a test of the network");
             }
         }
     }

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use skep_ebpf_loader::Datapath;
 
 use super::core::fixed::NAMESPACE;
-use super::twins::take_away;
 use super::{Driver, NetworkError, tunnel};
 use crate::ingress::core::carry::changes;
 use crate::ingress::core::home::Homes;
 use crate::ingress::io::interfaces::{InterfaceError, Interfaces};
+use crate::io::blocking::in_place;
 use crate::io::docker::Engine;
+use crate::io::docker::networks::TwinError;
 use crate::network::io::key_file::KeyFile;
 use crate::network::io::namespace::{Namespace, NamespaceError};
 use crate::network::io::{firewalld, iptables, nft};
@@ -31,9 +32,14 @@ impl Leftover {
     /// Removes all that is left, without loading or starting anything. Goes on after errors and returns them.
     pub async fn remove(&self) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
-        errors.extend(self.take_twins_away().await.err());
+        errors.extend(
+            take_twins_away(&self.engine, &self.driver)
+                .await
+                .err()
+                .map(Into::into),
+        );
         errors.extend(self.driver.unplug_all().await.err().map(Into::into));
-        errors.extend(Datapath::remove(&self.pin_dir).err().map(Into::into));
+        errors.extend(in_place(|| Datapath::remove(&self.pin_dir)).err().map(Into::into));
         errors.extend(remove_host_objects(&self.driver).await);
         errors.extend(put_addresses_down().await.err().map(Into::into));
         errors.extend(tunnel::end_all(&self.run_dir).await.err().map(Into::into));
@@ -42,15 +48,26 @@ impl Leftover {
         errors.extend(KeyFile::new(&self.state_dir).remove().err().map(Into::into));
         errors
     }
+}
 
-    /// Removes the Engine's networks of a swarm that this node has left, even those that containers still use. They would block their
-    /// names and subnets in the next swarm.
-    ///
-    /// # Errors
-    /// When the Engine refuses.
-    pub async fn take_twins_away(&self) -> Result<(), NetworkError> {
-        Ok(take_away(&self.engine, &self.driver).await?)
+/// Removes all twins, also those that containers still use. They would block their names and subnets in the next swarm.
+/// Goes on after an error.
+///
+/// # Errors
+/// The last error that occurred.
+pub async fn take_twins_away(engine: &Engine, driver: &Driver) -> Result<(), TwinError> {
+    let mut result = Ok(());
+    for twin in engine.twins().await? {
+        let removed = engine.force_remove_network(&twin.engine_id, &twin.name).await;
+        result = removed.and(result);
     }
+    for (engine_id, network_id) in driver.parts().await {
+        match engine.force_remove_network(&engine_id, &network_id).await {
+            Ok(()) => driver.forget(&engine_id).await,
+            Err(error) => result = Err(error),
+        }
+    }
+    result
 }
 
 /// Removes the firewall's tables and rules, and the node's own interfaces. Goes on after errors and returns them.

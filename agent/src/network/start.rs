@@ -1,5 +1,5 @@
 //! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. The start fails if the
-//! data path address is not IPv4, or if no interface has that address. When the start is tried again: `member.rs`.
+//! data path address is not IPv4, or if no interface has that address. When the start is tried again: `member/network.rs`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -17,6 +17,7 @@ use super::keeper::{Keeper, Sinks, Sources, datapath_config};
 use super::{
     DNS_PORT, Driver, Feed, Network, NetworkConfig, NetworkError, QUEUE, lookout, reach, tunnel, zones,
 };
+use crate::core::causes::chain;
 use crate::gateway::core::tally::Tally;
 use crate::gateway::io::socket;
 use crate::ingress::io::caretaker::{self, Caretaker};
@@ -31,7 +32,7 @@ use crate::network::io::guard::Guards;
 use crate::network::io::key_file::KeyFile;
 use crate::network::io::links::Links;
 use crate::network::io::namespace::Namespace;
-use crate::network::io::resolv_conf;
+use crate::network::io::{resolv_conf, sysctl};
 
 /// Brings the data plane up and keeps it equal to `desired`. Needs a multi-threaded runtime.
 ///
@@ -51,6 +52,10 @@ pub async fn start(
         .by_address(address)
         .ok_or(NetworkError::NoSuchAddress(address))?;
     let mtu = overlay_mtu(underlay.mtu, address);
+    // A small swarm works with the default tables, and `skep doctor` says when they fill up.
+    if let Err(error) = sysctl::enlarge_neighbour_tables() {
+        tracing::warn!(error = %chain(&error), "the kernel's tables of neighbours stay small");
+    }
     let namespace = open_namespace(&config, &driver).await?;
     let links = driver
         .links()
@@ -252,10 +257,12 @@ fn start_tunnel(
     let (renewals, orders) = mpsc::channel(1);
     let work = tunnel::run(tunnel::Setup {
         self_index: config.self_index,
-        address: config.data_path_address,
-        run_dir: config.run_dir.clone(),
+        site: tunnel::Site {
+            namespace: namespace.clone(),
+            run_dir: config.run_dir.clone(),
+            address: config.data_path_address,
+        },
         keys: KeyFile::new(&config.state_dir),
-        namespace: namespace.clone(),
         desired: desired.clone(),
         mtu: sinks.mtu.subscribe(),
         alive: probe.alive.clone(),

@@ -8,8 +8,7 @@
 mod devices;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
-use std::path::PathBuf;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,13 +18,13 @@ use skep_tunnel::key::{Bytes, PrivateKey};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-pub use self::devices::end_all;
 use self::devices::{Devices, name};
+pub use self::devices::{Site, TunnelError, end_all};
+use crate::core::causes::chain;
 use crate::network::Feed;
 use crate::network::core::tunnel::{self, Keys, Pair};
-use crate::network::io::key_file::{KeyFile, KeyFileError};
-use crate::network::io::links::LinkError;
-use crate::network::io::namespace::{Namespace, NamespaceError};
+use crate::network::io::key_file::KeyFile;
+use crate::publish::publish;
 
 /// How often a device is checked: `TICK` normally, and `SOON` while the device waits for its first sessions.
 const TICK: Duration = Duration::from_secs(1);
@@ -34,24 +33,6 @@ const SOON: Duration = Duration::from_millis(200);
 const HURRY: Duration = Duration::from_secs(10);
 /// The pause between passes while there is nothing to encrypt. Keys still get old then.
 const REST: Duration = Duration::from_secs(60);
-
-#[derive(Debug, thiserror::Error)]
-pub enum TunnelError {
-    #[error("make a TUN device: {0}")]
-    Tun(#[source] std::io::Error),
-    #[error("start skep tunnel: {0}")]
-    Start(#[source] std::io::Error),
-    #[error("ask skep tunnel: {0}")]
-    Ask(#[source] std::io::Error),
-    #[error("the kernel's WireGuard: {0}")]
-    Kernel(#[source] std::io::Error),
-    #[error(transparent)]
-    Namespace(#[from] NamespaceError),
-    #[error(transparent)]
-    Link(#[from] LinkError),
-    #[error(transparent)]
-    Keys(#[from] KeyFileError),
-}
 
 /// The tunnel's state, as other tasks read it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,12 +50,8 @@ pub struct State {
 /// What the task needs.
 pub struct Setup {
     pub self_index: u32,
-    /// This node's address for packets between nodes.
-    pub address: IpAddr,
-    /// Folder of the sockets.
-    pub run_dir: PathBuf,
+    pub site: Site,
     pub keys: KeyFile,
-    pub namespace: Arc<Namespace>,
     pub desired: watch::Receiver<Feed>,
     /// The MTU of containers on unencrypted networks.
     pub mtu: watch::Receiver<u32>,
@@ -115,7 +92,7 @@ pub async fn run(setup: Setup) {
                 };
             }
             Err(error) => {
-                tracing::error!(%error, "encrypted networks do not work");
+                tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 fail(&setup.state, &error);
                 sleep(TICK).await;
             }
@@ -145,7 +122,7 @@ pub async fn run(setup: Setup) {
 
 impl Tunnel {
     fn open(setup: &Setup) -> Result<(Option<Keys>, Devices), TunnelError> {
-        Ok((setup.keys.load()?, Devices::open(setup)?))
+        Ok((setup.keys.load()?, Devices::open(&setup.site)?))
     }
 
     /// Saves new keys before anybody is told of them. If the disk fails, the node goes on with the keys that are saved.
@@ -156,7 +133,7 @@ impl Tunnel {
         match (self.setup.keys.save(&self.keys), &self.saved) {
             (Ok(()), _) => self.saved = Some(self.keys.clone()),
             (Err(error), Some(saved)) => {
-                tracing::warn!(%error, "the node's WireGuard keys stay as they are");
+                tracing::warn!(error = %chain(&error), "the node's WireGuard keys stay as they are");
                 self.keys = saved.clone();
             }
             (Err(error), None) => return Err(error.into()),
@@ -186,18 +163,14 @@ impl Tunnel {
             Ok(None) => pause = REST,
             Err(error) => {
                 if before.problem.is_none() {
-                    tracing::error!(%error, "encrypted networks do not work");
+                    tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 }
                 state.problem = Some(format!("encrypted networks do not work on this node: {error}"));
                 // The known addresses stay, so packets to those nodes wait for the device and go nowhere else.
                 state.ways = before.ways;
             }
         }
-        self.setup.state.send_if_modified(|old| {
-            let is_new = *old != state;
-            *old = state;
-            is_new
-        });
+        publish(&self.setup.state, state);
         pause
     }
 
@@ -242,12 +215,12 @@ impl Tunnel {
 
     /// Makes sure that the key pair has a running device with the wanted configuration.
     async fn ensure(&mut self, pair: &Pair, wanted: Device, mtu: u32) -> Result<Seen, TunnelError> {
-        let seen = match self.devices.get(&self.setup, pair.slot).await? {
+        let seen = match self.devices.get(&self.setup.site, pair.slot).await? {
             Some(seen) => seen,
             None => {
                 self.told.remove(&pair.slot);
                 self.leads = self.leads.filter(|leads| *leads != pair.slot);
-                self.devices.make(&self.setup, pair.slot).await?
+                self.devices.make(&self.setup.site, pair.slot).await?
             }
         };
         let told = self.told.get(&pair.slot);
@@ -264,7 +237,7 @@ impl Tunnel {
             .filter(|_| is_same)
             .unwrap_or(&seen.device);
         if let Some(change) = wanted.change(from) {
-            self.devices.set(&self.setup, pair.slot, &change).await?;
+            self.devices.set(&self.setup.site, pair.slot, &change).await?;
             self.changed = Instant::now();
         }
         self.told.insert(pair.slot, (wanted, mtu));
@@ -286,7 +259,7 @@ impl Tunnel {
     async fn take_down(&mut self, kept: &[u32]) -> Result<(), TunnelError> {
         for slot in [0, 1] {
             if !kept.contains(&slot) {
-                self.devices.end(&self.setup, slot).await?;
+                self.devices.end(&self.setup.site, slot).await?;
                 self.told.remove(&slot);
                 self.leads = self.leads.filter(|leads| *leads != slot);
             }

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 
 use skep_swarm::model::{Items, NetworkItem};
 
-use super::{Driver, Network, NetworkError};
-use crate::io::docker::networks::{DRIVER, TwinError};
-use crate::io::docker::{Engine, EngineError};
+use super::{Network, NetworkError};
+use crate::io::docker::networks::TwinError;
+use crate::io::docker::{DRIVER, EngineError};
 
 impl Network {
     /// Makes the Engine's local twin of an overlay network, unless it exists. Returns the twin's Engine network id.
@@ -88,34 +88,8 @@ impl Network {
         }
         Ok(())
     }
-
-    /// Removes all twins when the node leaves its swarm, and keeps new twins from being made.
-    pub(super) async fn take_twins_away(&self) -> Result<(), TwinError> {
-        self.leaves.store(true, Ordering::Release);
-        let _turn = self.twin_turn.lock().await;
-        take_away(&self.engine, &self.driver).await
-    }
 }
 
 fn is_known(items: &Items, network_id: &str) -> bool {
     items.networks.contains_key(network_id)
-}
-
-/// Removes all twins, also those that containers still use. Goes on after an error.
-///
-/// # Errors
-/// The last error that occurred.
-pub async fn take_away(engine: &Engine, driver: &Driver) -> Result<(), TwinError> {
-    let mut result = Ok(());
-    for twin in engine.twins().await? {
-        let removed = engine.force_remove_network(&twin.engine_id, &twin.name).await;
-        result = removed.and(result);
-    }
-    for (engine_id, network_id) in driver.parts().await {
-        match engine.force_remove_network(&engine_id, &network_id).await {
-            Ok(()) => driver.forget(&engine_id).await,
-            Err(error) => result = Err(error),
-        }
-    }
-    result
 }

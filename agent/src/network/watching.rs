@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_control::clock::Clock;
+use skep_control::Clock;
 use skep_ebpf_loader::Watch;
 use skep_swarm::model::Flow;
-use tokio::sync::{Mutex, broadcast, oneshot};
+use tokio::sync::broadcast;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::core::causes::chain;
@@ -24,9 +24,6 @@ const PENDING: usize = 16;
 
 /// Flows of the last half second.
 pub type Batch = Arc<Vec<Flow>>;
-
-/// The channel to the readers; `None` while nobody reads.
-pub type Readers = Mutex<Option<broadcast::Sender<Batch>>>;
 
 impl Network {
     /// Reports who talks to whom, for as long as the receiver lives.
@@ -46,9 +43,7 @@ impl Network {
     }
 
     async fn watch(&self) -> Result<Watch, NetworkError> {
-        let (answer, answered) = oneshot::channel();
-        self.ask(Question::Watch(answer)).await?;
-        answered.await.map_err(|_| NetworkError::Stopped)?
+        self.ask(Question::Watch).await?
     }
 
     /// Sends batches until the last reader has gone or the network stops.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use skep_control::ca::Identity;
+use skep_control::Identity;
 use skep_dns::Outside;
 use skep_dns::outside::{Busy, try_ports};
 use skep_ebpf_loader::UplinkEntry;
@@ -23,6 +23,7 @@ use tokio::task::block_in_place;
 use self::certificates::Certificates;
 use crate::core::causes::chain;
 use crate::core::zones::{Scene, shared, zones};
+use crate::io::blocking::in_place;
 use crate::network::core::problems::Problems;
 use crate::network::core::questions::script;
 use crate::network::io::{nft, port_owner};
@@ -200,7 +201,7 @@ fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
         if source.kind() != std::io::ErrorKind::AddrInUse {
             return format!("DNS cannot answer on {place}: {}", chain(source));
         }
-        let owner = match port_owner::find(*address, *port, transport) {
+        let owner = match in_place(|| port_owner::find(*address, *port, transport)) {
             // The agent itself holds the published ports.
             Some((_, pid)) if pid == std::process::id() => "a service that publishes it".to_string(),
             Some((name, pid)) => format!("{name} (pid {pid})"),

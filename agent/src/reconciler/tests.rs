@@ -3,7 +3,7 @@
 mod engine;
 
 use skep_swarm::model::TaskState::{Assigned, Failed, Running, Starting};
-use skep_swarm::model::{Items, TaskItem};
+use skep_swarm::model::{Items, TaskItem, TaskStatus};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -16,9 +16,7 @@ const SOME_LISTS: Duration = Duration::from_secs(45);
 
 struct Node {
     engine: ScriptedEngine,
-    desired: watch::Sender<Desired>,
-    statuses: watch::Receiver<Statuses>,
-    engine_problem: watch::Receiver<String>,
+    view: View,
     _directory: TempDir,
 }
 
@@ -34,30 +32,18 @@ impl Node {
         let (directory, engine) = (tempfile::tempdir().unwrap(), ScriptedEngine::default());
         let path = directory.path();
         engine.serve(&path.join("engine.sock"));
-        let desired = watch::Sender::new(Desired {
-            node_id: "n1".into(),
-            complete: true,
-            ..Desired::default()
-        });
-        let (statuses, engine_problem) = (watch::Sender::default(), watch::Sender::default());
+        let view = View::for_tests();
+        view.desired.send_modify(|desired| desired.complete = true);
         let setup = Setup {
             engine: Engine::new(path.join("engine.sock")),
             files: TaskFiles::new(&path.join("state"), &path.join("run")),
             sockets: Sockets::default(),
             gateway: GatewayFiles::new(&path.join("state"), &path.join("run")),
-            desired: desired.subscribe(),
-            network: watch::Sender::default().subscribe(),
-            network_error: watch::Sender::default().subscribe(),
-            statuses: statuses.clone(),
-            engine_problem: engine_problem.clone(),
-            description: watch::Sender::default(),
-            shutdown: CancellationToken::new(),
+            view: view.clone(),
         };
         let node = Node {
             engine,
-            desired,
-            statuses: statuses.subscribe(),
-            engine_problem: engine_problem.subscribe(),
+            view,
             _directory: directory,
         };
         for (id, fault) in running {
@@ -82,17 +68,18 @@ impl Node {
     }
 
     fn change(&self, change: impl FnOnce(&mut Items)) {
-        self.desired
+        self.view
+            .desired
             .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
     }
 
     async fn reaches(&self, id: &str, state: TaskState, within: Duration) -> TaskStatus {
-        let mut statuses = self.statuses.clone();
+        let mut statuses = self.view.statuses.subscribe();
         let reached = statuses.wait_for(|statuses| statuses.get(id).is_some_and(|s| s.state() == state));
         let status = timeout(within, reached)
             .await
             .map(|statuses| statuses.unwrap()[id].clone());
-        status.unwrap_or_else(|_| panic!("{id} is not {state:?}: {:?}", *self.statuses.borrow()))
+        status.unwrap_or_else(|_| panic!("{id} is not {state:?}: {:?}", *self.view.statuses.borrow()))
     }
 }
 
@@ -107,14 +94,18 @@ async fn containers_whose_inspection_hangs_delay_no_other_task() {
     sleep(SOME_LISTS).await;
     node.engine.script().set("victim", "exited", "die");
     node.reaches("victim", Failed, AT_ONCE).await;
-    assert_eq!(*node.engine_problem.borrow(), "");
+    assert_eq!(node.view.problem(Part::Engine), None);
     assert_eq!(
         node.engine.count("GET /events"),
         1,
         "the Engine never counted as lost"
     );
     assert_eq!(node.engine.count("POST /containers/create"), 1);
-    assert!(stuck.iter().all(|id| !node.statuses.borrow().contains_key(id)));
+    assert!(
+        stuck
+            .iter()
+            .all(|id| !node.view.statuses.borrow().contains_key(id))
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -139,7 +130,7 @@ async fn starts_that_hang_make_room_for_others_and_say_why_they_wait() {
 async fn a_container_that_cannot_be_inspected_still_ends_and_is_removed() {
     let node = Node::start(&[("damaged", Some(Fault::InspectFails))]);
     sleep(AT_ONCE).await;
-    assert!(node.statuses.borrow().is_empty());
+    assert!(node.view.statuses.borrow().is_empty());
     // No event tells of this end.
     node.engine.script().states.insert("damaged".into(), "exited");
     let status = node.reaches("damaged", Failed, SOME_LISTS).await;
@@ -170,7 +161,7 @@ async fn what_happened_while_no_events_came_is_found() {
     node.reaches("ends", Failed, AT_ONCE).await;
     let status = node.reaches("vanishes", Failed, AT_ONCE).await;
     assert!(status.err.starts_with("No such container"), "{status:?}");
-    assert!(!node.statuses.borrow().contains_key("stays"));
+    assert!(!node.view.statuses.borrow().contains_key("stays"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,24 +4,25 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use skep_swarm::core::sockets::Sockets;
-use skep_swarm::model::{NetworkAttachment, NodeDescription, Protocol, TaskItem, TaskState, predefined_name};
-use tokio::sync::{Mutex, watch};
-use tokio_util::sync::CancellationToken;
+use skep_swarm::model::{NetworkAttachment, Protocol, TaskItem, TaskState, predefined_name};
+use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::turns::Turns;
+use crate::common::View;
 use crate::core::causes::chain;
+use crate::core::condition::Part;
 use crate::core::desired::Desired;
 use crate::core::payloads::{self, PayloadError};
 use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
 use crate::core::remap::Remap;
 use crate::core::resolv::{resolv_conf, search_of};
 use crate::gateway::GatewayFiles;
+use crate::io::blocking::blocking;
 use crate::io::docker::create::{self, NodeContext, creation, values};
 use crate::io::docker::pulls::Pulls;
 use crate::io::docker::{Engine, EngineError, image, own_image};
@@ -69,17 +70,12 @@ pub struct Worker {
     pub engine: Engine,
     pub files: TaskFiles,
     pub sockets: Sockets,
-    /// As the Engine told when it came: each new answer would cost it two processes.
-    pub description: watch::Receiver<Option<NodeDescription>>,
-    pub desired: watch::Receiver<Desired>,
-    pub network: watch::Receiver<Option<Arc<Network>>>,
-    pub network_error: watch::Receiver<String>,
+    pub view: View,
     pub turns: Turns,
     pub pulls: Pulls,
     /// Whether the Engine may have images of `skep test` or of the gateway.
     pub own_images: Mutex<bool>,
     pub gateway: GatewayFiles,
-    pub shutdown: CancellationToken,
     /// What the Engine is making or starting. Nothing that a node which leaves its swarm would not see may be left to it.
     pub calls: TaskTracker,
 }
@@ -152,7 +148,7 @@ impl Worker {
     /// To be held while the Engine makes or starts a container. None begins once the reconciler ends.
     fn call(&self) -> Result<TaskTrackerToken, Outcome> {
         let call = self.calls.token();
-        if self.shutdown.is_cancelled() {
+        if self.view.shutdown.is_cancelled() {
             let reason = "the agent stops, or its node leaves the swarm".into();
             return Err(Outcome::Again { reason });
         }
@@ -188,13 +184,13 @@ impl Worker {
     }
 
     fn node_id(&self) -> String {
-        self.desired.borrow().node_id.clone()
+        self.view.desired.borrow().node_id.clone()
     }
 
     /// Until the task is to stop, or gone.
     async fn unwanted(&self, task_id: &str) {
         let leaving = |task: Option<&TaskItem>| task.is_none_or(|t| t.is_leaving());
-        let mut desired = self.desired.clone();
+        let mut desired = self.view.desired.subscribe();
         if desired.wait_for(|d| leaving(d.task(task_id))).await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -213,7 +209,7 @@ impl Worker {
 
     /// What the node adds to every task.
     fn own_context(&self, desired: &Desired) -> NodeContext {
-        let description = self.description.borrow().clone().unwrap_or_default();
+        let description = self.view.description.borrow().clone().unwrap_or_default();
         let platform = description.platform.unwrap_or_default();
         NodeContext {
             node_id: desired.node_id.clone(),
@@ -239,12 +235,12 @@ impl Worker {
             context.networks = own.into_iter().map(|name| (name.to_string(), None)).collect();
             return Ok(context);
         }
-        let Some(network) = self.network.borrow().clone() else {
+        let Some(network) = self.view.network() else {
             return Err(self.no_network());
         };
         tokio::select! {
             () = follow_tables(&network, desired.index) => {}
-            () = self.shutdown.cancelled() => {}
+            () = self.view.shutdown.cancelled() => {}
         }
         for attachment in &task.networks {
             if let Some(name) = predefined_name(&attachment.network_id) {
@@ -291,11 +287,11 @@ impl Worker {
 
     /// A network that comes up is waited for. While it fails, the task is better off on another node.
     fn no_network(&self) -> Outcome {
-        match self.network_error.borrow().as_str() {
-            "" => Outcome::Again {
+        match self.view.problem(Part::NetworkStart) {
+            None => Outcome::Again {
                 reason: "the network of this node is not up yet".into(),
             },
-            error => rejected(format!("the network of this node is not up: {error}")),
+            Some(error) => rejected(format!("the network of this node is not up: {error}")),
         }
     }
 
@@ -317,8 +313,7 @@ impl Worker {
             Err(error) => return Err(rejected(error.to_string())),
         };
         let (files, task_id, remap) = (self.files.clone(), task.id.clone(), self.engine.remap());
-        let placed = tokio::task::spawn_blocking(move || files.write(&task_id, &written, remap)).await;
-        let placed = placed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let placed = blocking(move || files.write(&task_id, &written, remap)).await;
         placed.map_err(|error| rejected(chain(&error)))
     }
 
@@ -364,7 +359,7 @@ impl Worker {
 
     /// Has the gateway's container on the networks that its task has now. One that fails keeps it from no other.
     async fn connect(&self, task_id: &str, container_id: &str, desired: &Desired) -> Outcome {
-        let (Some(task), Some(network)) = (desired.task(task_id), self.network.borrow().clone()) else {
+        let (Some(task), Some(network)) = (desired.task(task_id), self.view.network()) else {
             return Outcome::Look(container_id.to_string());
         };
         follow_tables(&network, desired.index).await;
@@ -388,7 +383,7 @@ impl Worker {
 
     /// Has the kernel not follow the task's connections. Without that the task is slower, no more.
     async fn untrack(&self, task_id: &str, container_id: &str) {
-        if !self.desired.borrow().task(task_id).is_some_and(is_untracked) {
+        if !self.view.desired.borrow().task(task_id).is_some_and(is_untracked) {
             return;
         }
         let failed = match self.engine.sandbox(container_id).await {
@@ -403,7 +398,7 @@ impl Worker {
     }
 
     async fn await_listening(&self, task_id: &str, pid: i64) -> Outcome {
-        let task = self.desired.borrow().task(task_id).cloned();
+        let task = self.view.desired.borrow().task(task_id).cloned();
         let published = task.iter().flat_map(|t| &t.ports);
         let ports: Vec<u16> = published
             .filter(|p| p.protocol() == Protocol::Tcp)
@@ -441,7 +436,7 @@ impl Worker {
     /// alone. The first look waits a tick for what was under way when the last node took the task out of its tables.
     async fn drain(&self, task_id: &str, pid: i64, left: Millis) -> Outcome {
         let is_dropped = || {
-            let desired = self.desired.borrow();
+            let desired = self.view.desired.borrow();
             let task = desired.task(task_id);
             task.is_none_or(|t| t.drain == 0 || shares_sockets(t))
         };
@@ -500,7 +495,7 @@ impl Worker {
         if !*may_be_there {
             return;
         }
-        let desired = self.desired.borrow().clone();
+        let desired = self.view.desired.borrow().clone();
         let is_wanted = |name: &str| {
             let mut tasks = desired.items.tasks.values();
             tasks.any(|task| task.spec.container.image == name && !task.is_leaving())

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use skep_control::clock::Clock;
+use parking_lot::Mutex;
+use skep_control::Clock;
 use skep_swarm::core::ingress::bare_text;
 use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::model::{IngressAddress, Node};
@@ -30,7 +31,7 @@ pub fn named(states: watch::Receiver<Arc<ClusterState>>, clock: Clock) -> Named 
     let known = Mutex::new(Known::new());
     Arc::new(move |name| {
         let state = states.borrow().clone();
-        let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = known.lock();
         fitting(&state, &mut known, name, clock.now_s())
     })
 }

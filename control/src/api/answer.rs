@@ -21,9 +21,9 @@ use super::core::filter::Filters;
 use super::core::find::FindError;
 use super::core::json;
 use super::core::query::Query;
-use super::io::engine::EngineError;
 use crate::daemon::{ApiError, Membership};
-use crate::manager::{ControlError, Manager};
+use crate::manager::Manager;
+use crate::raft::propose::ControlError;
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
@@ -102,12 +102,6 @@ impl From<ControlError> for ApiError {
                 rpc_error(Code::Unavailable, &error.to_string())
             }
         }
-    }
-}
-
-impl From<EngineError> for ApiError {
-    fn from(error: EngineError) -> ApiError {
-        fail(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
     }
 }
 

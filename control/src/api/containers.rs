@@ -6,11 +6,13 @@
 //! Answers name the swarm's networks in place of their twins.
 
 mod is_task;
+mod show;
 
 pub use is_task::TASK_LABEL;
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use skep_plumbing::chain;
 
 use super::Api;
 use super::answer::{Answer, bad_request, fail, json as json_answer, look_up, read_bytes};
@@ -19,10 +21,11 @@ use super::core::find;
 use super::core::older::{self, SEVERAL_ENDPOINTS};
 use super::core::query::{Query, encode};
 use super::io::engine::read;
-use super::networks::twins;
+use super::networks::overlays::twins;
 use super::pass::{Call, pass, pass_with, stream};
 use super::visits::{self, Caller, Place};
 use crate::daemon::{ApiError, Membership};
+use show::shown;
 
 pub async fn answer(api: &Api, method: &str, segments: &[&str], mut call: Call, query: &Query) -> Answer {
     let [_, reference, action @ ..] = segments else {
@@ -74,45 +77,6 @@ async fn restart(api: &Api, reference: &str, mut call: Call) -> Answer {
         call.path = format!("/containers/{}/stop", encode(reference));
     }
     pass(api, call).await
-}
-
-async fn list(api: &Api, mut call: Call, query: &Query) -> Answer {
-    let known = twins(api.daemon.as_ref());
-    if query.has("filters") && !known.is_empty() {
-        // The Engine judges the keys.
-        if let Ok(mut asked) = super::core::filter::Filters::parse_any(query.get("filters")) {
-            asked.set_if_there("network", |network| known.engine_id(network));
-            let mut query = query.clone();
-            query.set("filters", asked.encode());
-            call.query = query.encode();
-        }
-    }
-    shown(api, call).await
-}
-
-/// One container or a list of them, with twin ids replaced.
-async fn shown(api: &Api, call: Call) -> Answer {
-    let known = twins(api.daemon.as_ref());
-    if known.is_empty() {
-        return pass(api, call).await;
-    }
-    let path = call.path.clone();
-    let response = pass_with(api, call, Vec::new()).await?;
-    if response.status() != StatusCode::OK {
-        return Ok(stream(response));
-    }
-    let bytes = read(response.into_body(), &path).await?;
-    let mut value: Value = serde_json::from_slice(&bytes).map_err(|error| {
-        fail(
-            StatusCode::BAD_GATEWAY,
-            format!("the Docker Engine's answer is not JSON: {error}"),
-        )
-    })?;
-    match &mut value {
-        Value::Array(containers) => containers.iter_mut().for_each(|one| known.rewrite_container(one)),
-        one => known.rewrite_container(one),
-    }
-    json_answer(StatusCode::OK, &value)
 }
 
 async fn create(api: &Api, mut call: Call, query: &Query) -> Answer {
@@ -211,7 +175,7 @@ async fn create_attached(api: &Api, call: Call, mut body: Value, attachments: &[
             .ask(hyper::Method::DELETE, &format!("/containers/{id}?v=1"), None)
             .await
         {
-            tracing::warn!(%error, container = id, "removing a container that could not be attached");
+            tracing::warn!(error = %chain(&error), container = id, "removing a container that could not be attached");
         }
         return Err(error);
     }
@@ -329,7 +293,10 @@ pub async fn attach(api: &Api, wish: Wish, names: &[String]) -> Result<Option<Ne
 pub async fn give_back(api: &Api, attachments: &[NewAttachment]) {
     for attachment in attachments {
         if let Err(error) = api.daemon.detach(&attachment.id).await {
-            tracing::warn!(%error, attachment = attachment.id, "cannot give back an attachment to a network");
+            tracing::warn!(
+                error = %chain(&error), attachment = attachment.id,
+                "cannot give back an attachment to a network"
+            );
         }
     }
 }
@@ -351,7 +318,10 @@ pub async fn detach(api: &Api, container_id: &str, network_id: Option<&str>) {
             continue;
         }
         if let Err(error) = api.daemon.detach(&attachment.id).await {
-            tracing::warn!(%error, attachment = attachment.id, "cannot give back an attachment to a network");
+            tracing::warn!(
+                error = %chain(&error), attachment = attachment.id,
+                "cannot give back an attachment to a network"
+            );
         }
     }
 }

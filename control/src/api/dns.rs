@@ -15,7 +15,7 @@ use skep_swarm::model::{Node, NodeState};
 use tokio::time::timeout;
 
 use super::Api;
-use super::answer::{Answer, bad_request, fail, manager, ok, read_own_json};
+use super::answer::{Answer, bad_request, fail, ok, read_own_json};
 use super::io::engine::read;
 use super::swarm::set_labels;
 use super::visits;
@@ -43,9 +43,7 @@ pub async fn answer(api: &Api, method: &str, rest: &[&str], body: Incoming) -> A
 
 /// `GET /skep/dns/zones`: the zones, and for each node where it answers for them, or why it does not.
 async fn list(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let zones = zones(&state);
     let nodes: Vec<Value> = match zones.is_empty() {
         true => Vec::new(),
@@ -65,9 +63,7 @@ fn row((node, answering): (&Node, Result<Answering, String>)) -> Value {
 /// `POST /skep/dns/zones`
 async fn add(api: &Api, body: Incoming) -> Answer {
     let Zone { name } = read_own_json(body).await?;
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let label = with(&zones(&state), &name).map_err(bad_request)?;
     if let Some(text) = rival(&state) {
         return Err(fail(StatusCode::CONFLICT, text));
@@ -93,9 +89,7 @@ async fn add(api: &Api, body: Incoming) -> Answer {
 
 /// `DELETE /skep/dns/zones/NAME`
 async fn remove(api: &Api, name: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let label = without(&zones(&state), name).map_err(|error| fail(StatusCode::NOT_FOUND, error))?;
     set_labels(api, vec![(LABEL, label)]).await?;
     ok(&json!({"zone": parse(name).unwrap_or_default()}))

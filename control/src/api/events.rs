@@ -1,11 +1,10 @@
 //! `docker events`: adds the swarm's events to the Engine's, and one for each use of a container from another node. Decides which
-//! filters there are, how many past events `--since` can show, and when a slow client is cut off. Which changes are events:
-//! `api/core/change.rs`.
+//! filters there are, and when a slow client is cut off. Which changes are events: `api/core/change.rs`.
 
-use std::collections::VecDeque;
+pub mod log;
+
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +13,10 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
+use skep_plumbing::chain;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::Timestamp;
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Api;
@@ -25,14 +25,13 @@ use super::core::change::{Event, changes};
 use super::core::filter::Filters;
 use super::core::query::Query;
 use super::core::time::seconds;
-use super::networks::twins;
+use super::networks::overlays::twins;
 use super::pass::{Call, pass_with, stream as pass_stream};
 use crate::manager::Manager;
+use log::Span;
 
-/// Events kept for `since`; as many as moby keeps.
-const HISTORY: usize = 256;
 /// Lines that wait for a slow client. When it is full the Engine's stream waits; a client that misses more than
-/// [`HISTORY`] of the swarm's events is cut off, so that it reads them anew.
+/// [`log::HISTORY`] of the swarm's events is cut off, so that it reads them anew.
 const PENDING: usize = 64;
 /// Before a manager that found no leader is asked again.
 const NO_LEADER_PAUSE: Duration = Duration::from_millis(100);
@@ -56,59 +55,6 @@ const FILTERS: [&str; 15] = [
     "volume",
     "builder",
 ];
-
-/// The times a client asked for.
-#[derive(Clone, Copy)]
-struct Span {
-    since: Option<Timestamp>,
-    until: Option<Timestamp>,
-}
-
-impl Span {
-    fn holds(self, at: Timestamp) -> bool {
-        self.since.is_none_or(|since| at >= since) && self.until.is_none_or(|until| at <= until)
-    }
-}
-
-/// The swarm's events as this node saw them.
-pub struct EventLog {
-    sender: broadcast::Sender<Event>,
-    past: Mutex<VecDeque<Event>>,
-}
-
-impl EventLog {
-    pub fn new() -> EventLog {
-        EventLog {
-            sender: broadcast::Sender::new(HISTORY),
-            past: Mutex::new(VecDeque::new()),
-        }
-    }
-
-    /// Later events, and those of the past if the client named a time. None is in both, none in neither.
-    fn follow(&self, span: Span) -> (Vec<Event>, broadcast::Receiver<Event>) {
-        let past = self.past();
-        let wants_past = span.since.is_some() || span.until.is_some();
-        let old = past.iter().filter(|event| wants_past && span.holds(event.at));
-        (old.cloned().collect(), self.sender.subscribe())
-    }
-
-    pub(super) fn tell(&self, event: Event) {
-        let mut past = self.past();
-        if past.len() == HISTORY {
-            past.pop_front();
-        }
-        past.push_back(event.clone());
-        if self.sender.send(event).is_err() {
-            tracing::trace!("nobody listens to events");
-        }
-    }
-
-    fn past(&self) -> std::sync::MutexGuard<'_, VecDeque<Event>> {
-        self.past
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-}
 
 /// Turns state changes into events for as long as this node is a manager, and waits while it is not.
 pub async fn watch(api: Arc<Api>) {
@@ -224,7 +170,7 @@ async fn merge(
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::debug!(%error, "an event client was too slow");
+                    tracing::debug!(error = %chain(&error), "an event client was too slow");
                     return;
                 }
             },
@@ -237,7 +183,7 @@ async fn merge(
                     }
                 }
                 Some(Err(error)) => {
-                    tracing::debug!(%error, "the Docker Engine's events broke off");
+                    tracing::debug!(error = %chain(&error), "the Docker Engine's events broke off");
                     return;
                 }
                 None => return,

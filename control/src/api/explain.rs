@@ -1,20 +1,17 @@
 //! `/skep/explain/REFERENCE`: what `skep explain` prints of a task or service. The sentences: `core/explain.rs`.
 
-use serde_json::{Value, json};
-use skep_swarm::core::explain::{self, Explained};
+use skep_swarm::core::explain;
 use skep_swarm::core::state::{ClusterState, is_wanted};
 use skep_swarm::model::Task;
 
 use super::Api;
-use super::answer::{Answer, fail, manager, ok};
+use super::answer::{Answer, fail, ok};
 use super::core::find;
 use super::events::now;
 
 /// A service by name or id; a task by id, by its container's name, or as `web.3`.
 pub async fn show(api: &Api, reference: &str) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let told = if let Ok(service) = find::service(&state, reference) {
         explain::service(&state, service, now())
     } else if let Some(task) = in_slot(&state, reference) {
@@ -26,7 +23,7 @@ pub async fn show(api: &Api, reference: &str) -> Answer {
             format!("no service or task is called {reference}: 'docker service ps SERVICE' lists tasks");
         return Err(fail(hyper::StatusCode::NOT_FOUND, text));
     };
-    ok(&told.iter().map(shape).collect::<Vec<_>>())
+    ok(&told)
 }
 
 /// The task that stands in `SERVICE.SLOT` now.
@@ -36,13 +33,4 @@ fn in_slot<'a>(state: &'a ClusterState, reference: &str) -> Option<&'a Task> {
     let tasks = state.tasks.values().map(|task| &**task);
     let tasks = tasks.filter(|task| task.service.name == name && task.slot == slot && !task.preassigned);
     tasks.max_by_key(|task| (is_wanted(task), task.meta.created_at))
-}
-
-fn shape(told: &Explained) -> Value {
-    let nodes = told.nodes.iter().map(|answer| {
-        let reasons = answer.reasons.iter();
-        let reasons = reasons.map(|reason| json!({"text": reason.text, "remedy": reason.remedy}));
-        json!({"node": answer.node, "reasons": reasons.collect::<Vec<_>>()})
-    });
-    json!({"text": told.text, "remedy": told.remedy, "nodes": nodes.collect::<Vec<_>>()})
 }

@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::Response;
 use hyper::body::Frame;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
+use skep_plumbing::chain;
 use skep_swarm::model::{Flow, NodeState};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, interval, sleep};
@@ -109,7 +110,7 @@ fn lines_of(flows: &[Flow]) -> Bytes {
                 text.extend(line);
                 text.push(b'\n');
             }
-            Err(error) => tracing::warn!(%error, "a flow was not written"),
+            Err(error) => tracing::warn!(error = %chain(&error), "a flow was not written"),
         }
     }
     Bytes::from(text)
@@ -167,7 +168,7 @@ async fn read(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) {
         _ => read_other(&api, &node_id, &sender).await,
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, node_id, "a node does not tell who talks to whom");
+        tracing::debug!(error = %chain(&error), node_id, "a node does not tell who talks to whom");
     }
 }
 

@@ -3,17 +3,14 @@
 
 use std::sync::Arc;
 
-use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderMap, HeaderValue, UPGRADE};
 use hyper::{Response, StatusCode};
-use serde_json::Value;
 use skep_swarm::core::state::{node_name, task_name};
 
 use super::Api;
-use super::answer::{Answer, bad_request, empty_body, fail, manager};
+use super::answer::{Answer, bad_request, empty_body, fail};
 use super::core::query::Query;
 use super::core::visit::{container_of, forwarded};
-use super::io::engine::read;
 use super::pass::{Call, bridge};
 use super::visits::{self, Caller};
 use crate::daemon::Membership;
@@ -29,9 +26,7 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: Call) ->
     if let Some(Caller::Manager(_)) = call.request.extensions().get() {
         return here(api, reference, port, call).await;
     }
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let own_id = match api.daemon.membership() {
         Membership::Manager(member, _) => member.node_id,
         _ => String::new(),
@@ -68,20 +63,4 @@ async fn here(api: &Api, container_id: &str, port: u16, mut call: Call) -> Answe
 fn upgrade(headers: &mut HeaderMap) {
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("tcp"));
-}
-
-/// Why another node did not join the connections.
-pub async fn refusal(response: Response<Incoming>) -> String {
-    let status = response.status();
-    let body = read(response.into_body(), "/skep/forward").await;
-    let body: Value = body
-        .ok()
-        .and_then(|body| serde_json::from_slice(&body).ok())
-        .unwrap_or_default();
-    match (status, body["message"].as_str()) {
-        // So answer versions that cannot do it.
-        (StatusCode::FORBIDDEN, _) => "its version of Skep is older and cannot do this".to_string(),
-        (_, Some(message)) => message.to_string(),
-        (status, None) => format!("it answered {status}"),
-    }
 }

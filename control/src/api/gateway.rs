@@ -9,12 +9,10 @@ use skep_swarm::core::state::{ClusterState, serves};
 use skep_swarm::model::{ExposedItem, HostItem, Task, v4};
 
 use super::Api;
-use super::answer::{Answer, manager, ok};
+use super::answer::{Answer, ok};
 
 pub async fn show(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     ok(&page(&state))
 }
 

@@ -71,9 +71,7 @@ pub struct AllowBody {
 
 /// `GET /skep/ingress/allow`: the swarm's default, and the services with a label of their own.
 pub async fn allowed(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let default = allow::default(&state);
     let services = allow::own(&state).into_iter().map(|own| {
         let ignored = own.networks.is_err().then_some(own.text);

@@ -53,9 +53,7 @@ fn end(expires: Option<&str>) -> Result<Timestamp, ApiError> {
 }
 
 pub async fn list(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let now = Clock::default().now();
     let tokens = state.cluster.iter().flat_map(|cluster| &cluster.join_tokens);
     let shown = tokens.filter(|token| token.is_valid(now)).map(|token| {

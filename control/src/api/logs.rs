@@ -24,6 +24,8 @@ use super::core::query::Query;
 use super::core::time::seconds;
 use super::core::version::ApiVersion;
 use crate::daemon::{ApiError, Membership};
+use crate::raft::propose::ControlError;
+use follow::{Stopped, follow_all};
 use gather::{Gather, Selector};
 
 pub use source::container_log;
@@ -77,7 +79,7 @@ fn stream(
 ) -> Answer {
     let Membership::Manager(member, manager) = api.daemon.membership() else {
         // It was one a moment ago.
-        return Err(ApiError::from(crate::manager::ControlError::Stopped));
+        return Err(ApiError::from(ControlError::Stopped));
     };
     let (sender, receiver) = mpsc::channel(PENDING);
     let gather = Gather {
@@ -92,7 +94,7 @@ fn stream(
         tty,
         sender,
     };
-    tokio::spawn(gather.run());
+    tokio::spawn(run(gather));
     let frames = ReceiverStream::new(receiver).map(|piece| piece.map(Frame::data));
     let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
     let content_type = if !tty && version.is_none_or(|version| version >= MULTIPLEXED) {
@@ -122,4 +124,27 @@ fn engine_query(query: &Query) -> Query {
         asked.set(key, query.get(key).to_string());
     }
     asked
+}
+
+/// Until all logs have ended, the client has gone, or this node's manager or API stops, which the client is told.
+async fn run(gather: Gather) {
+    let gather = Arc::new(gather);
+    let reading = async {
+        if gather.follow {
+            follow_all(&gather).await
+        } else {
+            gather.read_all().await;
+            Ok(())
+        }
+    };
+    let ended = tokio::select! {
+        ended = reading => ended,
+        () = gather.sender.closed() => return,
+        () = gather.api.shutdown.cancelled() => Err(Stopped),
+    };
+    if let Err(Stopped) = ended {
+        gather
+            .say_incomplete(vec![ControlError::Stopped.to_string()])
+            .await;
+    }
 }

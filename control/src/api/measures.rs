@@ -1,16 +1,15 @@
 //! `/skep/measures`: what all nodes measure of themselves and their tasks. A manager asks each node and caches the answers for a
-//! moment, so that many clients cost no more than one. Decides how long the manager waits for a node, and how long its connections
-//! to the nodes stay open after the last request.
+//! moment, so that many clients cost no more than one. Decides how long the manager waits for a node.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+pub mod cache;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hyper::client::conn::http1::SendRequest;
 use skep_swarm::model::{Measure, NodeState};
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::Api;
 use super::answer::{Answer, Body, manager, ok, parse_json};
@@ -18,6 +17,7 @@ use super::io::engine::read;
 use super::visits::{connect, page_by, page_of};
 use crate::daemon::{ApiError, Membership};
 use crate::manager::Manager;
+use cache::All;
 
 /// How old an answer may be.
 const FRESH: Duration = Duration::from_secs(1);
@@ -25,27 +25,7 @@ const FRESH: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Nodes asked at a time.
 const AT_ONCE: usize = 64;
-/// How long a connection waits for the next question.
-const IDLE: Duration = Duration::from_secs(60);
 const PAGE: &str = "/skep/measure";
-
-/// By node id. A node that did not answer is absent.
-pub type All = Arc<BTreeMap<String, Measure>>;
-
-/// The last answers, when they came, and the connections they came by.
-#[derive(Default)]
-pub struct Measures {
-    last: Mutex<Option<(Instant, All)>>,
-    idle: Arc<std::sync::Mutex<Idle>>,
-}
-
-/// Connections that wait for the next question, by node id, each with the time of the last one.
-#[derive(Default)]
-struct Idle {
-    connections: BTreeMap<String, (Instant, SendRequest<Body>)>,
-    /// Somebody closes those that wait too long.
-    is_watched: bool,
-}
 
 /// `GET /skep/measures`
 pub async fn show(api: &Api) -> Answer {
@@ -117,36 +97,4 @@ async fn asked(api: &Api, node_id: &str, idle: Option<SendRequest<Body>>) -> Res
     let measure = parse_json(&read(response.into_body(), PAGE).await?)?;
     api.measures.keep(node_id, connection);
     Ok(measure)
-}
-
-impl Measures {
-    fn take(&self, node_id: &str) -> Option<SendRequest<Body>> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let (_, connection) = idle.connections.remove(node_id)?;
-        connection.is_ready().then_some(connection)
-    }
-
-    fn keep(&self, node_id: &str, connection: SendRequest<Body>) {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = (Instant::now(), connection);
-        idle.connections.insert(node_id.to_string(), kept);
-        if !idle.is_watched {
-            idle.is_watched = true;
-            tokio::spawn(close(Arc::clone(&self.idle)));
-        }
-    }
-}
-
-/// Ends with the last connection.
-async fn close(idle: Arc<std::sync::Mutex<Idle>>) {
-    loop {
-        sleep(IDLE / 4).await;
-        let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.connections
-            .retain(|_, (used, connection)| used.elapsed() < IDLE && !connection.is_closed());
-        if idle.connections.is_empty() {
-            idle.is_watched = false;
-            return;
-        }
-    }
 }

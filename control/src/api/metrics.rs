@@ -8,7 +8,7 @@ use serde_json::json;
 use skep_swarm::core::metrics::{ALLOW, LISTEN, allowed, listen, publisher, settings};
 
 use super::Api;
-use super::answer::{Answer, bad_request, fail, manager, ok, read_own_json};
+use super::answer::{Answer, bad_request, fail, ok, read_own_json};
 use super::swarm::set_labels;
 
 #[derive(Debug, Deserialize)]
@@ -34,9 +34,7 @@ pub async fn switch(api: &Api, body: Incoming) -> Answer {
         allowed(text).map_err(bad_request)?;
     }
     if let Some(address) = address {
-        let manager = manager(api.daemon.membership())?;
-        manager.barrier().await?;
-        let state = manager.state().borrow().clone();
+        let (_, state) = api.fresh_state().await?;
         if let Some(service) = publisher(&state, address.port()) {
             let port = address.port();
             let text = format!("service {service} publishes port {port}: choose another one with --listen");

@@ -6,19 +6,15 @@
 
 mod connect;
 mod inspect;
+pub mod overlays;
 mod plugin;
 mod prune;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use hyper::StatusCode;
-use hyper::body::Incoming;
 use ipnet::IpNet;
 use serde_json::{Value, json};
-use skep_swarm::core::assign::network_item;
-use skep_swarm::core::state::ClusterState;
+use skep_plumbing::chain;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{
     Change, Code, CreateNetwork, NetworkItem, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
@@ -26,43 +22,21 @@ use skep_swarm::model::{
 
 use super::Api;
 use super::answer::{
-    Answer, bad_request, empty, fail, filters, json as json_answer, look_up, manager, not_built, ok,
-    parse_json, read_bytes, rpc_error,
+    Answer, bad_request, empty, fail, filters, json as json_answer, manager, not_built, ok, parse_json,
+    rpc_error,
 };
 use super::core::container::is_predefined;
 use super::core::filter::Filters;
-use super::core::find;
-use super::core::older;
 use super::core::query::Query;
 use super::core::shape::network::{driver_of, inspect as shown};
 use super::core::twin::Twins;
-use super::core::unbuilt;
-use super::io::engine::read;
-use super::pass::{Call, pass, pass_with, stream};
-use crate::daemon::{ApiError, Membership, NodeDaemon};
+use super::core::{older, unbuilt};
+use super::pass::{Call, pass, pass_with, stream, take_body};
+use crate::daemon::ApiError;
 use crate::manager::Manager;
+use overlays::{by_prefix, json_of, manager_for_scope, surely, twins, used_networks};
 
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
-/// Docker's answer to the scope `swarm` on a node that is in no swarm.
-const NO_SWARM: &str = "cannot create a swarm scoped network when swarm is not active";
-
-/// The overlays this node knows and their twins: all of the swarm's on a manager, those it hosts on a worker.
-pub fn twins(daemon: &dyn NodeDaemon) -> Twins {
-    let overlays: BTreeMap<String, NetworkItem> = match daemon.membership() {
-        Membership::Manager(_, manager) => {
-            let state = manager.state().borrow().clone();
-            let overlays = state
-                .networks
-                .values()
-                .map(|network| network_item(&state, network));
-            overlays
-                .map(|overlay| (overlay.network_id.clone(), overlay))
-                .collect()
-        }
-        _ => daemon.items().networks.clone(),
-    };
-    Twins::new(daemon.twins(), overlays)
-}
 
 pub async fn answer(api: &Api, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
     match (method, segments) {
@@ -108,68 +82,6 @@ fn chosen(overlay: &NetworkItem, filters: &Filters, used: &dyn Fn(&str) -> bool)
         && filters.any("dangling", |wanted| {
             matches!(wanted, "true" | "1") != used(&overlay.network_id)
         })
-}
-
-/// Whether a service, task or container of the swarm uses a network. A worker knows only networks in use.
-fn used_networks(api: &Api) -> Box<dyn Fn(&str) -> bool + Send + Sync> {
-    let Membership::Manager(_, manager) = api.daemon.membership() else {
-        return Box::new(|_| true);
-    };
-    let state = manager.state().borrow().clone();
-    Box::new(move |id| is_used(&state, id))
-}
-
-fn is_used(state: &ClusterState, id: &str) -> bool {
-    let asked = |service: &skep_swarm::model::ServiceSpec| {
-        let mut all = service.task.networks.iter().chain(&service.networks);
-        all.any(|network| network.target == id)
-    };
-    state.services.values().any(|service| asked(&service.spec))
-        || state
-            .tasks
-            .values()
-            .any(|task| task.networks.iter().any(|n| n.network_id == id))
-        || state
-            .attachments
-            .values()
-            .any(|attachment| attachment.network.network_id == id)
-}
-
-async fn json_of<T: serde::de::DeserializeOwned>(body: Incoming) -> Result<T, ApiError> {
-    let bytes = read(body, "/networks").await?;
-    serde_json::from_slice(&bytes).map_err(|error| {
-        fail(
-            StatusCode::BAD_GATEWAY,
-            format!("the Docker Engine's answer is not JSON: {error}"),
-        )
-    })
-}
-
-/// The overlay that a reference means for sure: by full id, name, or a part of its twin's id.
-fn surely<'a>(twins: &'a Twins, reference: &str) -> Option<&'a NetworkItem> {
-    twins
-        .exact(reference)
-        .or_else(|| twins.by_engine_prefix(reference))
-}
-
-/// The overlay whose id begins so, once the Engine has said that it knows no such network.
-async fn by_prefix(api: &Api, reference: &str) -> Result<Option<NetworkItem>, ApiError> {
-    let found: Vec<NetworkItem> = twins(api.daemon.as_ref()).by_prefix(reference).cloned().collect();
-    match found.as_slice() {
-        [] => {}
-        [one] => return Ok(Some(one.clone())),
-        many => {
-            return Err(bad_request(format!(
-                "network {reference} is ambiguous ({} matches found)",
-                many.len()
-            )));
-        }
-    }
-    let Membership::Manager(_, manager) = api.daemon.membership() else {
-        return Ok(None);
-    };
-    let found = look_up(&manager, |state| find::network(state, reference)).await;
-    Ok(found.ok().map(|(state, network)| network_item(&state, &network)))
 }
 
 async fn create(api: &Api, call: Call) -> Answer {
@@ -239,18 +151,6 @@ async fn create_local(api: &Api, call: Call, bytes: &Bytes, request: &NetworkSpe
     Ok(stream(pass_with(api, call, body).await?))
 }
 
-/// The manager that creates a network of the scope `swarm`, or Docker's error on other nodes (moby daemon/libnetwork/controller.go).
-fn manager_for_scope(api: &Api) -> Result<Arc<Manager>, ApiError> {
-    let message = match api.daemon.membership() {
-        Membership::Inactive => NO_SWARM,
-        Membership::Worker(_) => {
-            "Cannot create a multi-host network from a worker node. Please create the network from a manager node."
-        }
-        other => return manager(other),
-    };
-    Err(fail(StatusCode::FORBIDDEN, message))
-}
-
 /// Texts of moby daemon/network.go and, in daemon/libnetwork, of controller.go and cnmallocator/provider.go.
 fn check_drivers(request: &NetworkSpec) -> Result<(), ApiError> {
     if request.scope == "local" {
@@ -289,7 +189,7 @@ async fn engine_has(api: &Api, twins: &Twins, name: &str) -> bool {
         }),
         Ok(_) => false,
         Err(error) => {
-            tracing::debug!(%error, "looking for networks of the same name");
+            tracing::debug!(error = %chain(&error), "looking for networks of the same name");
             false
         }
     }
@@ -321,9 +221,4 @@ async fn remove_overlay(api: &Api, id: &str) -> Answer {
         .propose(Change::RemoveNetwork(RemoveNetwork { id: id.to_string() }))
         .await?;
     empty(StatusCode::NO_CONTENT)
-}
-
-async fn take_body(mut call: Call) -> Result<(Call, Bytes), ApiError> {
-    let bytes = read_bytes(call.request.body_mut()).await?;
-    Ok((call, bytes))
 }

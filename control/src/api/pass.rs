@@ -1,6 +1,7 @@
 //! Passes requests that are not about the swarm on to the node's Docker Engine, such as `docker build`, `pull`,
 //! `exec` and `attach`. Streams data in both directions.
 
+use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, CONTENT_LENGTH, HOST, HeaderMap, HeaderValue, TRANSFER_ENCODING, UPGRADE};
@@ -8,10 +9,11 @@ use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use skep_plumbing::chain;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Api;
-use super::answer::{Answer, Body, empty_body};
+use super::answer::{Answer, Body, empty_body, read_bytes};
 use super::core::version::{ApiVersion, for_engine};
 use super::io::engine::EngineError;
 use crate::daemon::ApiError;
@@ -128,7 +130,7 @@ pub fn bridge<S>(
         let (client, mut other) = match tokio::try_join!(client, other) {
             Ok(both) => both,
             Err(error) => {
-                tracing::debug!(%error, "upgrading a connection");
+                tracing::debug!(error = %chain(&error), "upgrading a connection");
                 return;
             }
         };
@@ -136,10 +138,15 @@ pub fn bridge<S>(
         tokio::select! {
             done = tokio::io::copy_bidirectional(&mut client, &mut other) => {
                 if let Err(error) = done {
-                    tracing::debug!(%error, "a hijacked connection ended");
+                    tracing::debug!(error = %chain(&error), "a hijacked connection ended");
                 }
             }
             () = stop.cancelled() => {}
         }
     });
+}
+
+pub(super) async fn take_body(mut call: Call) -> Result<(Call, Bytes), ApiError> {
+    let bytes = read_bytes(call.request.body_mut()).await?;
+    Ok((call, bytes))
 }

@@ -55,9 +55,7 @@ struct KeyBody {
 
 async fn key(api: &Api, body: Incoming) -> Answer {
     let KeyBody { create } = read_own_json(body).await?;
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (manager, state) = api.fresh_state().await?;
     match stored_key(&state)? {
         Some(key) => return ok(&json!({"key": key.text(), "is_new": false})),
         None if !create => return Err(no_key()),

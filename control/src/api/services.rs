@@ -7,6 +7,7 @@ use std::sync::Arc;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Request, StatusCode};
 use serde_json::json;
+use skep_swarm::core::overview::Counted;
 use skep_swarm::core::state::mode_of;
 use skep_swarm::core::{defaults, gateway, validate, zones};
 use skep_swarm::model::id::object_id;
@@ -19,7 +20,7 @@ use super::answer::{
 };
 use super::core::container::is_predefined;
 use super::core::query::Query;
-use super::core::shape::service::{ServiceShape, service_status};
+use super::core::shape::service::ServiceShape;
 use super::core::version::ApiVersion;
 use super::core::{find, gate, image, names, unbuilt};
 use crate::daemon::ApiError;
@@ -44,7 +45,7 @@ pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> Answer {
     let shapes: Vec<ServiceShape> = services
         .map(|service| {
             let mut shape = ServiceShape::from(service.as_ref());
-            shape.service_status = with_status.then(|| service_status(&state, service));
+            shape.service_status = with_status.then(|| Counted::of(&state, service).status);
             shape
         })
         .collect();

@@ -6,10 +6,9 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_swarm::core::encryption;
 use skep_swarm::core::newest::restored_text;
-use skep_swarm::core::reach;
 use skep_swarm::core::state::ClusterState;
+use skep_swarm::core::{encryption, reach};
 use skep_swarm::model::{
     Availability, Change, Cluster, ClusterSpec, Code, Restored, RootRotation, Timestamp, UpdateCluster, Word,
 };
@@ -26,7 +25,7 @@ use super::events::now;
 use super::nodes::is_manager;
 use crate::ca::{Authority, AuthorityError, UnlockKey};
 use crate::daemon::{ApiError, InitRequest, JoinRequest, Member, Membership};
-use crate::manager::ControlError;
+use crate::raft::propose::ControlError;
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
@@ -277,9 +276,7 @@ struct EncryptBody {
 
 /// `GET /skep/swarm/encrypt`: what is encrypted, and the names of the networks that are not.
 pub async fn encryption(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     ok(&json!({
         "always": encryption::is_always(&state),
         "plain": encryption::plain_networks(&state),
@@ -301,9 +298,7 @@ pub async fn set_label(api: &Api, label: &str, value: Option<String>) -> Result<
 
 /// The same with several labels in one change.
 pub async fn set_labels(api: &Api, labels: Vec<(&str, Option<String>)>) -> Result<(), ApiError> {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (manager, state) = api.fresh_state().await?;
     let cluster = state
         .cluster
         .as_ref()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, PRAGMA};
 use hyper::{Method, Response, StatusCode};
 use serde_json::{Value, json};
+use skep_plumbing::chain;
 use tokio::time::timeout;
 
 use super::Api;
@@ -25,7 +26,7 @@ pub fn advertised_now(api: &Api) -> ApiVersion {
 async fn refresh(api: &Api) {
     match timeout(PATIENCE, api.engine.range()).await {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "asking the Engine for its version"),
+        Ok(Err(error)) => tracing::debug!(error = %chain(&error), "asking the Engine for its version"),
         Err(_) => tracing::debug!("the Engine has not told its version yet"),
     }
 }
@@ -78,7 +79,7 @@ pub async fn version(api: &Api) -> Answer {
     let mut version = match api.engine.get("/version").await {
         Ok((_, version)) => version,
         Err(error) => {
-            tracing::debug!(%error, "/version without the Engine's part");
+            tracing::debug!(error = %chain(&error), "/version without the Engine's part");
             json!({
                 "Platform": {"Name": "Skep"},
                 "Version": env!("CARGO_PKG_VERSION"),

@@ -81,9 +81,7 @@ fn up_to_date(state: &ClusterState, task: &Arc<Task>) -> bool {
 
 /// The containers of all nodes' tasks, by name; those that ended only if they are asked for.
 pub async fn containers(api: &Api, query: &Query) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let wants_all = query.flag("all");
     let tasks = state.tasks.values().filter(|task| {
         let is_wanted = wants_all || task.status.state() == TaskState::Running;

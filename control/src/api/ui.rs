@@ -11,7 +11,7 @@ use skep_swarm::model::id::object_id;
 use skep_swarm::model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload};
 
 use super::Api;
-use super::answer::{Answer, bad_request, fail, manager, ok, read_own_json};
+use super::answer::{Answer, bad_request, fail, ok, read_own_json};
 use super::swarm::set_labels;
 use crate::ca::web;
 use crate::daemon::ApiError;
@@ -30,9 +30,7 @@ pub async fn switch(api: &Api, body: Incoming) -> Answer {
     let switch: Switch = read_own_json(body).await?;
     let address = switch.listen.as_deref().map(listen).transpose();
     let address = address.map_err(bad_request)?.map(|address| address.to_string());
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (manager, state) = api.fresh_state().await?;
     let is_on = address.is_some();
     if is_on && certificate(&state).is_none() {
         create(&manager, &state).await?;

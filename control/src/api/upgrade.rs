@@ -7,13 +7,11 @@ use skep_swarm::core::state::node_name;
 use skep_swarm::model::{Change, Code, RaiseLevel};
 
 use super::Api;
-use super::answer::{Answer, manager, ok, rpc_error};
+use super::answer::{Answer, ok, rpc_error};
 
 /// `GET`: the swarm's level and the newest that each node knows.
 pub async fn show(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let nodes = state.nodes.values();
     let rows = nodes.map(|node| json!({"node": node_name(node), "knows": node.newest_level}));
     ok(&json!({
@@ -26,9 +24,7 @@ pub async fn show(api: &Api) -> Answer {
 
 /// `POST .../finish`: takes the newest level that any node knows. Refused with the names of the nodes that do not know it.
 pub async fn finish(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (manager, state) = api.fresh_state().await?;
     let newest = state.nodes.values().map(|node| node.newest_level).max();
     let level = newest.unwrap_or(0);
     let behind = level::behind(&state, level);

@@ -14,8 +14,10 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper::header::HOST;
 use hyper::http::request::Parts;
-use hyper::{Method, Request, StatusCode, Uri};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use serde_json::Value;
+use skep_plumbing::chain;
+use skep_plumbing::http::{open, speak};
 use skep_swarm::core::state::{ClusterState, node_name, task_name};
 use skep_swarm::model::Task;
 use tokio::net::unix::UCred;
@@ -24,13 +26,13 @@ use super::Api;
 use super::answer::{Answer, Body, BoxError, bad_request, empty_body, fail, full_body, manager, read_bytes};
 use super::core::visit::{self, Access};
 use super::events::now;
-use super::forward::refusal;
-use super::io::engine::{open, speak};
+use super::io::engine::read;
 use super::io::peer;
 use super::pass::{Call, answer_to, pass, request_to};
 use crate::daemon::{ApiError, Membership};
 use crate::manager::Manager;
 use crate::rpc::wire::VisitOrder;
+use execs::Remote;
 
 pub use execs::Execs;
 pub use guest::{Visit, check};
@@ -44,22 +46,6 @@ pub enum Caller {
     Relayed(u32),
     /// A manager, for a client of its own.
     Manager(Arc<VisitOrder>),
-}
-
-/// A task's container on another node.
-pub struct Remote {
-    node_id: String,
-    node: String,
-    container_id: String,
-    /// The task's name.
-    name: String,
-}
-
-impl Remote {
-    fn broken(&self, reason: &str) -> ApiError {
-        let text = format!("{} on node {}: {reason}", self.name, self.node);
-        fail(StatusCode::BAD_GATEWAY, text)
-    }
 }
 
 pub enum Place {
@@ -78,7 +64,7 @@ pub async fn place(api: &Api, reference: &str) -> Result<Place, ApiError> {
     let found = match api.daemon.membership() {
         Membership::Manager(member, manager) => {
             if is_name && let Err(error) = manager.barrier().await {
-                tracing::debug!(%error, reference, "looked for the task in what this manager knew last");
+                tracing::debug!(error = %chain(&error), reference, "looked for the task in what this manager knew last");
             }
             let state = manager.state().borrow().clone();
             match visit::task_of(&state, reference) {
@@ -353,4 +339,20 @@ fn command_of(body: &[u8]) -> String {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let words = body["Cmd"].as_array().into_iter().flatten();
     words.filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
+}
+
+/// Why another node did not join the connections.
+async fn refusal(response: Response<Incoming>) -> String {
+    let status = response.status();
+    let body = read(response.into_body(), "/skep/forward").await;
+    let body: Value = body
+        .ok()
+        .and_then(|body| serde_json::from_slice(&body).ok())
+        .unwrap_or_default();
+    match (status, body["message"].as_str()) {
+        // So answer versions that cannot do it.
+        (StatusCode::FORBIDDEN, _) => "its version of Skep is older and cannot do this".to_string(),
+        (_, Some(message)) => message.to_string(),
+        (status, None) => format!("it answered {status}"),
+    }
 }

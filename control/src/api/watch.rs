@@ -4,8 +4,10 @@
 //! One task builds the picture of the swarm for all readers, and ends when the last reader has gone. A slow reader gets fewer
 //! events, each with all changes since the previous event.
 
+pub mod shown;
+
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,13 +17,13 @@ use hyper::Response;
 use hyper::body::Frame;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use serde_json::Value;
+use skep_plumbing::chain;
 use skep_swarm::model::Measure;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use super::Api;
 use super::answer::{Answer, BoxError, manager};
 use super::core::latest::Latest;
 use super::core::live::{Around, Picture, Scene, all, change, draw};
@@ -30,10 +32,11 @@ use super::core::objects::Objects;
 use super::core::query::Query;
 use super::core::traffic::{self, Traffic};
 use super::events::now;
-use super::flows;
-use super::measures;
 use super::visits::own_name;
-use crate::manager::{Leader, Manager};
+use super::{Api, flows, measures};
+use crate::manager::Manager;
+use crate::raft::group::Leader;
+use shown::{Sender, Shown};
 
 /// From one change to the next: ten a second.
 const GAP: Duration = Duration::from_millis(100);
@@ -46,42 +49,11 @@ const FIRST: Duration = Duration::from_secs(1);
 /// How long an event may wait for its reader.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What readers are told, each part shared by all of them.
-#[derive(Clone, Default)]
-struct Shown {
-    /// `None`: not drawn yet.
-    picture: Option<Latest<Picture>>,
-    load: Latest<Load>,
-    traffic: Latest<Objects>,
-}
-
 /// What differs from reader to reader.
 struct Viewer {
     /// Name of the node that answers.
     node: String,
     can_change: bool,
-}
-
-type Sender = Arc<watch::Sender<Shown>>;
-
-/// The task that draws, while there is one.
-#[derive(Default)]
-pub struct Watch(Mutex<Option<Sender>>);
-
-impl Watch {
-    fn slot(&self) -> std::sync::MutexGuard<'_, Option<Sender>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether the last reader has gone; no new one can come after that.
-    fn ends(&self, own: &Sender) -> bool {
-        let mut slot = self.slot();
-        let ends = own.receiver_count() == 0;
-        if ends {
-            slot.take_if(|sender| Arc::ptr_eq(sender, own));
-        }
-        ends
-    }
 }
 
 /// `?changes=true`: whoever looks may change things. This is only told to the page; requests are checked elsewhere.
@@ -224,7 +196,7 @@ async fn loads(api: &Api, shown: &Sender) {
                 before = Some(measured);
             }
             // Its manager ends, which `drawn` sees.
-            Err(error) => tracing::debug!(%error, "no load for the live page"),
+            Err(error) => tracing::debug!(error = %chain(&error), "no load for the live page"),
         }
         sleep(LOAD).await;
     }

@@ -4,27 +4,20 @@
 //! Such a manager keeps its vote if the others have no quorum without it. With two managers, nobody can say who is right.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::Lead;
+use parking_lot::Mutex;
+use skep_plumbing::chain;
+
+use super::members::Members;
+use crate::raft::propose::Proposer;
 use crate::rpc::wire::StateHash;
 
 const LOOK: Duration = Duration::from_secs(5);
 
 /// Hashes by index.
 type Hashes = BTreeMap<u64, Vec<u8>>;
-
-/// What the members told.
-#[derive(Default)]
-pub struct Audit(Mutex<BTreeMap<u64, Hashes>>);
-
-impl Audit {
-    /// A panicking holder leaves the map whole.
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Hashes>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-}
 
 fn by_index(hashes: Vec<StateHash>) -> Hashes {
     hashes
@@ -51,12 +44,28 @@ fn differs_at(raft_id: u64, voters: &BTreeSet<u64>, told: &BTreeMap<u64, Hashes>
         .map(|(index, _)| *index)
 }
 
-impl Lead {
+pub struct Audit {
+    proposer: Arc<Proposer>,
+    members: Arc<Members>,
+    /// By Raft id: the hashes that each member has told.
+    told: Mutex<BTreeMap<u64, Hashes>>,
+}
+
+impl Audit {
+    pub fn new(proposer: Arc<Proposer>, members: Arc<Members>) -> Audit {
+        Audit {
+            proposer,
+            members,
+            told: Mutex::default(),
+        }
+    }
+
     /// A member tells its hashes; answered with the entry at which its state differs from that of the others. It is no
     /// voter then any more.
-    pub async fn audit(self: &Arc<Self>, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
+    pub fn hear(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
         let index = self.compare(raft_id, hashes)?;
-        if !self.group.keeps_quorum(raft_id, &self.group.answering()) {
+        let group = self.proposer.group();
+        if !group.keeps_quorum(raft_id, &group.answering()) {
             tracing::error!(
                 raft_id,
                 index,
@@ -69,41 +78,40 @@ impl Lead {
             index,
             "the state of a manager differs from that of the others: it is no voter any more"
         );
-        let lead = self.clone();
+        let members = self.members.clone();
         tokio::spawn(async move {
-            if let Err(error) = lead.remove_member(raft_id).await {
-                tracing::warn!(
-                    raft_id,
-                    error = &error as &dyn std::error::Error,
-                    "take a manager out of the votes"
-                );
+            if let Err(error) = members.remove_member(raft_id).await {
+                tracing::warn!(raft_id, error = %chain(&error), "take a manager out of the votes");
             }
         });
         Some(index)
     }
 
     fn compare(&self, raft_id: u64, hashes: Vec<StateHash>) -> Option<u64> {
-        let voters = self.voters();
-        let mut told = self.audit.lock();
+        let voters = self.members.voters();
+        let mut told = self.told.lock();
         told.retain(|id, _| voters.contains(id));
         told.insert(raft_id, by_index(hashes));
-        told.insert(self.group.raft_id(), by_index(self.group.guard().hashes.all()));
+        told.insert(
+            self.proposer.group().raft_id(),
+            by_index(self.proposer.group().hashes()),
+        );
         differs_at(raft_id, &voters, &told)
     }
 }
 
 /// Runs while this manager leads: if its own state is the other one, another manager has to lead.
-pub async fn watch(lead: Arc<Lead>) {
+pub async fn watch(audit: Arc<Audit>) {
     loop {
         tokio::time::sleep(LOOK).await;
-        let own = lead.group.raft_id();
-        let hashes = lead.group.guard().hashes.all();
-        if let Some(index) = lead.compare(own, hashes) {
+        let own = audit.proposer.group().raft_id();
+        let hashes = audit.proposer.group().hashes();
+        if let Some(index) = audit.compare(own, hashes) {
             tracing::error!(
                 index,
                 "the state of this manager, which leads, differs from that of the others"
             );
-            lead.group.hand_over().await;
+            audit.proposer.hand_over().await;
         }
     }
 }

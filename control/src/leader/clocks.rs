@@ -4,17 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::chain;
 use skep_swarm::core::clock::{ahead, news};
 use skep_swarm::model::*;
 
 use super::dispatcher::Dispatcher;
-use crate::manager::Propose;
-use crate::raft::group::Group;
+use crate::raft::propose::Proposer;
 
 const LOOK: Duration = Duration::from_secs(2);
 
 /// Runs while this manager leads.
-pub async fn watch(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
+pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
+    let group = proposer.group();
     loop {
         tokio::time::sleep(LOOK).await;
         let clocks = dispatcher.clocks();
@@ -36,12 +37,8 @@ pub async fn watch(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
                 clock_ahead_s: Some(told),
                 ..Default::default()
             };
-            if let Err(error) = group.propose(Change::ReportNode(report)).await {
-                tracing::warn!(
-                    node_id,
-                    error = &error as &dyn std::error::Error,
-                    "cannot record that a node's clock is wrong"
-                );
+            if let Err(error) = proposer.propose(Change::ReportNode(report)).await {
+                tracing::warn!(node_id, error = %chain(&error), "cannot record that a node's clock is wrong");
             }
         }
     }

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_swarm::core::assign::{assign, withdrawn};
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::*;
@@ -15,10 +16,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::progress::{Progress, release};
-use super::reports::News;
 use crate::clock::SwarmClock;
-use crate::rpc::client::{Hello, Reach};
-use crate::rpc::wire::{ManagerWord, NodeWord, Redirect, Welcome};
+use crate::rpc::hello::Hello;
+use crate::rpc::wire::{ManagerWord, NodeWord, Ordered, Redirect, Welcome};
 
 /// Messages that may wait for a slow node; when they do, it gets nothing more until it took one, and then the
 /// difference to the newest state.
@@ -57,8 +57,8 @@ struct Session {
     id: u64,
     /// Where the node's connection comes from.
     source: Option<IpAddr>,
-    said: Said,
-    reach: Option<Reach>,
+    /// What the node last said of itself.
+    hello: Hello,
     words: mpsc::Sender<ManagerWord>,
     /// A queue of its own, so that many orders never keep assignments waiting.
     orders: mpsc::Sender<ManagerWord>,
@@ -100,20 +100,6 @@ pub struct Said {
     pub message: String,
 }
 
-impl Said {
-    /// A node that is unable keeps its tasks and gets no new ones: neither is done for one that is `Down`.
-    fn of(hello: &Hello) -> Said {
-        Said {
-            state: if hello.is_unable {
-                NodeState::Unknown
-            } else {
-                NodeState::Ready
-            },
-            message: hello.message.clone(),
-        }
-    }
-}
-
 /// How a node is, as far as its heartbeats tell.
 pub struct Pulse {
     /// Last heard; absent if never by this leader.
@@ -132,17 +118,11 @@ impl Dispatcher {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.inner
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
     /// Takes sessions from now on. `news` is the queue of what nodes said. What is left there of an earlier term is dropped: the node
     /// may have died or moved since, and says everything again in its next session.
     pub fn begin(&self, news: &mut mpsc::Receiver<News>) {
         while news.try_recv().is_ok() {}
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         *inner = Inner {
             since: Some(Instant::now()),
             // Of an earlier term's session, whose stream may end only now.
@@ -153,7 +133,7 @@ impl Dispatcher {
 
     /// Ends all sessions: nodes look for the new leader.
     pub fn end(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.since = None;
         for (_, session) in std::mem::take(&mut inner.sessions) {
             session.finish();
@@ -180,7 +160,7 @@ impl Dispatcher {
     /// # Errors
     /// Another machine is in session as this node, and was heard lately.
     pub fn check_source(&self, node_id: &str, source: Option<IpAddr>) -> Result<(), Copied> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let patience = inner.heartbeat.unwrap_or(HEARTBEAT) * 2;
         let is_heard = inner.heard.get(node_id).is_some_and(|at| at.elapsed() < patience);
         let known = inner.sessions.get(node_id).and_then(|session| session.source);
@@ -194,21 +174,20 @@ impl Dispatcher {
         let (words, receiver) = mpsc::channel(WORDS);
         let (orders, ordered) = mpsc::channel(ORDERS);
         let ended = CancellationToken::new();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.since?;
         inner.next_id += 1;
         let id = inner.next_id;
         let heartbeat = inner.heartbeat.unwrap_or(HEARTBEAT);
-        let (welcome, said, reach) = (welcome(heartbeat), Said::of(&hello), hello.reach.clone());
+        let news = News::Node(Box::new(hello.report(node_id)));
         // Neither can fail: the queues are new, or as long as nodes may be.
-        if words.try_send(welcome).is_err() || !self.tell(News::Node(opened(node_id, hello))) {
+        if words.try_send(welcome(heartbeat)).is_err() || self.news.try_send(news).is_err() {
             return None;
         }
         let session = Session {
             id,
             source,
-            said,
-            reach,
+            hello,
             words,
             orders,
             ended: ended.clone(),
@@ -230,14 +209,10 @@ impl Dispatcher {
         })
     }
 
-    fn tell(&self, news: News) -> bool {
-        self.news.try_send(news).is_ok()
-    }
-
     /// A node said something in its session.
     pub async fn hear(&self, node_id: &str, id: u64, word: NodeWord) {
         let ended = {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             let Some(session) = inner.sessions.get_mut(node_id).filter(|session| session.id == id) else {
                 return;
             };
@@ -248,8 +223,7 @@ impl Dispatcher {
                 self.wake.notify_one();
             }
             if let NodeWord::Hello(hello) = &word {
-                session.said = Said::of(hello);
-                session.reach.clone_from(&hello.reach);
+                session.hello.clone_from(hello);
             }
             // Heartbeats alone, as in Swarm: a node that dies right after a report would be missed up to a period later.
             if let NodeWord::Heartbeat(beat) = &word {
@@ -266,7 +240,7 @@ impl Dispatcher {
                 session: id,
                 reports: report.reports,
             },
-            NodeWord::Hello(hello) => News::Node(opened(node_id, hello)),
+            NodeWord::Hello(hello) => News::Node(Box::new(hello.report(node_id))),
         };
         // News that waits for room in the queue must not outlive its session.
         tokio::select! {
@@ -276,9 +250,9 @@ impl Dispatcher {
         }
     }
 
-    /// The session's stream ended. The node is not down by that: its heartbeats decide.
+    /// Ends the node's session if it still has this id. The node is not down by that: its heartbeats decide.
     pub fn close(&self, node_id: &str, id: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner
             .sessions
             .get(node_id)
@@ -291,23 +265,25 @@ impl Dispatcher {
         }
     }
 
-    /// Ends the session if it is still that one, so that the node says everything again in a new one.
-    pub fn reset(&self, node_id: &str, id: u64) {
-        self.close(node_id, id);
-    }
-
     /// Ends a node's session, whichever it is.
     pub fn drop_session(&self, node_id: &str) {
-        if let Some(session) = self.lock().sessions.remove(node_id) {
+        if let Some(session) = self.inner.lock().sessions.remove(node_id) {
             session.finish();
             self.wake.notify_one();
         }
     }
 
+    /// Passes another manager's order on to a node, if this manager leads.
+    pub async fn pass_on(&self, node_id: &str, order: ManagerWord) -> Ordered {
+        let leads = self.since().is_some();
+        let told = leads && self.order(node_id, order).await;
+        Ordered { leads, told }
+    }
+
     /// Gives a node an order, and waits while its queue is full. False: the node is in no session here, or its session ended.
-    pub async fn order(&self, node_id: &str, order: ManagerWord) -> bool {
+    async fn order(&self, node_id: &str, order: ManagerWord) -> bool {
         let queue = |session: &Session| (session.orders.clone(), session.ended.clone());
-        let Some((orders, ended)) = self.lock().sessions.get(node_id).map(queue) else {
+        let Some((orders, ended)) = self.inner.lock().sessions.get(node_id).map(queue) else {
             return false;
         };
         ended
@@ -318,7 +294,7 @@ impl Dispatcher {
 
     /// Tells all sessions how far the swarm is. One that is too slow hears it the next time.
     pub fn tell_seen(&self, seen: &Seen) {
-        for (node_id, session) in &self.lock().sessions {
+        for (node_id, session) in &self.inner.lock().sessions {
             if session.words.try_send(ManagerWord::Seen(seen.clone())).is_err() {
                 tracing::debug!(node_id, "a slow node does not hear how far the swarm is");
             }
@@ -327,35 +303,38 @@ impl Dispatcher {
 
     /// When this manager began to lead.
     pub fn since(&self) -> Option<Instant> {
-        self.lock().since
+        self.inner.lock().since
     }
 
     pub fn pulse(&self, node_id: &str) -> Pulse {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         Pulse {
             heard: inner.heard.get(node_id).copied(),
-            said: inner.sessions.get(node_id).map(|session| session.said.clone()),
+            said: inner.sessions.get(node_id).map(|session| Said {
+                state: session.hello.state(),
+                message: session.hello.message.clone(),
+            }),
         }
     }
 
     /// How far the clock of each node that was heard is ahead, all by the same clock.
     pub fn clocks(&self) -> BTreeMap<String, Nanos> {
-        self.lock().clocks.clone()
+        self.inner.lock().clocks.clone()
     }
 
     /// By id of each node in session that has tested its network: the indexes of those whom it does not reach, or who do not
     /// reach it.
     pub fn reach(&self) -> BTreeMap<String, BTreeSet<u32>> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
-        let told = sessions.filter_map(|(node_id, session)| Some((node_id, session.reach.as_ref()?)));
+        let told = sessions.filter_map(|(node_id, session)| Some((node_id, session.hello.reach.as_ref()?)));
         told.map(|(node_id, reach)| (node_id.clone(), reach.cut.iter().copied().collect()))
             .collect()
     }
 
     /// By id of each node in session: the Raft index up to which its tables follow the state.
     pub fn tables(&self) -> BTreeMap<String, u64> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let sessions = inner.sessions.iter();
         sessions
             .map(|(node_id, session)| (node_id.clone(), session.progress.clean()))
@@ -364,7 +343,7 @@ impl Dispatcher {
 
     /// Sends every session what changed for it. True: a node was too slow, look again soon.
     fn round(&self, state: &ClusterState) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.beat(heartbeat_period(state));
         inner.heard.retain(|node_id, _| state.nodes.contains_key(node_id));
         inner
@@ -467,21 +446,6 @@ impl Session {
     }
 }
 
-fn opened(node_id: &str, hello: Hello) -> Box<ReportNode> {
-    let told = |text: String| (!text.is_empty()).then_some(text);
-    let said = Said::of(&hello);
-    Box::new(ReportNode {
-        id: node_id.to_string(),
-        state: Some(said.state as i32),
-        message: Some(said.message),
-        description: hello.description,
-        address: told(hello.address),
-        data_path_address: told(hello.data_path_address),
-        newest_level: Some(hello.newest_level),
-        ..Default::default()
-    })
-}
-
 /// How often nodes say that they live.
 pub fn heartbeat_period(state: &ClusterState) -> Duration {
     let nanos = state
@@ -507,6 +471,16 @@ pub async fn dispatch(dispatcher: Arc<Dispatcher>, mut state: watch::Receiver<Ar
             () = tokio::time::sleep(RETRY), if slow => {}
         }
     }
+}
+
+/// One thing that a node said.
+pub enum News {
+    Node(Box<ReportNode>),
+    Tasks {
+        node_id: String,
+        session: u64,
+        reports: Vec<TaskReport>,
+    },
 }
 
 #[cfg(test)]

@@ -6,19 +6,21 @@
 //! asks. A refusal promises that the newcomer is no voter, so that it can remove its data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
+use parking_lot::{Mutex, MutexGuard};
+use skep_plumbing::chain;
 use skep_swarm::model::{Node, ReportNode, Role};
 use tokio::time::{Instant, timeout};
 
-use super::Lead;
-use super::members::MemberError;
+use super::members::{MemberError, Members};
+use crate::raft::catch_up::{caught_up, copy_bytes};
+use crate::raft::group::Group;
 use crate::raft::network::patience;
+use crate::raft::pulse::Pulses;
 use crate::raft::types::Member;
-use crate::rpc::channel::within;
-use crate::rpc::wire::PreVoteRequest;
 
 /// How long a new manager may take to answer at its advertised address.
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,7 +47,7 @@ struct Attempt {
 
 /// The joins that are under way, by Raft id.
 #[derive(Default)]
-pub(super) struct Attempts(Mutex<BTreeMap<u64, Attempt>>);
+struct Attempts(Mutex<BTreeMap<u64, Attempt>>);
 
 impl Attempts {
     /// Notes that a newcomer asks. Returns how long its join has taken in this term.
@@ -68,7 +70,7 @@ impl Attempts {
     }
 
     fn of_term(&self, term: u64) -> MutexGuard<'_, BTreeMap<u64, Attempt>> {
-        let mut attempts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.0.lock();
         attempts.retain(|_, attempt| attempt.term == term);
         attempts
     }
@@ -91,7 +93,24 @@ fn not_in_reach(member: &Member) -> MemberError {
     }
 }
 
-impl Lead {
+/// Takes new managers in, on the leader.
+pub struct Joins {
+    group: Arc<Group>,
+    pulses: Arc<Pulses>,
+    members: Arc<Members>,
+    attempts: Attempts,
+}
+
+impl Joins {
+    pub fn new(group: Arc<Group>, pulses: Arc<Pulses>, members: Arc<Members>) -> Joins {
+        Joins {
+            group,
+            pulses,
+            members,
+            attempts: Attempts::default(),
+        }
+    }
+
     /// Takes a manager's join one step further. `address` is where a promoted or restarted manager listens; a voter moves
     /// there. `None`: the manager joins by token, and its node is removed if the join fails.
     ///
@@ -101,13 +120,13 @@ impl Lead {
         if !self.group.leads() {
             return Ok(Joining::Undecided);
         }
-        let node = self.node(node_id);
+        let node = self.members.node(node_id);
         let node = node.ok_or_else(|| MemberError::NotManager(node_id.to_string()))?;
         let member = Member {
             node_id: node.id.clone(),
             address: address.unwrap_or(&node.manager_address).to_string(),
         };
-        let is_voter = self.voters().contains(&node.raft_id);
+        let is_voter = self.members.voters().contains(&node.raft_id);
         let step = if is_voter {
             self.place(&node, &member).await.map(|()| Joining::Voter)
         } else {
@@ -122,8 +141,7 @@ impl Lead {
                 Err(failure) => failure,
             },
         };
-        let error = &failure as &dyn std::error::Error;
-        tracing::warn!(node_id, error, "a join has to be tried again");
+        tracing::warn!(node_id, error = %chain(&failure), "a join has to be tried again");
         Ok(Joining::Undecided)
     }
 
@@ -132,11 +150,12 @@ impl Lead {
         let (raft_id, term) = (node.raft_id, self.group.term());
         let taken = self.attempts.ask(raft_id, term);
         self.place(node, member).await?;
-        if timeout(WAIT, self.group.caught_up(raft_id)).await == Ok(true) {
-            let _turn = self.changes.lock().await;
+        if timeout(WAIT, caught_up(&self.group, raft_id)).await == Ok(true) {
+            let _turn = self.members.turn().await;
             self.check_wanted(node)?;
-            if self.group.can_add(raft_id).await {
-                self.change(ChangeMembers::AddVoterIds(BTreeSet::from([raft_id])))
+            if self.pulses.can_add(raft_id).await {
+                self.members
+                    .change(ChangeMembers::AddVoterIds(BTreeSet::from([raft_id])))
                     .await?;
                 self.attempts.end(raft_id, term);
                 return Ok(Joining::Voter);
@@ -146,7 +165,7 @@ impl Lead {
         if last_sign.map_or(taken, |at| at.elapsed().min(taken)) > ABANDONED {
             return Err(not_in_reach(member));
         }
-        let bytes = self.group.copy_bytes();
+        let bytes = copy_bytes(&self.group);
         if taken > ABANDONED + patience(bytes) {
             return Err(MemberError::TooSlow {
                 mib: bytes.div_ceil(1 << 20),
@@ -158,7 +177,7 @@ impl Lead {
 
     /// A node may be demoted, or may leave, while it catches up.
     fn check_wanted(&self, asking: &Node) -> Result<(), MemberError> {
-        let is_wanted = self.node(&asking.id).is_some_and(|node| {
+        let is_wanted = self.members.node(&asking.id).is_some_and(|node| {
             let stays = node.spec.role() == Role::Manager && !node.has_left;
             stays && node.raft_id != 0 && node.raft_id == asking.raft_id
         });
@@ -178,28 +197,20 @@ impl Lead {
             if node.raft_id != self.group.raft_id() {
                 self.reach(member).await?;
             }
-            let _turn = self.changes.lock().await;
+            let _turn = self.members.turn().await;
             let placed = BTreeMap::from([(node.raft_id, member.clone())]);
-            self.change(ChangeMembers::SetNodes(placed)).await?;
+            self.members.change(ChangeMembers::SetNodes(placed)).await?;
         }
         self.report_address(node, &member.address).await
     }
 
     async fn reach(&self, member: &Member) -> Result<(), MemberError> {
-        let mut client = self
-            .group
-            .peers()
-            .raft(member)
-            .map_err(|_| not_in_reach(member))?;
-        let call = client.pre_vote(within(PreVoteRequest::default(), REACH_TIMEOUT));
-        match timeout(REACH_TIMEOUT, call).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(not_in_reach(member)),
-        }
+        let reply = self.group.peers().sound_out(member, REACH_TIMEOUT).await;
+        reply.map(drop).ok_or_else(|| not_in_reach(member))
     }
 
     async fn report_address(&self, node: &Node, address: &str) -> Result<(), MemberError> {
-        let known = self.node(&node.id);
+        let known = self.members.node(&node.id);
         if known.is_none_or(|known| known.manager_address == address) {
             return Ok(());
         }
@@ -208,18 +219,18 @@ impl Lead {
             manager_address: Some(address.to_string()),
             ..Default::default()
         };
-        self.report(report).await
+        self.members.report(report).await
     }
 
     /// Takes a newcomer out of the Raft group and out of the list of managers. `forgets`: the node is removed, too. Fails if
     /// the newcomer has become a voter meanwhile.
     async fn undo_join(&self, node: &Node, forgets: bool) -> Result<(), MemberError> {
         tracing::warn!(node_id = node.id, "a manager could not join: taking it out again");
-        let _turn = self.changes.lock().await;
-        self.remove_learner(node.raft_id).await?;
+        let _turn = self.members.turn().await;
+        self.members.remove_learner(node.raft_id).await?;
         self.attempts.end(node.raft_id, self.group.term());
         if forgets {
-            self.forget(&node.id).await
+            self.members.forget(&node.id).await
         } else {
             self.report_address(node, "").await
         }
@@ -228,7 +239,7 @@ impl Lead {
     /// Undoes the joins of managers that ask no more. Their nodes stay, because a manager that crashed goes on with its join
     /// when it is back. [`super::newcomers`] removes the nodes that never return.
     pub(super) async fn undo_abandoned(&self) -> Result<(), MemberError> {
-        let (membership, voters) = (self.group.membership(), self.voters());
+        let (membership, voters) = (self.group.membership(), self.members.voters());
         let state = self.group.state().borrow().clone();
         for node in state.nodes.values() {
             let is_listed = membership.get_node(&node.raft_id).is_some();

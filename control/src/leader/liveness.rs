@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::chain;
 use skep_swarm::model::*;
 use tokio::time::Instant;
 
 use super::dispatcher::{Dispatcher, Pulse, Said, heartbeat_period};
-use crate::manager::Propose;
-use crate::raft::group::Group;
+use crate::raft::propose::Proposer;
 
 /// swarmkit manager/dispatcher: heartbeats that may be missed.
 const MISSED: u32 = 3;
@@ -33,7 +33,8 @@ fn verdict(state: NodeState, pulse: &Pulse, since: Instant, now: Instant, period
 }
 
 /// Runs while this manager leads.
-pub async fn watch(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
+pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
+    let group = proposer.group();
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(since) = dispatcher.since() else {
@@ -60,12 +61,8 @@ pub async fn watch(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
                 message: Some(verdict.message),
                 ..Default::default()
             };
-            if let Err(error) = group.propose(Change::ReportNode(report)).await {
-                tracing::warn!(
-                    node_id = node.id,
-                    error = &error as &dyn std::error::Error,
-                    "cannot record a node's state"
-                );
+            if let Err(error) = proposer.propose(Change::ReportNode(report)).await {
+                tracing::warn!(node_id = node.id, error = %chain(&error), "cannot record a node's state");
             }
         }
     }

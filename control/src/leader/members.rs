@@ -1,4 +1,4 @@
-//! Takes managers out of the Raft group when they leave, are demoted or removed, and finishes changes that were cut short.
+//! Takes managers out of the Raft group when they leave, are demoted or removed.
 //! Refuses what would cost the quorum ("loss of quorum", "the last manager"). How managers come in: `joins.rs`.
 
 use std::collections::BTreeSet;
@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::error::{ClientWriteError, RaftError};
-use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::*;
+use tokio::sync::{Mutex, MutexGuard};
 
-use super::Lead;
-use crate::manager::Propose;
-use crate::raft::roll_call::{LAST_MANAGER, LOSS_OF_QUORUM};
+use super::dispatcher::Dispatcher;
+use crate::raft::group::Group;
+use crate::raft::propose::{LAST_MANAGER, LOSS_OF_QUORUM, Proposer};
+use crate::raft::pulse::Pulses;
 use crate::raft::types::Member;
 
 /// How long a change may take to commit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_secs(1);
 
 /// The texts are Swarm's where Swarm has one.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +53,32 @@ impl MemberError {
     }
 }
 
-impl Lead {
+/// Changes the members of the Raft group, on the leader.
+pub struct Members {
+    group: Arc<Group>,
+    pulses: Arc<Pulses>,
+    proposer: Arc<Proposer>,
+    dispatcher: Arc<Dispatcher>,
+    /// One change of the Raft membership at a time.
+    changes: Mutex<()>,
+}
+
+impl Members {
+    pub fn new(proposer: Arc<Proposer>, pulses: Arc<Pulses>, dispatcher: Arc<Dispatcher>) -> Members {
+        Members {
+            group: proposer.group().clone(),
+            pulses,
+            proposer,
+            dispatcher,
+            changes: Mutex::default(),
+        }
+    }
+
+    /// Takes the lock `changes`.
+    pub(super) async fn turn(&self) -> MutexGuard<'_, ()> {
+        self.changes.lock().await
+    }
+
     pub(super) fn voters(&self) -> BTreeSet<u64> {
         self.group.membership().voter_ids().collect()
     }
@@ -64,10 +89,10 @@ impl Lead {
 
     /// Commits one change of members. The caller holds the lock `changes`.
     pub(super) async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), MemberError> {
-        let work = self.group.raft().change_membership(change, false);
+        let work = self.group.change_members(change);
         match tokio::time::timeout(CHANGE_TIMEOUT, work).await {
             Err(_) => Err(MemberError::Change("no quorum confirmed it in time".to_string())),
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(())) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(MemberError::NotLeading)
             }
@@ -79,10 +104,12 @@ impl Lead {
     }
 
     pub(super) async fn report(&self, report: ReportNode) -> Result<(), MemberError> {
-        let reported = self.group.propose(Change::ReportNode(report)).await;
-        reported
-            .map(|_| ())
-            .map_err(|error| MemberError::Change(error.to_string()))
+        self.propose(Change::ReportNode(report)).await
+    }
+
+    async fn propose(&self, change: Change) -> Result<(), MemberError> {
+        let applied = self.proposer.propose(change).await.map(drop);
+        applied.map_err(|error| MemberError::Change(error.to_string()))
     }
 
     fn check_leading(&self) -> Result<(), MemberError> {
@@ -94,7 +121,7 @@ impl Lead {
         if self.voters().len() == 1 {
             return Err(MemberError::LastManager);
         }
-        let present = self.group.present_for(raft_id).await;
+        let present = self.pulses.present_for(raft_id).await;
         if self.group.keeps_quorum(raft_id, &present) {
             return Ok(());
         }
@@ -105,14 +132,14 @@ impl Lead {
     /// Takes a member out. Fails if the others would have no quorum. A leader that is to go hands over and returns
     /// [`MemberError::NotLeading`]. The leader takes itself out only if no manager that stays takes over.
     pub async fn remove_member(&self, raft_id: u64) -> Result<(), MemberError> {
-        let _turn = self.changes.lock().await;
+        let _turn = self.turn().await;
         self.check_leading()?;
         if !self.voters().contains(&raft_id) {
             return self.remove_learner(raft_id).await;
         }
         self.check_quorum_without(raft_id).await?;
         if raft_id == self.group.raft_id() {
-            if self.group.hand_over().await {
+            if self.proposer.hand_over().await {
                 return Err(MemberError::NotLeading);
             }
             // The attempt took seconds.
@@ -140,7 +167,7 @@ impl Lead {
         };
         let mut gives_up_join = false;
         if node.raft_id != 0 {
-            let _turn = self.changes.lock().await;
+            let _turn = self.turn().await;
             if self.voters().contains(&node.raft_id) {
                 match self.check_quorum_without(node.raft_id).await {
                     // The swarm ends with its last manager: there is nobody to tell.
@@ -186,14 +213,11 @@ impl Lead {
             id: node_id.to_string(),
             force: true,
         };
-        let removed = self.group.propose(Change::RemoveNode(remove)).await;
-        removed
-            .map(|_| ())
-            .map_err(|error| MemberError::Change(error.to_string()))
+        self.propose(Change::RemoveNode(remove)).await
     }
 
     /// Takes a manager that is to be a worker out of the Raft group, and then tells the node.
-    async fn demote(&self, node: &Node) -> Result<(), MemberError> {
+    pub(super) async fn demote(&self, node: &Node) -> Result<(), MemberError> {
         self.remove_member(node.raft_id).await?;
         // A leader that took itself out leaves the rest to the next leader.
         self.check_leading()?;
@@ -207,51 +231,11 @@ impl Lead {
     }
 
     /// Finishes a change of voters that was cut short between its two steps.
-    async fn finish_change(&self) -> Result<(), MemberError> {
-        let _turn = self.changes.lock().await;
+    pub(super) async fn finish_change(&self) -> Result<(), MemberError> {
+        let _turn = self.turn().await;
         match self.group.membership().get_joint_config().as_slice() {
             [_, goal] => self.change(ChangeMembers::ReplaceAllVoters(goal.clone())).await,
             _ => Ok(()),
-        }
-    }
-
-    /// Takes out the members that were demoted, have left or have no node. A refusal for one member does not hold up the
-    /// others: the removal of a dead manager may be what the quorum needs.
-    async fn remove_unwanted(&self, state: &ClusterState, members: Vec<u64>) {
-        let managers = || state.nodes.values().filter(|node| node.raft_id != 0);
-        for node in managers().filter(|node| node.spec.role() == Role::Worker) {
-            warn(self.demote(node).await);
-        }
-        for raft_id in members {
-            if !managers().any(|node| node.raft_id == raft_id && !node.has_left) {
-                tracing::info!(raft_id, "taking a member out whose node is gone");
-                warn(self.remove_member(raft_id).await);
-            }
-        }
-    }
-}
-
-fn warn(repaired: Result<(), MemberError>) {
-    match repaired {
-        Ok(()) | Err(MemberError::NotLeading) => {}
-        Err(error) => tracing::warn!(
-            error = &error as &dyn std::error::Error,
-            "cannot repair the Raft membership"
-        ),
-    }
-}
-
-/// Makes the Raft group follow the swarm's state. Runs while this manager leads.
-pub async fn repair(lead: Arc<Lead>) {
-    loop {
-        tokio::time::sleep(LOOK).await;
-        warn(lead.finish_change().await);
-        // The members first: a state that is read later knows the nodes of all of them.
-        let members = lead.group.membership().nodes().map(|(id, _)| *id).collect();
-        let state = lead.group.state().borrow().clone();
-        if state.cluster.is_some() {
-            lead.remove_unwanted(&state, members).await;
-            warn(lead.undo_abandoned().await);
         }
     }
 }

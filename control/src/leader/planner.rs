@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::chain;
 use skep_swarm::core::failures::FailureMemory;
 use skep_swarm::core::plan::{Rest, plan};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 
-use super::pace;
+use super::pace::pace;
 use crate::clock::SwarmClock;
-use crate::manager::{ControlError, Propose};
-use crate::raft::group::Group;
+use crate::raft::propose::{ControlError, Proposer};
 
 /// Between two looks at the state: what changes meanwhile is gathered.
 const GATHER: Duration = Duration::from_millis(10);
@@ -22,7 +22,8 @@ const FULL_SPEED: u32 = 64;
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs while this manager leads.
-pub async fn plan_and_propose(group: Arc<Group>) {
+pub async fn plan_and_propose(proposer: Arc<Proposer>) {
+    let group = proposer.group();
     let mut state = group.state();
     let mut failures = FailureMemory::default();
     let mut rest = Rest::default();
@@ -49,7 +50,7 @@ pub async fn plan_and_propose(group: Arc<Group>) {
             }
             for change in changes {
                 // Planned again from the state that holds them: propose waits until it is applied.
-                if let Err(error) = group.propose(change).await {
+                if let Err(error) = proposer.propose(change).await {
                     report(&error);
                     tokio::time::sleep(RETRY).await;
                     break;
@@ -83,8 +84,5 @@ async fn sleep_until(clock: &SwarmClock, wake_at: Option<Timestamp>) {
 }
 
 fn report(error: &ControlError) {
-    tracing::warn!(
-        error = error as &dyn std::error::Error,
-        "cannot commit what was planned"
-    );
+    tracing::warn!(error = %chain(error), "cannot commit what was planned");
 }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::chain;
 use skep_swarm::core::probe_key::{late, next};
 use skep_swarm::model::*;
 use tokio::time::{Instant, sleep};
 
 use super::dispatcher::Dispatcher;
-use crate::manager::Propose;
-use crate::raft::group::Group;
+use crate::raft::propose::Proposer;
 
 /// From one look at what nodes acknowledged to the next, and at least from one step to the next.
 const LOOK: Duration = Duration::from_millis(200);
@@ -18,7 +18,8 @@ const LOOK: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs while this manager leads.
-pub async fn renew(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
+pub async fn renew(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
+    let group = proposer.group();
     let mut state = group.state();
     let mut named_at = Instant::now() + PATIENCE;
     loop {
@@ -32,7 +33,7 @@ pub async fn renew(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
         }
         let tables = dispatcher.tables();
         if let Some(done) = next(&now, &tables) {
-            turn(&group, done).await;
+            turn(&proposer, done).await;
             named_at = Instant::now() + PATIENCE;
         } else if Instant::now() >= named_at {
             named_at = Instant::now() + PATIENCE;
@@ -46,14 +47,14 @@ pub async fn renew(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
     }
 }
 
-async fn turn(group: &Group, done: u64) {
+async fn turn(proposer: &Proposer, done: u64) {
     let turn = TurnProbeKey {
         done,
         key: rand::random::<[u8; 32]>().to_vec(),
     };
-    match group.propose(Change::TurnProbeKey(turn)).await {
+    match proposer.propose(Change::TurnProbeKey(turn)).await {
         Ok(_) => tracing::debug!(done, "a step towards a new probe key"),
         // The next look decides anew.
-        Err(error) => tracing::warn!(error = &error as &dyn std::error::Error, "replace the probe key"),
+        Err(error) => tracing::warn!(error = %chain(&error), "replace the probe key"),
     }
 }

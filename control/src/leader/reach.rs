@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::chain;
 use skep_swarm::core::{level, reach};
 use skep_swarm::model::*;
 
 use super::dispatcher::Dispatcher;
-use crate::manager::Propose;
-use crate::raft::group::Group;
+use crate::raft::propose::Proposer;
 
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Runs while this manager leads.
-pub async fn watch(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
+pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
+    let group = proposer.group();
     loop {
         tokio::time::sleep(LOOK).await;
         let state = group.state().borrow().clone();
@@ -32,12 +33,8 @@ pub async fn watch(group: Arc<Group>, dispatcher: Arc<Dispatcher>) {
                 is_cut_off,
                 "overlay networks between a node and most others"
             );
-            if let Err(error) = group.propose(change).await {
-                tracing::warn!(
-                    node_id = id,
-                    error = &error as &dyn std::error::Error,
-                    "cannot record whether a node is cut off"
-                );
+            if let Err(error) = proposer.propose(change).await {
+                tracing::warn!(node_id = id, error = %chain(&error), "cannot record whether a node is cut off");
             }
         }
     }

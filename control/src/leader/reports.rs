@@ -7,23 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_plumbing::chain;
 use skep_swarm::model::*;
+use tokio::sync::{Mutex, mpsc};
 
-use super::{Lead, pace};
-use crate::manager::{ControlError, Propose};
+use super::dispatcher::{Dispatcher, News};
+use super::pace::pace;
+use crate::raft::propose::{ControlError, Proposer};
 
 /// Between two rounds of proposals: what comes meanwhile is gathered.
 const GATHER: Duration = Duration::from_millis(10);
-
-/// One thing that a node said.
-pub enum News {
-    Node(Box<ReportNode>),
-    Tasks {
-        node_id: String,
-        session: u64,
-        reports: Vec<TaskReport>,
-    },
-}
 
 /// What is proposed for one node, in this order.
 #[derive(Default)]
@@ -34,8 +27,12 @@ struct Gathered {
 }
 
 /// Runs while this manager leads.
-pub async fn propose(lead: Arc<Lead>) {
-    let mut news = lead.news.lock().await;
+pub async fn propose(
+    proposer: Arc<Proposer>,
+    dispatcher: Arc<Dispatcher>,
+    news: Arc<Mutex<mpsc::Receiver<News>>>,
+) {
+    let mut news = news.lock().await;
     let mut pace = pace(GATHER);
     loop {
         let mut gathered: BTreeMap<String, Gathered> = BTreeMap::new();
@@ -50,7 +47,7 @@ pub async fn propose(lead: Arc<Lead>) {
         join_all(
             gathered
                 .into_iter()
-                .map(|(node_id, gathered)| propose_one(&lead, node_id, gathered)),
+                .map(|(node_id, gathered)| propose_one(&proposer, &dispatcher, node_id, gathered)),
         )
         .await;
     }
@@ -71,15 +68,11 @@ fn gather(gathered: &mut BTreeMap<String, Gathered>, news: News) {
     }
 }
 
-async fn propose_one(lead: &Lead, node_id: String, gathered: Gathered) {
+async fn propose_one(proposer: &Proposer, dispatcher: &Dispatcher, node_id: String, gathered: Gathered) {
     for report in gathered.node {
-        if let Err(error) = lead.group.propose(Change::ReportNode(report)).await {
-            tracing::warn!(
-                node_id,
-                error = &error as &dyn std::error::Error,
-                "cannot record what a node says of itself"
-            );
-            lead.dispatcher.drop_session(&node_id);
+        if let Err(error) = proposer.propose(Change::ReportNode(report)).await {
+            tracing::warn!(node_id, error = %chain(&error), "cannot record what a node says of itself");
+            dispatcher.drop_session(&node_id);
         }
     }
     if gathered.reports.is_empty() {
@@ -89,7 +82,7 @@ async fn propose_one(lead: &Lead, node_id: String, gathered: Gathered) {
         node_id: node_id.clone(),
         reports: gathered.reports,
     };
-    match lead.group.propose(Change::ReportTasks(report)).await {
+    match proposer.propose(Change::ReportTasks(report)).await {
         Ok(_) => {}
         Err(ControlError::Refused(refused)) => {
             tracing::warn!(
@@ -100,12 +93,8 @@ async fn propose_one(lead: &Lead, node_id: String, gathered: Gathered) {
         }
         Err(error) => {
             // Whether they are in the log is unknown: the node says them again in its next session.
-            tracing::warn!(
-                node_id,
-                error = &error as &dyn std::error::Error,
-                "cannot record a node's reports"
-            );
-            lead.dispatcher.reset(&node_id, gathered.session);
+            tracing::warn!(node_id, error = %chain(&error), "cannot record a node's reports");
+            dispatcher.close(&node_id, gathered.session);
         }
     }
 }

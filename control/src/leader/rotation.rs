@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
+use skep_plumbing::chain;
 use skep_swarm::core::root;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::*;
 
 use crate::ca::token;
-use crate::manager::Propose;
-use crate::raft::group::Group;
+use crate::raft::propose::Proposer;
 
 /// The root that every node has a certificate of, if a rotation to it is under way.
 fn arrived(state: &ClusterState) -> Option<&RootRotation> {
@@ -23,7 +23,8 @@ fn arrived(state: &ClusterState) -> Option<&RootRotation> {
 }
 
 /// Runs while this manager leads.
-pub async fn finish(group: Arc<Group>) {
+pub async fn finish(proposer: Arc<Proposer>) {
+    let group = proposer.group();
     let mut state = group.state();
     loop {
         let now = state.borrow_and_update().clone();
@@ -33,13 +34,10 @@ pub async fn finish(group: Arc<Group>) {
                 worker_token: token::make(&rotation.ca_cert, rand::random()),
                 manager_token: token::make(&rotation.ca_cert, rand::random()),
             };
-            match group.propose(Change::FinishRootRotation(change)).await {
+            match proposer.propose(Change::FinishRootRotation(change)).await {
                 Ok(_) => tracing::info!("the new root certificate has taken over"),
                 // Looked at again with the next change of the state.
-                Err(error) => tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "finish the rotation of the root"
-                ),
+                Err(error) => tracing::warn!(error = %chain(&error), "finish the rotation of the root"),
             }
         }
         if state.changed().await.is_err() {

@@ -7,25 +7,18 @@
 //! would notice.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::error::{Fatal, RaftError};
 use openraft::raft::VoteRequest;
 use openraft::{CommittedLeaderId, EntryPayload};
 use prost::Message;
-use skep_swarm::core::state::ClusterState;
 use skep_swarm::core::title::titles;
 use skep_swarm::model::Command;
-use tokio::sync::watch;
 use tonic::Status;
 
-use super::audit::Hashes;
 use super::group::Group;
 use super::lineage::Lineage;
-use super::log::Peek;
-use super::machine::Machine;
-use super::past::Past;
 use super::record::BodyLineage;
 use super::types::*;
 use crate::rpc::wire::AppendRequest;
@@ -36,47 +29,12 @@ const LOOK: Duration = Duration::from_millis(50);
 /// No member has this Raft id: a vote for it is one for nobody.
 const NOBODY: u64 = 0;
 
-/// What the checks go by.
-pub struct Guard {
-    pub past: Past,
-    pub lineage: watch::Receiver<Lineage>,
-    pub log: Peek,
-    pub hashes: Hashes,
-    /// States that are to be hashed.
-    pub due: watch::Receiver<Arc<ClusterState>>,
-    /// The vote of the last leader whose requests were compared with all that was committed before it.
-    met: Mutex<Option<Vote>>,
-}
-
 /// What to do with an append that may be answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
     Pass,
     /// The entry before the first one sent is another here: the leader goes further back.
     Conflict,
-}
-
-impl Guard {
-    pub fn new(past: Past, machine: &Machine, log: Peek) -> Guard {
-        Guard {
-            past,
-            lineage: machine.lineage(),
-            due: machine.due(),
-            log,
-            hashes: Hashes::default(),
-            met: Mutex::new(None),
-        }
-    }
-
-    /// The last entry that this member has.
-    pub fn last(&self) -> Option<LogId> {
-        self.log.tip().max(self.lineage.borrow().last())
-    }
-
-    fn met(&self) -> std::sync::MutexGuard<'_, Option<Vote>> {
-        // A panicking holder leaves the value whole.
-        self.met.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
 }
 
 /// Where a request contradicts what was applied here.
@@ -94,154 +52,136 @@ fn look(lineage: &Lineage, request: &AppendRequest) -> Result<Admission, u64> {
 /// How far the first candidacy after a start leaps, at most.
 const LEAP: u64 = 1 << 16;
 
-fn stopped(error: impl std::error::Error) -> Status {
+pub fn stopped(error: impl std::error::Error) -> Status {
     Status::unavailable(format!("the Raft core does not run: {error}"))
 }
 
-impl Group {
-    /// Whether one whose log ends there may lead, as far as this member knows. One that is new knows nothing.
-    pub fn may_lead(&self, last: Option<LogId>) -> bool {
-        let guard = self.guard();
-        let is_new = guard.last().is_none() && guard.past.known().entry().is_none();
-        !is_new && guard.past.may_lead(last)
+/// Must be called before openraft gets an append. An error is the answer to the leader.
+pub async fn admit_append(group: &Group, request: &AppendRequest) -> Result<Admission, Status> {
+    let vote = Vote::from(request.vote);
+    let confirmed = request.confirmed.map(LogId::from);
+    if confirmed > group.history().last() && !is_outdated(group, vote).await? {
+        begin_after_setback(group, confirmed, vote).await?;
     }
-
-    /// Must be called before openraft gets an append. An error is the answer to the leader.
-    pub async fn admit_append(&self, request: &AppendRequest) -> Result<Admission, Status> {
-        let vote = Vote::from(request.vote);
-        let confirmed = request.confirmed.map(LogId::from);
-        if confirmed > self.guard().last() && !self.is_outdated(vote).await? {
-            self.begin_after_setback(confirmed, vote).await?;
-        }
-        self.meet(vote).await?;
-        let lineage = self.guard().lineage.borrow().clone();
-        match look(&lineage, request) {
-            Ok(Admission::Pass) => Ok(Admission::Pass),
-            _ if self.is_outdated(vote).await? => Ok(Admission::Pass),
-            Ok(admission) => Ok(admission),
-            Err(index) => Err(self.keep_from(index).await),
-        }
+    meet(group, vote).await?;
+    let lineage = group.history().lineage.borrow().clone();
+    match look(&lineage, request) {
+        Ok(Admission::Pass) => Ok(Admission::Pass),
+        _ if is_outdated(group, vote).await? => Ok(Admission::Pass),
+        Ok(admission) => Ok(admission),
+        Err(index) => Err(keep_from(group, index).await),
     }
+}
 
-    /// Must be called before openraft gets a snapshot. Fails if the snapshot lacks an entry that was applied here; the error is
-    /// the answer to the leader.
-    pub async fn admit_snapshot(&self, vote: Vote, last: Option<LogId>, body: &[u8]) -> Result<(), Status> {
-        self.meet(vote).await?;
-        let body = BodyLineage::decode(body)
-            .map_err(|error| Status::invalid_argument(format!("the snapshot does not decode: {error}")))?;
-        let theirs = Lineage::new(body.firsts.into_iter().map(LogId::from).collect(), last);
-        let own = self.guard().lineage.borrow().clone();
-        match own.first_difference(&theirs) {
-            Some(index) if !self.is_outdated(vote).await? => Err(self.keep_from(index).await),
-            _ => Ok(()),
-        }
+/// Must be called before openraft gets a snapshot. Fails if the snapshot lacks an entry that was applied here; the error is
+/// the answer to the leader.
+pub async fn admit_snapshot(
+    group: &Group,
+    vote: Vote,
+    last: Option<LogId>,
+    body: &[u8],
+) -> Result<(), Status> {
+    meet(group, vote).await?;
+    let body = BodyLineage::decode(body)
+        .map_err(|error| Status::invalid_argument(format!("the snapshot does not decode: {error}")))?;
+    let theirs = Lineage::new(body.firsts.into_iter().map(LogId::from).collect(), last);
+    let own = group.history().lineage.borrow().clone();
+    match own.first_difference(&theirs) {
+        Some(index) if !is_outdated(group, vote).await? => Err(keep_from(group, index).await),
+        _ => Ok(()),
     }
+}
 
-    /// Whether this member follows a later leader, or voted for one: openraft refuses the request.
-    async fn is_outdated(&self, vote: Vote) -> Result<bool, Status> {
-        let own = self.raft().with_raft_state(|state| *state.vote_ref());
-        Ok(own.await.map_err(stopped)? > vote)
+/// Whether this member follows a later leader, or voted for one: openraft refuses the request.
+async fn is_outdated(group: &Group, vote: Vote) -> Result<bool, Status> {
+    let own = group.raft().with_raft_state(|state| *state.vote_ref());
+    Ok(own.await.map_err(stopped)? > vote)
+}
+
+/// With the first request of a leader, waits until all is applied that was committed before it: only then does the lineage
+/// tell what openraft takes for granted.
+async fn meet(group: &Group, vote: Vote) -> Result<(), Status> {
+    if group.history().has_met(vote) || is_outdated(group, vote).await? {
+        return Ok(());
     }
+    let committed = group.raft().with_raft_state(|state| state.committed);
+    let committed = committed.await.map_err(stopped)?;
+    let mut lineage = group.history().lineage.clone();
+    let applied = lineage.wait_for(|lineage| lineage.last() >= committed);
+    drop(applied.await.map_err(stopped)?);
+    group.history().note_met(vote);
+    Ok(())
+}
 
-    /// With the first request of a leader, waits until all is applied that was committed before it: only then does the lineage
-    /// tell what openraft takes for granted.
-    async fn meet(&self, vote: Vote) -> Result<(), Status> {
-        if *self.guard().met() == Some(vote) || self.is_outdated(vote).await? {
+/// The leader has other entries than this member applied. They are never dropped: this member stops, and says which
+/// they are.
+async fn keep_from(group: &Group, index: u64) -> Status {
+    let last = group.history().lineage.borrow().last();
+    let last = last.map_or(index, |last| last.index).max(index);
+    let lost = name_changes(group, index..=last).await;
+    group.halt(format!(
+        "This manager has entries {index} to {last} of the swarm's log ({lost}), which the other managers do not have: the disk \
+         of one of them was set back while this one was away. To give these changes up, demote this node and promote it \
+         again. To go on from them instead, have the other managers leave, run `docker swarm init --force-new-cluster` here, \
+         and join them again."
+    )).await;
+    Status::failed_precondition("this manager has entries that the leader does not have: it takes no part")
+}
+
+async fn name_changes(group: &Group, range: RangeInclusive<u64>) -> String {
+    let log = group.history().log.clone();
+    let entries = tokio::task::spawn_blocking(move || log.entries(range)).await;
+    let entries = match entries {
+        Ok(Ok(entries)) => entries,
+        Ok(Err(error)) => return format!("which cannot be read: {error}"),
+        Err(error) => return format!("which cannot be read: {error}"),
+    };
+    let commands: Vec<Command> = entries
+        .iter()
+        .filter_map(|entry| match &entry.payload {
+            EntryPayload::Normal(proposal) => Command::decode(proposal.0.as_slice()).ok(),
+            _ => None,
+        })
+        .collect();
+    titles(commands.iter(), NAMED)
+}
+
+/// The leader has proof that this member had more than it has now. openraft would not believe that a member forgets, so
+/// its leader must be a new one.
+async fn begin_after_setback(group: &Group, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
+    if let Some(confirmed) = confirmed {
+        group.history().note_setback(confirmed);
+    }
+    let term = leader.leader_id.term + 1;
+    begin_anew(group, term).await.map_err(stopped)
+}
+
+/// Follows only leaders of that term or a later one from now on. What this member confirmed to earlier ones then counts no
+/// more: the next leader asks anew what it has.
+async fn begin_anew(group: &Group, term: u64) -> Result<(), Fatal<u64>> {
+    let vote = Vote::new(term, NOBODY);
+    // Longer than any log: this member asks itself.
+    let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
+    loop {
+        let reply = group.raft().vote(VoteRequest::new(vote, Some(last))).await;
+        let reply = match reply {
+            Ok(reply) => reply,
+            Err(RaftError::Fatal(fatal)) => return Err(fatal),
+            Err(RaftError::APIError(never)) => match never {},
+        };
+        if reply.vote.leader_id >= vote.leader_id {
             return Ok(());
         }
-        let committed = self.raft().with_raft_state(|state| state.committed);
-        let committed = committed.await.map_err(stopped)?;
-        let mut lineage = self.guard().lineage.clone();
-        let applied = lineage.wait_for(|lineage| lineage.last() >= committed);
-        drop(applied.await.map_err(stopped)?);
-        *self.guard().met() = Some(vote);
-        Ok(())
+        // openraft keeps to the last leader for a moment.
+        tokio::time::sleep(LOOK).await;
     }
+}
 
-    /// The leader has other entries than this member applied. They are never dropped: this member stops, and says which
-    /// they are.
-    async fn keep_from(&self, index: u64) -> Status {
-        let last = self.guard().lineage.borrow().last();
-        let last = last.map_or(index, |last| last.index).max(index);
-        let lost = self.name_changes(index..=last).await;
-        self.halt(format!(
-            "This manager has entries {index} to {last} of the swarm's log ({lost}), which the other managers do not have: the disk \
-             of one of them was set back while this one was away. To give these changes up, demote this node and promote it \
-             again. To go on from them instead, have the other managers leave, run `docker swarm init --force-new-cluster` here, \
-             and join them again."
-        )).await;
-        Status::failed_precondition(
-            "this manager has entries that the leader does not have: it takes no part",
-        )
-    }
-
-    async fn name_changes(&self, range: RangeInclusive<u64>) -> String {
-        let log = self.guard().log.clone();
-        let entries = tokio::task::spawn_blocking(move || log.entries(range)).await;
-        let entries = match entries {
-            Ok(Ok(entries)) => entries,
-            Ok(Err(error)) => return format!("which cannot be read: {error}"),
-            Err(error) => return format!("which cannot be read: {error}"),
-        };
-        let commands: Vec<Command> = entries
-            .iter()
-            .filter_map(|entry| match &entry.payload {
-                EntryPayload::Normal(proposal) => Command::decode(proposal.0.as_slice()).ok(),
-                _ => None,
-            })
-            .collect();
-        titles(commands.iter(), NAMED)
-    }
-
-    /// The leader has proof that this member had more than it has now. openraft would not believe that a member forgets, so
-    /// its leader must be a new one.
-    async fn begin_after_setback(&self, confirmed: Option<LogId>, leader: Vote) -> Result<(), Status> {
-        if let Some(confirmed) = confirmed {
-            self.note_setback(confirmed);
-        }
-        let term = leader.leader_id.term + 1;
-        self.begin_anew(term).await.map_err(stopped)
-    }
-
-    /// This member had `confirmed` and has less.
-    pub fn note_setback(&self, confirmed: LogId) {
-        let has = self.guard().last();
-        if self.guard().past.note_setback(confirmed, has) {
-            tracing::error!(
-                had = confirmed.index,
-                has = has.map_or(0, |last| last.index),
-                "the disk of this manager was set back: it has less than it confirmed, and copies the rest from the others"
-            );
-        }
-    }
-
-    /// Follows only leaders of that term or a later one from now on. What this member confirmed to earlier ones then counts no
-    /// more: the next leader asks anew what it has.
-    pub(super) async fn begin_anew(&self, term: u64) -> Result<(), Fatal<u64>> {
-        let vote = Vote::new(term, NOBODY);
-        // Longer than any log: this member asks itself.
-        let last = LogId::new(CommittedLeaderId::new(u64::MAX, u64::MAX), u64::MAX);
-        loop {
-            let reply = self.raft().vote(VoteRequest::new(vote, Some(last))).await;
-            let reply = match reply {
-                Ok(reply) => reply,
-                Err(RaftError::Fatal(fatal)) => return Err(fatal),
-                Err(RaftError::APIError(never)) => match never {},
-            };
-            if reply.vote.leader_id >= vote.leader_id {
-                return Ok(());
-            }
-            // openraft keeps to the last leader for a moment.
-            tokio::time::sleep(LOOK).await;
-        }
-    }
-
-    /// Leaves some terms out before this member stands for the first time: if its disk was set back, it may have led in the
-    /// next ones already, and would write other entries under the same ids.
-    pub(super) async fn leap(&self) -> Result<(), Fatal<u64>> {
-        let term = self.raft().metrics().borrow().current_term;
-        self.begin_anew(term + rand::random_range(1..LEAP)).await
-    }
+/// Leaves some terms out before this member stands for the first time: if its disk was set back, it may have led in the
+/// next ones already, and would write other entries under the same ids.
+pub(super) async fn leap(group: &Group) -> Result<(), Fatal<u64>> {
+    let term = group.raft().metrics().borrow().current_term;
+    begin_anew(group, term + rand::random_range(1..LEAP)).await
 }
 
 #[cfg(test)]

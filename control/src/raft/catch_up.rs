@@ -6,81 +6,69 @@ use std::collections::BTreeMap;
 use tokio::time::Instant;
 
 use super::group::Group;
+use super::timing::ELECTION_MIN;
 
-impl Group {
-    /// The last entry that a member has confirmed to this leader.
-    fn matching(&self, raft_id: u64) -> Option<u64> {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
-        Some(metrics.replication.as_ref()?.get(&raft_id)?.as_ref()?.index)
-    }
+/// The last entry that a member has confirmed to this leader.
+fn matching(group: &Group, raft_id: u64) -> Option<u64> {
+    let metrics = group.raft().metrics();
+    let metrics = metrics.borrow();
+    Some(metrics.replication.as_ref()?.get(&raft_id)?.as_ref()?.index)
+}
 
-    /// Waits until a learner has caught up. In each round the learner gets all that the log held when the round began. The
-    /// learner has caught up when a round took less than an election timeout (Ongaro's thesis, 4.2.1). False: the Raft core
-    /// has stopped.
-    pub async fn caught_up(&self, raft_id: u64) -> bool {
-        let mut metrics = self.raft().metrics();
-        loop {
-            let (began, goal) = (Instant::now(), self.guard().last().map(|last| last.index));
-            while self.matching(raft_id) < goal {
-                if metrics.changed().await.is_err() {
-                    return false;
-                }
-            }
-            if began.elapsed() < self.timing().election_min {
-                return true;
+/// Waits until a learner has caught up. In each round the learner gets all that the log held when the round began. The
+/// learner has caught up when a round took less than an election timeout (Ongaro's thesis, 4.2.1). False: the Raft core
+/// has stopped.
+pub async fn caught_up(group: &Group, raft_id: u64) -> bool {
+    let mut metrics = group.raft().metrics();
+    loop {
+        let (began, goal) = (Instant::now(), group.history().last().map(|last| last.index));
+        while matching(group, raft_id) < goal {
+            if metrics.changed().await.is_err() {
+                return false;
             }
         }
-    }
-
-    /// The last entry that a new member gets as a part of the snapshot. `None`: the log still has all entries.
-    fn snapshot_end(&self) -> Option<u64> {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
-        metrics.purged.and(metrics.snapshot).map(|id| id.index)
-    }
-
-    /// The bytes that a new member has to copy.
-    pub fn copy_bytes(&self) -> u64 {
-        match self.snapshot_end() {
-            Some(end) => self.snapshot_bytes() + self.guard().log.bytes_from(end + 1),
-            None => self.guard().log.bytes_from(0),
+        if began.elapsed() < ELECTION_MIN {
+            return true;
         }
     }
+}
 
-    /// By Raft id of each learner: the percentage of the data that the learner has. Only the leader knows.
-    pub fn copied(&self) -> BTreeMap<u64, u32> {
-        let copied = |raft_id: u64| {
-            let all = self.copy_bytes().max(1);
-            let has = match self.matching(raft_id) {
-                Some(index) => all.saturating_sub(self.guard().log.bytes_from(index + 1)),
-                None => self.peers().snapshot_sent(raft_id),
-            };
-            (raft_id, (has * 100 / all).min(99) as u32)
+/// The last entry that a new member gets as a part of the snapshot. `None`: the log still has all entries.
+fn snapshot_end(group: &Group) -> Option<u64> {
+    let metrics = group.raft().metrics();
+    let metrics = metrics.borrow();
+    metrics.purged.and(metrics.snapshot).map(|id| id.index)
+}
+
+/// The bytes that a new member has to copy.
+pub fn copy_bytes(group: &Group) -> u64 {
+    match snapshot_end(group) {
+        Some(end) => group.history().snapshot_bytes() + group.history().log.bytes_from(end + 1),
+        None => group.history().log.bytes_from(0),
+    }
+}
+
+/// By Raft id of each learner: the percentage of the data that the learner has. Only the leader knows.
+pub fn copied(group: &Group) -> BTreeMap<u64, u32> {
+    let copied = |raft_id: u64| {
+        let all = copy_bytes(group).max(1);
+        let has = match matching(group, raft_id) {
+            Some(index) => all.saturating_sub(group.history().log.bytes_from(index + 1)),
+            None => group.peers().snapshot_sent(raft_id),
         };
-        self.membership().learner_ids().map(copied).collect()
-    }
+        (raft_id, (has * 100 / all).min(99) as u32)
+    };
+    group.membership().learner_ids().map(copied).collect()
+}
 
-    /// The percentage of the data that a joining manager has. `None`: the manager is no learner.
-    pub fn joining(&self, raft_id: u64) -> Option<u32> {
-        self.membership().learner_ids().find(|id| *id == raft_id)?;
-        let known = if self.leads() {
-            self.copied().get(&raft_id).copied()
-        } else {
-            self.told().copied.get(&raft_id).copied()
-        };
-        Some(known.unwrap_or(0))
-    }
-
-    /// Whether this member's log names the member itself, as a learner or as a voter. No leader makes a learner a voter before.
-    pub async fn is_listed(&self) -> bool {
-        let own = self.raft_id();
-        let listed = self.raft().with_raft_state(move |state| {
-            let members = state.membership_state.effective().membership();
-            members.get_node(&own).is_some()
-        });
-        // The metrics lag behind the log, but they outlast the core.
-        let by_metrics = |_| self.membership().get_node(&own).is_some();
-        listed.await.unwrap_or_else(by_metrics)
-    }
+/// Whether this member's log names the member itself, as a learner or as a voter. No leader makes a learner a voter before.
+pub async fn is_listed(group: &Group) -> bool {
+    let own = group.raft_id();
+    let listed = group.raft().with_raft_state(move |state| {
+        let members = state.membership_state.effective().membership();
+        members.get_node(&own).is_some()
+    });
+    // The metrics lag behind the log, but they outlast the core.
+    let by_metrics = |_| group.membership().get_node(&own).is_some();
+    listed.await.unwrap_or_else(by_metrics)
 }

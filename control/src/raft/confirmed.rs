@@ -2,7 +2,8 @@
 //! which can then notice if its disk was set back. What the manager does then: `admit.rs`.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use super::types::LogId;
 
@@ -16,7 +17,7 @@ impl Confirmed {
     /// The member has everything up to `entry`, by the leader of that term.
     pub fn note(&self, raft_id: u64, term: u64, entry: Option<LogId>) {
         let Some(entry) = entry else { return };
-        let mut last = self.lock();
+        let mut last = self.last.lock();
         match last.get_mut(&raft_id) {
             Some(known) if known.0 == term => known.1 = known.1.max(entry),
             _ => {
@@ -27,15 +28,8 @@ impl Confirmed {
 
     /// What the member confirmed to the leader of that term.
     pub fn by(&self, raft_id: u64, term: u64) -> Option<LogId> {
-        let last = self.lock();
+        let last = self.last.lock();
         let (_, entry) = last.get(&raft_id).filter(|(of, _)| *of == term)?;
         Some(*entry)
-    }
-
-    /// A panicking holder leaves the map whole.
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, (u64, LogId)>> {
-        self.last
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 }

@@ -44,10 +44,6 @@ impl Halt {
         });
     }
 
-    pub fn reason(&self) -> Option<String> {
-        self.0.reason.borrow().clone()
-    }
-
     /// Whether this manager stopped and can be started again.
     pub fn is_passing(&self) -> bool {
         self.0.is_passing.load(Ordering::Acquire)
@@ -74,11 +70,14 @@ mod tests {
     #[test]
     fn the_first_reason_stays() {
         let halt = Halt::default();
-        assert_eq!((halt.reason(), halt.is_passing()), (None, false));
+        assert_eq!(
+            (halt.subscribe().borrow().clone(), halt.is_passing()),
+            (None, false)
+        );
         halt.because("first".into());
         halt.for_now("second".into());
         assert_eq!(
-            (halt.reason().as_deref(), halt.is_passing()),
+            (halt.subscribe().borrow().clone().as_deref(), halt.is_passing()),
             (Some("first"), false)
         );
     }
@@ -88,7 +87,7 @@ mod tests {
         let halt = Halt::default();
         halt.for_now(unwritable(&io::Error::from_raw_os_error(28)));
         assert_eq!(
-            (halt.reason().as_deref(), halt.is_passing()),
+            (halt.subscribe().borrow().clone().as_deref(), halt.is_passing()),
             (Some("the disk is full"), true)
         );
     }

@@ -1,141 +1,43 @@
-//! The Raft log and vote on disk (`raft.redb`), checked completely at each start. Contains the errors for a log that is missing,
-//! has a hole or cannot be opened. How it is written: `log/writer.rs`; advice for damaged files: `damage.rs`.
+//! The Raft log and vote as openraft uses them, checked completely at each start. The file: `log/disk.rs`; how it is written:
+//! `log/writer.rs`.
 //!
 //! One writer thread takes everything that waits, writes it in one two-phase commit, and then acknowledges it. A failed commit
 //! stops the manager, because nobody knows then what is on the disk.
 
+mod disk;
 mod offline;
 mod peek;
 mod sizes;
 mod writer;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, RwLock};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{CommittedLeaderId, EntryPayload, LogState, OptionalSend, RaftLogReader};
-use prost::Message;
-use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
+use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, RwLock};
+use redb::{Database, DatabaseError};
 use tokio::sync::oneshot;
 
-use super::damage::WAY_BACK;
-use super::halt::{Halt, unwritable};
+use super::halt::Halt;
 use super::record::*;
-use super::seal::{SealError, Sealer};
+use super::seal::Sealer;
 use super::types::*;
-pub use peek::Peek;
-use sizes::Sizes;
+use disk::{Bounds, COMMITTED, Shared, VOTE};
 use writer::{Op, Writer};
+
+pub use disk::{LogError, WAY_BACK};
+pub use peek::Peek;
 
 /// How often is looked whether a stopped member has let go of its store, and the pause between: twenty seconds.
 const LOOKS: u32 = 400;
 const PAUSE: Duration = Duration::from_millis(50);
 /// Bytes of entries that the leader reads and sends at a time, unless a single entry is larger.
 const APPEND: u64 = 1 << 20;
-const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
-const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
-const LOG_NAME: &str = "log";
-/// Names in `meta`; also the table names that those records are sealed for.
-const VOTE: &str = "vote";
-const PURGED: &str = "purged";
-const COMMITTED: &str = "committed";
-const BIRTH: &str = "birth";
-
-#[derive(Debug, thiserror::Error)]
-pub enum LogError {
-    #[error(
-        "{path} is missing, empty or of another time than the rest of the Raft store. {}",
-        WAY_BACK
-    )]
-    Missing { path: PathBuf },
-    #[error("open {path}")]
-    Open {
-        path: PathBuf,
-        source: redb::DatabaseError,
-    },
-    #[error("{operation} in the Raft log")]
-    Database {
-        operation: &'static str,
-        #[source]
-        source: Box<redb::Error>,
-    },
-    #[error("the Raft log has a hole before index {index}")]
-    Hole { index: u64 },
-    #[error(transparent)]
-    Seal(#[from] SealError),
-    #[error("record {index} of {table} has the wrong type")]
-    Decode {
-        table: &'static str,
-        index: u64,
-        source: prost::DecodeError,
-    },
-    #[error("the writer of the Raft log is gone")]
-    WriterGone,
-    #[error("the task that reads the Raft log failed")]
-    Task(#[source] tokio::task::JoinError),
-}
-
-impl LogError {
-    /// Why the log cannot be written, for users.
-    fn reason(&self) -> String {
-        match self {
-            LogError::Database { source, .. } => match &**source {
-                redb::Error::Io(error) => unwritable(error),
-                other => format!("{self}: {other}"),
-            },
-            other => other.to_string(),
-        }
-    }
-}
-
-fn database<E: Into<redb::Error>>(operation: &'static str) -> impl FnOnce(E) -> LogError {
-    move |error| LogError::Database {
-        operation,
-        source: Box::new(error.into()),
-    }
-}
-
-/// What writer, readers and store share.
-struct Shared {
-    database: Database,
-    sealer: Arc<Sealer>,
-    /// Entries that were handed to the writer and are not on disk yet.
-    pending: RwLock<BTreeMap<u64, LogEntry>>,
-    /// Written with the next commit: losing it costs nothing but a later start of apply.
-    committed: Mutex<Option<LogId>>,
-    /// The last entry that was appended, on disk or not; one that was truncated counts until another takes its place.
-    tip: Mutex<Option<LogId>>,
-    sizes: Mutex<Sizes>,
-    /// Stops the manager when a write fails.
-    halt: Halt,
-    #[cfg(test)]
-    delay: Delay,
-}
-
-/// For tests: how much longer every write takes, in milliseconds.
-#[cfg(test)]
-#[derive(Clone, Default)]
-pub(crate) struct Delay(Arc<std::sync::atomic::AtomicU64>);
-
-#[cfg(test)]
-impl Delay {
-    pub(crate) fn set(&self, delay: Duration) {
-        self.0
-            .store(delay.as_millis() as u64, std::sync::atomic::Ordering::Release);
-    }
-
-    /// Blocks for that long, or until it is made shorter.
-    fn wait(&self) {
-        let start = tokio::time::Instant::now();
-        while start.elapsed().as_millis() < u128::from(self.0.load(std::sync::atomic::Ordering::Acquire)) {
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-}
 
 /// openraft's log store. Clones read the same log.
 #[derive(Clone)]
@@ -173,13 +75,13 @@ impl LogStore {
             sizes: Mutex::default(),
             halt: Halt::default(),
             #[cfg(test)]
-            delay: Delay::default(),
+            delay: disk::Delay::default(),
         };
         shared.prepare(path, must_exist)?;
         shared.check()?;
         let committed = shared.meta::<LogIdRecord>(COMMITTED)?.map(LogId::from);
-        *lock(&shared.committed) = committed;
-        *lock(&shared.tip) = shared.last()?;
+        *shared.committed.lock() = committed;
+        *shared.tip.lock() = shared.last()?;
         let shared = Arc::new(shared);
         let writer = Arc::new(Writer::spawn(shared.clone()));
         Ok(LogStore { shared, writer })
@@ -220,11 +122,6 @@ impl LogStore {
         Peek::new(&self.shared)
     }
 
-    #[cfg(test)]
-    pub(crate) fn delay(&self) -> Delay {
-        self.shared.delay.clone()
-    }
-
     async fn submit(&self, make: impl FnOnce(oneshot::Sender<()>) -> Op) -> Result<(), LogError> {
         let (done, wait) = oneshot::channel();
         self.writer.send(make(done))?;
@@ -232,7 +129,10 @@ impl LogStore {
     }
 
     fn state(&self) -> Result<LogState<TypeConfig>, LogError> {
-        let last_pending = read(&self.shared.pending)
+        let last_pending = self
+            .shared
+            .pending
+            .read()
             .last_key_value()
             .map(|(_, entry)| entry.log_id);
         let last_log_id = match last_pending {
@@ -255,7 +155,7 @@ impl LogStore {
         fill(
             &mut entries,
             limit,
-            read(&self.shared.pending).range(bounds).map(|(_, entry)| entry),
+            self.shared.pending.read().range(bounds).map(|(_, entry)| entry),
         );
         let before = match entries.first() {
             Some(first) => (bounds.0, Bound::Excluded(first.log_id.index)),
@@ -275,8 +175,6 @@ impl LogStore {
         Ok(stored)
     }
 }
-
-type Bounds = (Bound<u64>, Bound<u64>);
 
 /// Adds entries while all fit into `limit` bytes. The first entry always fits.
 fn fill<'a>(entries: &mut Vec<LogEntry>, limit: u64, more: impl Iterator<Item = &'a LogEntry>) {
@@ -301,143 +199,6 @@ fn is_empty(bounds: Bounds) -> bool {
         Bound::Included(index) => start > index,
         Bound::Excluded(index) => start >= index,
         Bound::Unbounded => false,
-    }
-}
-
-/// A panicking holder leaves the data whole here: every critical section is one assignment or map operation.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
-fn read<T>(lock: &RwLock<T>) -> std::sync::RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
-fn write<T>(lock: &RwLock<T>) -> std::sync::RwLockWriteGuard<'_, T> {
-    lock.write().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
-impl Shared {
-    /// Makes the tables of a new log; in an old one the birth record proves that the file is this node's.
-    fn prepare(&self, path: &Path, must_exist: bool) -> Result<(), LogError> {
-        let mut transaction = self.database.begin_write().map_err(database("begin"))?;
-        transaction.set_two_phase_commit(true);
-        {
-            transaction
-                .open_table(LOG)
-                .map_err(database("open the log table"))?;
-            let mut meta = transaction
-                .open_table(META)
-                .map_err(database("open the meta table"))?;
-            let birth = meta
-                .get(BIRTH)
-                .map_err(database("read the birth record"))?
-                .map(|v| v.value().to_vec());
-            match birth {
-                Some(bytes) => {
-                    self.sealer.unseal(BIRTH, 0, &bytes)?;
-                }
-                None if must_exist => {
-                    return Err(LogError::Missing {
-                        path: path.to_path_buf(),
-                    });
-                }
-                None => {
-                    let sealed = self.sealer.seal(BIRTH, 0, 0, &[])?;
-                    meta.insert(BIRTH, sealed.as_slice())
-                        .map_err(database("write the birth record"))?;
-                }
-            }
-        }
-        transaction.commit().map_err(database("commit the tables"))
-    }
-
-    /// Opens every record and looks for holes.
-    fn check(&self) -> Result<(), LogError> {
-        self.meta::<VoteRecord>(VOTE)?;
-        let purged = self.meta::<LogIdRecord>(PURGED)?;
-        let mut expected = purged.map(|id| id.index + 1);
-        let transaction = self.database.begin_read().map_err(database("begin"))?;
-        let log = transaction
-            .open_table(LOG)
-            .map_err(database("open the log table"))?;
-        for row in log.range::<u64>(..).map_err(database("scan"))? {
-            let (key, value) = row.map_err(database("scan"))?;
-            let index = key.value();
-            if expected.is_some_and(|expected| expected != index) {
-                return Err(LogError::Hole { index });
-            }
-            let entry = self.entry(index, value.value())?;
-            lock(&self.sizes).note(index, entry_bytes(&entry));
-            expected = Some(index + 1);
-        }
-        Ok(())
-    }
-
-    fn entry(&self, index: u64, sealed: &[u8]) -> Result<LogEntry, LogError> {
-        let (_, plain) = self.sealer.unseal(LOG_NAME, index, sealed)?;
-        let record = EntryRecord::decode(plain.as_slice()).map_err(|source| LogError::Decode {
-            table: LOG_NAME,
-            index,
-            source,
-        })?;
-        Ok(record.into())
-    }
-
-    fn meta<M: Message + Default>(&self, name: &'static str) -> Result<Option<M>, LogError> {
-        let transaction = self.database.begin_read().map_err(database("begin"))?;
-        let table = transaction
-            .open_table(META)
-            .map_err(database("open the meta table"))?;
-        let Some(value) = table.get(name).map_err(database("read a meta record"))? else {
-            return Ok(None);
-        };
-        let (_, plain) = self.sealer.unseal(name, 0, value.value())?;
-        M::decode(plain.as_slice())
-            .map(Some)
-            .map_err(|source| LogError::Decode {
-                table: name,
-                index: 0,
-                source,
-            })
-    }
-
-    fn purged(&self) -> Result<Option<LogId>, LogError> {
-        Ok(self.meta::<LogIdRecord>(PURGED)?.map(LogId::from))
-    }
-
-    /// The last entry on disk, or the last that was purged.
-    fn last(&self) -> Result<Option<LogId>, LogError> {
-        Ok(self.last_stored()?.or(self.purged()?))
-    }
-
-    fn last_stored(&self) -> Result<Option<LogId>, LogError> {
-        let transaction = self.database.begin_read().map_err(database("begin"))?;
-        let log = transaction
-            .open_table(LOG)
-            .map_err(database("open the log table"))?;
-        let last = log.last().map_err(database("read the last entry"))?;
-        last.map(|(key, value)| Ok(self.entry(key.value(), value.value())?.log_id))
-            .transpose()
-    }
-
-    /// Stops before the first entry that does not fit into `limit` bytes, without opening that entry. Blocking.
-    fn stored(&self, bounds: Bounds, limit: u64) -> Result<Vec<LogEntry>, LogError> {
-        let transaction = self.database.begin_read().map_err(database("begin"))?;
-        let log = transaction
-            .open_table(LOG)
-            .map_err(database("open the log table"))?;
-        let rows = log.range::<u64>(bounds).map_err(database("read entries"))?;
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        for row in rows {
-            let (key, value) = row.map_err(database("read entries"))?;
-            bytes += value.value().len() as u64;
-            if bytes > limit && !entries.is_empty() {
-                break;
-            }
-            entries.push(self.entry(key.value(), value.value())?);
-        }
-        Ok(entries)
     }
 }
 
@@ -494,12 +255,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        *lock(&self.shared.committed) = committed;
+        *self.shared.committed.lock() = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(*lock(&self.shared.committed))
+        Ok(*self.shared.committed.lock())
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
@@ -509,14 +270,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<LogEntry> = entries.into_iter().collect();
         {
-            let (mut pending, mut sizes) = (write(&self.shared.pending), lock(&self.shared.sizes));
+            let (mut pending, mut sizes) = (self.shared.pending.write(), self.shared.sizes.lock());
             for entry in &entries {
                 sizes.note(entry.log_id.index, entry_bytes(entry));
                 pending.insert(entry.log_id.index, entry.clone());
             }
         }
         if let Some(last) = entries.last() {
-            *lock(&self.shared.tip) = Some(last.log_id);
+            *self.shared.tip.lock() = Some(last.log_id);
         }
         self.writer
             .send(Op::Append { entries, callback })
@@ -525,7 +286,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let from = log_id.index;
-        lock(&self.shared.sizes).truncate(from);
+        self.shared.sizes.lock().truncate(from);
         self.submit(|done| Op::Truncate { from, done })
             .await
             .map_err(writing)
@@ -533,10 +294,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         {
-            let mut tip = lock(&self.shared.tip);
+            let mut tip = self.shared.tip.lock();
             *tip = (*tip).max(Some(log_id));
         }
-        lock(&self.shared.sizes).purge(log_id.index);
+        self.shared.sizes.lock().purge(log_id.index);
         self.submit(|done| Op::Purge { upto: log_id, done })
             .await
             .map_err(writing)

@@ -17,7 +17,6 @@ use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{Command, Timestamp};
 use tokio::sync::watch;
 
-use super::audit::is_due;
 use super::halt::{Halt, unwritable};
 use super::lineage::Lineage;
 use super::record::*;
@@ -355,4 +354,12 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         });
         stored.await.map(snapshot).map_err(writing)
     }
+}
+
+/// Hashes are taken once in so much of the commands' time, so all members take them at the same entries.
+const PERIOD: Timestamp = 60_000_000_000;
+
+/// Whether a hash is due with a command of that time. `last`: the one before.
+fn is_due(last: Timestamp, now: Timestamp) -> bool {
+    last / PERIOD != now / PERIOD
 }

@@ -66,42 +66,40 @@ async fn look(group: &Group, all: &[Member]) {
 async fn ask(group: &Group, member: &Member, place: &str) -> Option<String> {
     let dialer = group.peers().dialer();
     let mut client = RaftClient::new(dialer.channel(place, &member.node_id).ok()?);
-    let reply = timeout(TIMEOUT, client.meet(group.whereabouts())).await;
+    let reply = timeout(TIMEOUT, client.meet(whereabouts(group))).await;
     let reply = reply.ok()?.ok()?.into_inner();
-    group.learn(member, &reply);
+    learn(group, member, &reply);
     Some(reply.address)
 }
 
-impl Group {
-    /// Answers another manager that says where it is.
-    pub fn met(&self, caller: &Subject, told: &Whereabouts) -> Whereabouts {
-        let membership = self.membership();
-        let member = membership.get_node(&caller.raft_id);
-        if let Some(member) = member.filter(|member| member.node_id == caller.node_id) {
-            // A leader decides on new addresses itself.
-            if self.leader().borrow().is_none() || told.address == member.address {
-                self.learn(member, told);
-            }
-        }
-        self.whereabouts()
-    }
-
-    fn whereabouts(&self) -> Whereabouts {
-        let moves = self.peers().dialer().moves();
-        Whereabouts {
-            address: moves.own().to_string(),
-            others: moves.known(),
+/// Answers another manager that says where it is.
+pub fn met(group: &Group, caller: &Subject, told: &Whereabouts) -> Whereabouts {
+    let membership = group.membership();
+    let member = membership.get_node(&caller.raft_id);
+    if let Some(member) = member.filter(|member| member.node_id == caller.node_id) {
+        // A leader decides on new addresses itself.
+        if group.leader().borrow().is_none() || told.address == member.address {
+            learn(group, member, told);
         }
     }
+    whereabouts(group)
+}
 
-    fn learn(&self, member: &Member, told: &Whereabouts) {
-        let moves = self.peers().dialer().moves();
-        let is_address = |text: &str| text.parse::<SocketAddr>().is_ok();
-        if is_address(&told.address) {
-            moves.note(&member.node_id, &member.address, &told.address);
-        }
-        for other in told.others.iter().filter(|other| is_address(other)) {
-            moves.hint(other);
-        }
+fn whereabouts(group: &Group) -> Whereabouts {
+    let moves = group.peers().dialer().moves();
+    Whereabouts {
+        address: moves.own().to_string(),
+        others: moves.known(),
+    }
+}
+
+fn learn(group: &Group, member: &Member, told: &Whereabouts) {
+    let moves = group.peers().dialer().moves();
+    let is_address = |text: &str| text.parse::<SocketAddr>().is_ok();
+    if is_address(&told.address) {
+        moves.note(&member.node_id, &member.address, &told.address);
+    }
+    for other in told.others.iter().filter(|other| is_address(other)) {
+        moves.hint(other);
     }
 }

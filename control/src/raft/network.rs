@@ -1,10 +1,10 @@
 //! Sends log entries, snapshots and votes to the other managers: how long a slow manager or link may take, and how long a
-//! manager that cannot be reached is left alone. How much one append carries: `log.rs`. The receiving side: `rpc/server/raft.rs`.
+//! manager that cannot be reached is left alone. How much one append carries: `log.rs`. The receiving side: `answer.rs`.
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -18,6 +18,7 @@ use openraft::raft::{
     SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, Snapshot};
+use parking_lot::Mutex;
 use skep_swarm::model::MAX_MESSAGE;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -26,7 +27,7 @@ use tonic::{Code, Status};
 use super::confirmed::Confirmed;
 use super::record::*;
 use super::types::*;
-use crate::rpc::channel::{Dialer, Kind, within};
+use crate::rpc::channel::{Dialer, Kind, timely, within};
 use crate::rpc::wire::service::control_client::ControlClient;
 use crate::rpc::wire::service::logs_client::LogsClient;
 use crate::rpc::wire::service::raft_client::RaftClient;
@@ -86,7 +87,7 @@ impl Channels {
 
     fn to(&self, member: &Member) -> Result<Channel, Status> {
         let key = key(member);
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if let Some(channel) = open.get(&key) {
             return Ok(channel.clone());
         }
@@ -128,7 +129,7 @@ impl Peers {
     /// Dials anew from now on: members refuse calls on a connection once the certificate that it was made with has expired.
     pub fn dial_anew(&self) {
         for channels in [&self.calls, &self.bulk, &self.pulses] {
-            lock(&channels.open).clear();
+            channels.open.lock().clear();
         }
     }
 
@@ -164,10 +165,30 @@ impl Peers {
         Ok(VisitsClient::new(self.channel(member)?))
     }
 
+    /// Asks a member what it hears of a leader, without standing for election. `None`: no answer in time.
+    pub async fn sound_out(&self, member: &Member, deadline: Duration) -> Option<wire::PreVoteReply> {
+        let (mut client, request) = (self.raft(member).ok()?, wire::PreVoteRequest::default());
+        let reply = timely(deadline, request, |request| client.pre_vote(request));
+        reply.await.ok()
+    }
+
+    /// Asks a member for its time and, if it leads, for the members that answer. `leaving`: see [`wire::HealthRequest`].
+    pub async fn health(
+        &self,
+        member: &Member,
+        leaving: Option<u64>,
+        deadline: Duration,
+    ) -> Option<wire::HealthReply> {
+        let (mut client, request) = (self.control(member).ok()?, wire::HealthRequest { leaving });
+        let reply = timely(deadline, request, |request| client.health(request));
+        reply.await.ok()
+    }
+
     /// Members that answered a Raft RPC of ours not longer ago than `within`.
     pub fn answering(&self, within: Duration) -> Vec<u64> {
         let now = Instant::now();
-        lock(&self.answered)
+        self.answered
+            .lock()
             .iter()
             .filter(|(_, at)| now.duration_since(**at) <= within)
             .map(|(id, _)| *id)
@@ -177,7 +198,8 @@ impl Peers {
     /// Members that hear the leader of this term, by a pulse that was sent not longer ago than `within`.
     pub fn hearing(&self, term: u64, within: Duration) -> Vec<u64> {
         let now = Instant::now();
-        lock(&self.hearing)
+        self.hearing
+            .lock()
             .iter()
             .filter(|(_, (of, sent))| *of == term && now.duration_since(*sent) <= within)
             .map(|(id, _)| *id)
@@ -190,18 +212,18 @@ impl Peers {
     }
 
     pub(super) fn note_answer(&self, raft_id: u64) {
-        lock(&self.answered).insert(raft_id, Instant::now());
+        self.answered.lock().insert(raft_id, Instant::now());
     }
 
     /// When a member last answered, or took a part of a snapshot. Pulses may get lost on a link that a snapshot fills.
     pub fn last_sign(&self, raft_id: u64) -> Option<Instant> {
-        let answered = lock(&self.answered).get(&raft_id).copied();
-        answered.max(lock(&self.snapshots).get(&raft_id).map(|(_, at)| *at))
+        let answered = self.answered.lock().get(&raft_id).copied();
+        answered.max(self.snapshots.lock().get(&raft_id).map(|(_, at)| *at))
     }
 
     /// The bytes of the last snapshot that were sent to a member.
     pub(super) fn snapshot_sent(&self, raft_id: u64) -> u64 {
-        lock(&self.snapshots).get(&raft_id).map_or(0, |(bytes, _)| *bytes)
+        self.snapshots.lock().get(&raft_id).map_or(0, |(bytes, _)| *bytes)
     }
 
     /// Returns when the member has answered nothing for [`SILENT`], no pulse either.
@@ -219,23 +241,13 @@ impl Peers {
 
     /// Answers may overtake each other.
     pub(super) fn note_hearing(&self, raft_id: u64, term: u64, sent: Instant) {
-        let mut hearing = lock(&self.hearing);
+        let mut hearing = self.hearing.lock();
         let last = hearing.entry(raft_id).or_insert((term, sent));
         *last = (*last).max((term, sent));
     }
 }
 
-/// A panicking holder leaves the maps whole.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
-/// openraft's factory and connection.
-#[derive(Clone)]
-pub struct Network {
-    peers: Arc<Peers>,
-}
-
+/// The way to one member, for openraft.
 pub struct Connection {
     peers: Arc<Peers>,
     target: u64,
@@ -244,18 +256,12 @@ pub struct Connection {
     has_found_end: bool,
 }
 
-impl Network {
-    pub fn new(peers: Arc<Peers>) -> Network {
-        Network { peers }
-    }
-}
-
-impl RaftNetworkFactory<TypeConfig> for Network {
+impl RaftNetworkFactory<TypeConfig> for Arc<Peers> {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
         Connection {
-            peers: self.peers.clone(),
+            peers: self.clone(),
             target,
             member: node.clone(),
             has_found_end: false,
@@ -271,17 +277,6 @@ fn rpc_error<E: std::error::Error>(status: &Status) -> RpcError<E> {
     match status.code() {
         Code::DeadlineExceeded => RPCError::Network(NetworkError::new(status)),
         _ => RPCError::Unreachable(Unreachable::new(status)),
-    }
-}
-
-/// Awaits an answer no longer than the deadline, whatever the other end does with it.
-async fn timely<T>(
-    deadline: Duration,
-    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
-) -> Result<T, Status> {
-    match tokio::time::timeout(deadline, call).await {
-        Ok(answer) => answer.map(tonic::Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded("the member did not answer in time")),
     }
 }
 
@@ -307,7 +302,7 @@ impl Connection {
             () = tokio::time::sleep(deadline) => {}
             () = self.peers.silence(self.target) => {}
         }
-        lock(&self.peers.bulk.open).remove(&key(&self.member));
+        self.peers.bulk.open.lock().remove(&key(&self.member));
         Err(Status::deadline_exceeded("the member did not answer in time"))
     }
 
@@ -404,7 +399,10 @@ impl RaftNetwork<TypeConfig> for Connection {
         let (peers, target) = (self.peers.clone(), self.target);
         // The connection asks for the next chunk when the member has made room for it.
         let rest = stream::iter((0..data.len()).step_by(CHUNK)).map(move |start| {
-            lock(&peers.snapshots).insert(target, (start as u64, Instant::now()));
+            peers
+                .snapshots
+                .lock()
+                .insert(target, (start as u64, Instant::now()));
             wire::SnapshotChunk {
                 data: data[start..data.len().min(start + CHUNK)].to_vec(),
                 ..Default::default()
@@ -434,11 +432,10 @@ impl RaftNetwork<TypeConfig> for Connection {
             last_log_id: rpc.last_log_id.map(Into::into),
             is_handed_over: self.peers.asked_term.load(Ordering::Acquire) == rpc.vote.leader_id().term,
         };
-        let deadline = patience(0);
+
         let mut client = self.peers.raft(&self.member).map_err(|s| rpc_error(&s))?;
-        let reply = timely(deadline, client.vote(within(request, deadline)))
-            .await
-            .map_err(|s| rpc_error(&s))?;
+        let reply = timely(patience(0), request, |request| client.vote(request)).await;
+        let reply = reply.map_err(|s| rpc_error(&s))?;
         self.peers.note_answer(self.target);
         let last_log_id = reply.last_log_id.map(Into::into);
         Ok(VoteResponse::new(

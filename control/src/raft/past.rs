@@ -6,10 +6,11 @@
 //! its store, from the other managers and from the nodes.
 
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use openraft::CommittedLeaderId;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use skep_plumbing::chain;
 use tokio::sync::watch;
 
 use super::types::{LogId, Vote};
@@ -115,7 +116,10 @@ impl Past {
             Ok(bytes) => parse(&path, &bytes).filter(|reached| reached.raft_id == raft_id),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot read how far this manager had been");
+                tracing::warn!(
+                    path = %path.display(), error = %chain(&error),
+                    "cannot read how far this manager had been"
+                );
                 None
             }
         };
@@ -133,21 +137,23 @@ impl Past {
 
     /// What this manager voted for last, as the file has it.
     pub fn vote(&self) -> Option<Vote> {
-        lock(&self.written).map(|reached| Vote::new(reached.vote_term, reached.vote_leader))
+        self.written
+            .lock()
+            .map(|reached| Vote::new(reached.vote_term, reached.vote_leader))
     }
 
     pub fn known(&self) -> Known {
-        *lock(&self.known)
+        *self.known.lock()
     }
 
     /// Somebody knows that this entry is committed.
     pub fn hear(&self, entry: Option<LogId>) {
-        lock(&self.known).hear(entry);
+        self.known.lock().hear(entry);
     }
 
     /// A node has seen the state at this index.
     pub fn hear_index(&self, index: u64) {
-        lock(&self.known).hear_index(index);
+        self.known.lock().hear_index(index);
     }
 
     /// Whether one whose log ends there may lead, as far as this manager knows.
@@ -197,7 +203,7 @@ impl Past {
             vote_term: vote.leader_id.term,
             vote_leader: vote.leader_id.node_id,
         };
-        let mut written = lock(&self.written);
+        let mut written = self.written.lock();
         if *written == Some(reached) {
             return Ok(());
         }
@@ -219,15 +225,13 @@ fn parse(path: &Path, bytes: &[u8]) -> Option<Reached> {
     match serde_json::from_slice(bytes) {
         Ok(reached) => Some(reached),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "the file that says how far this manager had been is damaged");
+            tracing::warn!(
+                path = %path.display(), error = %chain(&error),
+                "the file that says how far this manager had been is damaged"
+            );
             None
         }
     }
-}
-
-/// A panicking holder leaves the values whole.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 /// The file that belongs to the store in `directory`.

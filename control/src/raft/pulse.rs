@@ -1,5 +1,6 @@
-//! The leader's sign of life to the other managers. Decides after how long a leader whose disk hangs lets others be elected.
-//! How often it is sent: `group.rs` (`Timing`).
+//! The leader's sign of life to the other managers, and the roll call: before a read or a change of members, the leader asks at
+//! once who hears it. Decides how long a roll call may take, and after how long a leader whose disk hangs lets others be elected.
+//! How often pulses are sent: `timing.rs`; how answers are counted: `rounds.rs`.
 //!
 //! Pulses have their own thread and connections, so they never wait for data, disks or planning, and a leader that is merely slow
 //! stays leader. Elections run on the same thread.
@@ -9,14 +10,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::group::{Group, lock};
-use super::rounds::{Round, is_quorum};
+use super::group::Group;
+use super::rounds::{Round, Rounds, is_quorum};
+use super::timing::{LEASE, PULSE};
 use super::types::*;
-use crate::rpc::channel::within;
+use crate::rpc::channel::timely;
 use crate::rpc::wire::PulseRequest;
 
 /// A leader whose Raft core has not answered for so long lets others be elected. Swarm's followers wait as long for theirs.
@@ -24,6 +27,8 @@ const STUCK: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_secs(1);
 /// A member that does not answer gets one pulse in this many periods.
 const SELDOM: u32 = 2;
+/// How long the members may take to answer a roll call. A member that was silent gets several pulses in this time.
+pub(super) const ROLL_CALL: Duration = Duration::from_secs(2);
 
 /// Runs the work on a thread of its own, until it ends or is stopped; what is returned ends with the thread.
 ///
@@ -59,122 +64,170 @@ struct Beating {
     told_all: Option<Instant>,
 }
 
-/// Tells all members that this one lives, while it leads: after each period, and when a roll call asks for a round. Runs until
-/// the Raft core stops.
-pub async fn beat(group: Arc<Group>) {
-    let mut changes = group.raft().server_metrics();
-    let mut beating: Option<Beating> = None;
-    loop {
-        let round = group.leading().map(|(term, members)| {
-            beating.take_if(|beating| beating.term != term);
-            let beating = beating.get_or_insert_with(|| Beating {
-                term,
-                heard: Instant::now(),
-                told_all: None,
+/// Sends the leader's pulses, and finds out by them who hears the leader.
+pub struct Pulses {
+    group: Arc<Group>,
+    rounds: Rounds,
+    /// When the Raft core last answered.
+    core_seen: Mutex<Instant>,
+}
+
+impl Pulses {
+    pub fn new(group: Arc<Group>) -> Pulses {
+        Pulses {
+            group,
+            rounds: Rounds::default(),
+            core_seen: Mutex::new(Instant::now()),
+        }
+    }
+
+    /// Tells all members that this one lives, while it leads: after each period, and when a roll call asks for a round. Runs until
+    /// the Raft core stops.
+    pub async fn beat(self: Arc<Self>) {
+        let mut changes = self.group.raft().server_metrics();
+        let mut beating: Option<Beating> = None;
+        loop {
+            let round = self.leading().map(|(term, members)| {
+                beating.take_if(|beating| beating.term != term);
+                let beating = beating.get_or_insert_with(|| Beating {
+                    term,
+                    heard: Instant::now(),
+                    told_all: None,
+                });
+                self.send_round(beating, members)
             });
-            send_round(&group, beating, members)
-        });
-        let asked = async {
-            group.rounds.asked().await;
-            // Whoever asks while a round is under way shares the next round.
-            if let Some(round) = round {
-                group.answered(round, |present| group.is_quorum(present)).await;
+            let asked = async {
+                self.rounds.asked().await;
+                // Whoever asks while a round is under way shares the next round.
+                if let Some(round) = round {
+                    self.answered(round, |present| self.is_quorum(present)).await;
+                }
+            };
+            tokio::select! {
+                // A new leader speaks at once.
+                changed = changes.changed() => if changed.is_err() {
+                    return;
+                },
+                () = asked => {}
+                () = tokio::time::sleep(PULSE) => {}
             }
+        }
+    }
+
+    fn send_round(self: &Arc<Self>, beating: &mut Beating, members: Vec<(u64, Member)>) -> Round {
+        if self.group.leads() {
+            beating.heard = Instant::now();
+        }
+        let request = PulseRequest {
+            term: beating.term,
+            leader: self.group.raft_id(),
+            lacks_quorum: beating.heard.elapsed() > LEASE,
         };
-        tokio::select! {
-            // A new leader speaks at once.
-            changed = changes.changed() => if changed.is_err() {
-                return;
-            },
-            () = asked => {}
-            () = tokio::time::sleep(group.timing().pulse) => {}
+        // A member that is away, or refuses this leader, is not dialled all the time.
+        let tells_all = beating.told_all.is_none_or(|at| at.elapsed() >= PULSE * SELDOM);
+        if tells_all {
+            beating.told_all = Some(Instant::now());
         }
+        let answering = self.group.peers().answering(LEASE);
+        let round = self.rounds.begin(beating.term);
+        for (raft_id, member) in members {
+            if tells_all || answering.contains(&raft_id) {
+                // Not one after the other: a member that is away must not hold the others up.
+                tokio::spawn(self.clone().tell(request, round, raft_id, member));
+            }
+        }
+        round
     }
-}
 
-fn send_round(group: &Arc<Group>, beating: &mut Beating, members: Vec<(u64, Member)>) -> Round {
-    let timing = group.timing();
-    if group.leads() {
-        beating.heard = Instant::now();
-    }
-    let request = PulseRequest {
-        term: beating.term,
-        leader: group.raft_id(),
-        lacks_quorum: beating.heard.elapsed() > timing.lease,
-    };
-    // A member that is away, or refuses this leader, is not dialled all the time.
-    let tells_all = beating
-        .told_all
-        .is_none_or(|at| at.elapsed() >= timing.pulse * SELDOM);
-    if tells_all {
-        beating.told_all = Some(Instant::now());
-    }
-    let answering = group.peers().answering(timing.lease);
-    let round = group.rounds.begin(beating.term);
-    for (raft_id, member) in members {
-        if tells_all || answering.contains(&raft_id) {
-            // Not one after the other: a member that is away must not hold the others up.
-            tokio::spawn(tell(group.clone(), request, round, raft_id, member));
+    /// A member that does not answer is missed by [`Group::is_heard`].
+    async fn tell(self: Arc<Self>, request: PulseRequest, round: Round, raft_id: u64, member: Member) {
+        let Ok(mut client) = self.group.peers().pulse(&member) else {
+            return;
+        };
+        let sent = Instant::now();
+        if let Ok(reply) = timely(LEASE, request, |request| client.pulse(request)).await {
+            self.group.peers().note_answer(raft_id);
+            if reply.hears {
+                self.group.peers().note_hearing(raft_id, request.term, sent);
+                self.rounds.note(raft_id, round);
+            }
         }
-    }
-    round
-}
-
-/// A member that does not answer is missed by [`Group::is_heard`].
-async fn tell(group: Arc<Group>, request: PulseRequest, round: Round, raft_id: u64, member: Member) {
-    let Ok(mut client) = group.peers().pulse(&member) else {
-        return;
-    };
-    let (sent, lease) = (Instant::now(), group.timing().lease);
-    let call = client.pulse(within(request, lease));
-    if let Ok(Ok(reply)) = timeout(lease, call).await {
-        group.peers().note_answer(raft_id);
-        if reply.into_inner().hears {
-            group.peers().note_hearing(raft_id, request.term, sent);
-            group.rounds.note(raft_id, round);
-        }
-    }
-}
-
-impl Group {
-    /// Whether this member leads, and a quorum told it not longer ago that it hears it.
-    pub fn is_heard(&self, period: Duration) -> bool {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow();
-        if metrics.running_state.is_err()
-            || !metrics.state.is_leader()
-            || metrics.current_leader != Some(self.raft_id())
-        {
-            return false;
-        }
-        let hearers = self.peers().hearing(metrics.current_term, period);
-        let present: BTreeSet<u64> = hearers.into_iter().chain([self.raft_id()]).collect();
-        is_quorum(
-            metrics.membership_config.membership().get_joint_config(),
-            &present,
-        )
     }
 
     /// The term in which this member leads, and whom it leads. Nobody where its Raft core has not answered for long: a leader whose
     /// disk hangs must not keep its place.
-    pub(super) fn leading(&self) -> Option<(u64, Vec<(u64, Member)>)> {
-        let metrics = self.raft().metrics();
+    fn leading(&self) -> Option<(u64, Vec<(u64, Member)>)> {
+        let metrics = self.group.raft().metrics();
         let metrics = metrics.borrow();
-        let works = metrics.running_state.is_ok() && lock(&self.core_seen).elapsed() < STUCK;
+        let works = metrics.running_state.is_ok() && self.core_seen.lock().elapsed() < STUCK;
         if !works || !metrics.state.is_leader() {
             return None;
         }
         let members = metrics.membership_config.membership().nodes();
-        let others = members.filter(|(id, _)| **id != self.raft_id());
+        let others = members.filter(|(id, _)| **id != self.group.raft_id());
         let others = others.map(|(id, member)| (*id, member.clone())).collect();
         Some((metrics.current_term, others))
     }
 
     /// Asks the Raft core now and then whether it works, until it stops.
     pub async fn watch_core(self: Arc<Self>) {
-        while self.raft().with_raft_state(|_| ()).await.is_ok() {
-            *lock(&self.core_seen) = Instant::now();
+        while self.group.raft().with_raft_state(|_| ()).await.is_ok() {
+            *self.core_seen.lock() = Instant::now();
             tokio::time::sleep(LOOK).await;
         }
+    }
+
+    /// The members that hear this leader of `term` after the call began, and the leader itself. Returns as soon as they are enough.
+    async fn roll_call(&self, term: u64, is_enough: impl Fn(&BTreeSet<u64>) -> bool) -> BTreeSet<u64> {
+        let alone = BTreeSet::from([self.group.raft_id()]);
+        if is_enough(&alone) {
+            return alone;
+        }
+        let round = self.rounds.ask(term);
+        let enough = timeout(ROLL_CALL, self.answered(round, is_enough)).await;
+        enough.unwrap_or_else(|_| self.present(round))
+    }
+
+    /// Waits until enough members have answered the round.
+    async fn answered(&self, round: Round, is_enough: impl Fn(&BTreeSet<u64>) -> bool) -> BTreeSet<u64> {
+        let mut answers = self.rounds.answers();
+        loop {
+            let present = self.present(round);
+            if is_enough(&present) || answers.changed().await.is_err() {
+                return present;
+            }
+        }
+    }
+
+    fn present(&self, round: Round) -> BTreeSet<u64> {
+        let mut present = self.rounds.hearers(round);
+        present.insert(self.group.raft_id());
+        present
+    }
+
+    fn is_quorum(&self, present: &BTreeSet<u64>) -> bool {
+        let metrics = self.group.raft().metrics();
+        let metrics = metrics.borrow();
+        is_quorum(metrics.membership_config.membership().get_joint_config(), present)
+    }
+
+    /// Whether a quorum says after the call began that it has voted for nobody since this leader of `term`.
+    pub(super) async fn is_confirmed(&self, term: u64) -> bool {
+        let present = self.roll_call(term, |present| self.is_quorum(present)).await;
+        self.is_quorum(&present)
+    }
+
+    /// Whether a learner and a quorum of the voters answer now. Together they are a quorum when the learner votes, too.
+    pub async fn can_add(&self, learner: u64) -> bool {
+        let is_enough = |present: &BTreeSet<u64>| present.contains(&learner) && self.is_quorum(present);
+        is_enough(&self.roll_call(self.group.term(), is_enough).await)
+    }
+
+    /// The members that answer now. Returns as soon as they are enough to go on without `leaving`.
+    pub async fn present_for(&self, leaving: u64) -> BTreeSet<u64> {
+        self.roll_call(self.group.term(), |present| {
+            self.group.keeps_quorum(leaving, present)
+        })
+        .await
     }
 }

@@ -53,21 +53,13 @@ pub struct MembershipRecord {
     #[prost(message, repeated, tag = "1")]
     pub voters: Vec<VotersRecord>,
     #[prost(btree_map = "uint64, message", tag = "2")]
-    pub members: BTreeMap<u64, MemberRecord>,
+    pub members: BTreeMap<u64, Member>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct VotersRecord {
     #[prost(uint64, repeated, tag = "1")]
     pub ids: Vec<u64>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct MemberRecord {
-    #[prost(string, tag = "1")]
-    pub node_id: String,
-    #[prost(string, tag = "2")]
-    pub address: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -155,13 +147,7 @@ impl From<&Membership> for MembershipRecord {
                 .collect(),
             members: membership
                 .nodes()
-                .map(|(id, member)| {
-                    let record = MemberRecord {
-                        node_id: member.node_id.clone(),
-                        address: member.address.clone(),
-                    };
-                    (*id, record)
-                })
+                .map(|(id, member)| (*id, member.clone()))
                 .collect(),
         }
     }
@@ -174,18 +160,7 @@ impl From<MembershipRecord> for Membership {
             .into_iter()
             .map(|set| set.ids.into_iter().collect())
             .collect();
-        let members: BTreeMap<u64, Member> = record
-            .members
-            .into_iter()
-            .map(|(id, member)| {
-                let member = Member {
-                    node_id: member.node_id,
-                    address: member.address,
-                };
-                (id, member)
-            })
-            .collect();
-        Membership::new(voters, members)
+        Membership::new(voters, record.members)
     }
 }
 

@@ -1,5 +1,5 @@
 //! Numbers the leader's rounds of pulses, and remembers the last round that each member answered. Also says which members are
-//! a quorum. Who asks for a round: `roll_call.rs`; who sends the pulses: `pulse.rs`.
+//! a quorum. Who asks for a round and sends the pulses: `pulse.rs`.
 //!
 //! Numbers order questions and answers without a clock. The clock of a paused virtual machine stands still, and old answers
 //! look fresh afterwards.

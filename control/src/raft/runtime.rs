@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
-use super::group::CORE_LEASE;
+use super::timing::CORE_LEASE;
 
 /// Longer than the deadline of any call in [`super::network`].
 const NEVER: Duration = Duration::from_secs(24 * 3600);

@@ -12,11 +12,11 @@ use prost::Message;
 use skep_swarm::core::snapshot::encode;
 use skep_swarm::core::state::ClusterState;
 
-use super::group::{GroupError, KEYS, LOG, SNAPSHOT};
 use super::log::LogStore;
 use super::machine::Machine;
 use super::record::BodyRecord;
 use super::seal::{self, Sealer};
+use super::store::{GroupError, KEYS, LOG, SNAPSHOT};
 use super::types::*;
 use crate::ca::{Identity, UnlockKey};
 

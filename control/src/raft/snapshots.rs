@@ -1,13 +1,16 @@
 //! When a Raft snapshot is made: after as many log entries as `docker swarm update --snapshot-interval` says, or when the
 //! entries since the last snapshot are large. The default interval, and how many entries are kept for slow managers:
-//! `group.rs`. How many bytes are kept is decided here.
+//! `timing.rs`. How many bytes are kept is decided here.
 //!
 //! openraft purges the log behind a snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::chain;
+
 use super::group::Group;
+use super::timing::SNAPSHOT_EVERY;
 
 const LOOK: Duration = Duration::from_secs(1);
 /// Entries of fewer bytes are never a reason for a snapshot.
@@ -39,10 +42,10 @@ pub async fn snapshots(group: Arc<Group>) {
             .as_ref()
             .map(|cluster| cluster.spec.raft.snapshot_interval)
             .filter(|interval| *interval != 0);
-        let interval = asked.unwrap_or(group.timing().snapshot_every);
+        let interval = asked.unwrap_or(SNAPSHOT_EVERY);
         let applied = metrics.last_applied.map_or(0, |id| id.index);
         let snapshot = metrics.snapshot.map_or(0, |id| id.index);
-        let (log, limit) = (&group.guard().log, byte_limit(group.snapshot_bytes()));
+        let (log, limit) = (&group.history().log, byte_limit(group.history().snapshot_bytes()));
         let since = log
             .bytes_from(snapshot + 1)
             .saturating_sub(log.bytes_from(applied + 1));
@@ -55,10 +58,7 @@ pub async fn snapshots(group: Arc<Group>) {
             asked = asked.and(trigger.purge_log(index).await);
         }
         if let Err(error) = asked {
-            tracing::warn!(
-                error = &error as &dyn std::error::Error,
-                "cannot shorten the Raft log"
-            );
+            tracing::warn!(error = %chain(&error), "cannot shorten the Raft log");
         }
     }
 }

@@ -2,11 +2,9 @@
 //! are kept for this: `core/answers.rs`.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use skep_swarm::model::Ticket;
-
-use super::group::lock;
 
 pub struct Tickets {
     /// Another one at every start, since the numbers begin anew.
@@ -38,7 +36,7 @@ impl Default for Tickets {
 
 impl Tickets {
     pub fn draw(&self) -> Waiting<'_> {
-        let mut drawn = lock(&self.drawn);
+        let mut drawn = self.drawn.lock();
         drawn.last += 1;
         let number = drawn.last;
         drawn.waiting.insert(number);
@@ -56,7 +54,7 @@ impl Tickets {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        lock(&self.tickets.drawn).waiting.remove(&self.ticket.number);
+        self.tickets.drawn.lock().waiting.remove(&self.ticket.number);
     }
 }
 

@@ -10,39 +10,27 @@ use futures_util::future::join_all;
 use skep_swarm::model::Timestamp;
 
 use super::group::Group;
-use super::types::*;
-use crate::rpc::channel::within;
-use crate::rpc::wire::HealthRequest;
 
 const PERIOD: Duration = Duration::from_secs(10);
 /// While no other manager answers.
 const FIRST: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Group {
-    /// Keeps [`Group::clock`] right. Runs for ever.
-    pub async fn keep_time(self: Arc<Self>) {
-        loop {
-            let membership = self.membership();
-            let (own, others): (Vec<_>, Vec<_>) =
-                membership.nodes().partition(|(id, _)| **id == self.raft_id());
-            // One that is about to join knows no members.
-            let is_alone = others.is_empty() && !own.is_empty();
-            let clocks = join_all(others.iter().map(|(_, member)| self.ask_time(member))).await;
-            let clocks: Vec<Timestamp> = clocks.into_iter().flatten().collect();
-            if clocks.is_empty() && !is_alone {
-                tokio::time::sleep(FIRST).await;
-                continue;
-            }
-            self.clock().hear(clocks);
-            tokio::time::sleep(PERIOD).await;
+/// Keeps [`Group::clock`] right. Runs for ever.
+pub async fn keep_time(group: Arc<Group>) {
+    loop {
+        let membership = group.membership();
+        let (own, others): (Vec<_>, Vec<_>) = membership.nodes().partition(|(id, _)| **id == group.raft_id());
+        // One that is about to join knows no members.
+        let is_alone = others.is_empty() && !own.is_empty();
+        let ask = |member| group.peers().health(member, None, ANSWER_TIMEOUT);
+        let replies = join_all(others.iter().map(|(_, member)| ask(member))).await;
+        let clocks: Vec<Timestamp> = replies.iter().flatten().map(|reply| reply.now).collect();
+        if clocks.is_empty() && !is_alone {
+            tokio::time::sleep(FIRST).await;
+            continue;
         }
-    }
-
-    async fn ask_time(&self, member: &Member) -> Option<Timestamp> {
-        let mut client = self.peers().control(member).ok()?;
-        let call = client.health(within(HealthRequest::default(), ANSWER_TIMEOUT));
-        let reply = tokio::time::timeout(ANSWER_TIMEOUT, call).await.ok()?.ok()?;
-        Some(reply.into_inner().now)
+        group.clock().hear(clocks);
+        tokio::time::sleep(PERIOD).await;
     }
 }

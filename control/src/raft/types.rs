@@ -6,19 +6,13 @@ use std::io::Cursor;
 use openraft::{Entry, EntryPayload};
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use skep_swarm::model::{Applied, Command};
+use skep_swarm::model::Applied;
 
 use super::runtime::Runtime;
 
-/// An encoded [`Command`]: kept as bytes, so that the log stores and sends what was proposed.
+/// An encoded command: kept as bytes, so that the log stores and sends what was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal(pub Vec<u8>);
-
-impl Proposal {
-    pub fn new(command: &Command) -> Proposal {
-        Proposal(command.encode_to_vec())
-    }
-}
 
 /// An encoded [`Applied`]; empty for entries that are no commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,12 +28,14 @@ impl Answer {
     }
 }
 
-/// A member of the Raft group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A member of the Raft group. Its tags are stored, and never change.
+#[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub struct Member {
     /// CN of its certificate: a connection to anyone else is refused.
+    #[prost(string, tag = "1")]
     pub node_id: String,
     /// `host:port`.
+    #[prost(string, tag = "2")]
     pub address: String,
 }
 

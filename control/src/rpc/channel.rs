@@ -272,6 +272,18 @@ pub fn within<T>(message: T, deadline: Duration) -> tonic::Request<T> {
     request
 }
 
+/// Makes a call with a deadline, and awaits the answer no longer, whatever the other end does with the deadline.
+pub async fn timely<Q, A, F: Future<Output = Result<tonic::Response<A>, tonic::Status>>>(
+    deadline: Duration,
+    request: Q,
+    call: impl FnOnce(tonic::Request<Q>) -> F,
+) -> Result<A, tonic::Status> {
+    match tokio::time::timeout(deadline, call(within(request, deadline))).await {
+        Ok(answer) => answer.map(tonic::Response::into_inner),
+        Err(_) => Err(tonic::Status::deadline_exceeded("it did not answer in time")),
+    }
+}
+
 /// Why a call failed. Of a failed connection, tonic says "transport error" and "tcp connect error", and only the last cause says what
 /// happened.
 pub fn described(status: &tonic::Status) -> String {

@@ -17,8 +17,9 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, Streaming};
 
 use super::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described};
-use super::contents::{Contents, Held};
+use super::contents::Contents;
 use super::gate::Gate;
+use super::hello::Hello;
 use super::wire::service::dispatcher_client::DispatcherClient;
 use super::wire::{Beat, LogOrder, ManagerToNode, ManagerWord, NodeToManager, NodeWord, Report, VisitOrder};
 use crate::clock::Clock;
@@ -33,44 +34,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 const WORDS: usize = 64;
 /// Redirects followed in one round before the managers are asked in turn again.
 const REDIRECTS: usize = 3;
-
-/// What a node says of itself when a session opens, and again when it changes.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Hello {
-    #[prost(message, optional, tag = "1")]
-    pub description: Option<NodeDescription>,
-    /// Routable address without port.
-    #[prost(string, tag = "2")]
-    pub address: String,
-    #[prost(string, tag = "3")]
-    pub data_path_address: String,
-    /// What the node cannot do, in words (`Status.Message` of the node); empty = all is well.
-    #[prost(string, tag = "4")]
-    pub message: String,
-    /// The newest level that its version of Skep knows.
-    #[prost(uint32, tag = "5")]
-    pub newest_level: u32,
-    /// How far the swarm was when the node heard of it last.
-    #[prost(message, optional, tag = "6")]
-    pub seen: Option<Seen>,
-    /// What it cannot do keeps it from taking tasks; those that it has go on.
-    #[prost(bool, tag = "7")]
-    pub is_unable: bool,
-    /// Absent until it has tested them.
-    #[prost(message, optional, tag = "8")]
-    pub reach: Option<Reach>,
-    /// The session client sets this in a session's first greeting. Older versions do not.
-    #[prost(message, optional, tag = "9")]
-    pub held: Option<Held>,
-}
-
-/// What a node found when it tested the network to its partners ([`skep_swarm::core::reach::partners`]).
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Reach {
-    /// Indexes of those with whom overlay networks do not work.
-    #[prost(uint32, repeated, tag = "1")]
-    pub cut: Vec<u32>,
-}
 
 pub struct SessionConfig {
     pub credentials: Credentials,
@@ -222,7 +185,11 @@ impl SessionClient {
             };
             match opened {
                 Ok(Opened::Session(session)) => {
-                    self.discard_stale()?;
+                    // The session began with an older greeting. If the session has broken already, `serve` says why.
+                    if self.discard_stale()? {
+                        let hello = word(NodeWord::Hello(self.hello.clone()));
+                        session.outgoing.send(hello).await.unwrap_or_default();
+                    }
                     self.say(SessionEvent::Connected { manager: address }).await?;
                     let reason = self.serve(*session).await?;
                     self.say(SessionEvent::Disconnected { reason }).await?;
@@ -257,13 +224,14 @@ impl SessionClient {
         self.events.send(event).await.map_err(|_| Dropped)
     }
 
-    /// Words meant for the session before: the node says all that matters again in the new one.
-    fn discard_stale(&mut self) -> Result<(), Dropped> {
+    /// Drops the words for the previous session: the node says all that matters again in the new one. True: the greeting has changed.
+    fn discard_stale(&mut self) -> Result<bool, Dropped> {
+        let mut has_changed = false;
         loop {
             match self.messages.try_recv() {
-                Ok(NodeMessage::Hello(hello)) => self.hello = hello,
+                Ok(NodeMessage::Hello(hello)) => (self.hello, has_changed) = (hello, true),
                 Ok(NodeMessage::Report(_) | NodeMessage::Applied(_)) => {}
-                Err(mpsc::error::TryRecvError::Empty) => return Ok(()),
+                Err(mpsc::error::TryRecvError::Empty) => return Ok(has_changed),
                 Err(mpsc::error::TryRecvError::Disconnected) => return Err(Dropped),
             }
         }
@@ -296,14 +264,7 @@ impl SessionClient {
                     heartbeat: Duration::from_millis(welcome.heartbeat_period_ms.max(100)),
                 }))),
                 Some(ManagerWord::Redirect(redirect)) => Ok(Opened::Redirect(redirect.leader)),
-                Some(
-                    ManagerWord::Assignments(_)
-                    | ManagerWord::Content(_)
-                    | ManagerWord::Log(_)
-                    | ManagerWord::Seen(_)
-                    | ManagerWord::Visit(_),
-                )
-                | None => Err(Status::internal("a session begins with Welcome")),
+                _ => Err(Status::internal("a session begins with Welcome")),
             }
         };
         tokio::time::timeout(WELCOME_TIMEOUT, opening)
@@ -326,29 +287,23 @@ impl SessionClient {
         let reason = loop {
             tokio::select! {
                 message = incoming.message() => match message {
-                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Content(item)) })) => self.contents.add(item),
-                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Assignments(mut assignments)) })) => {
-                        if let Err(missing) = self.contents.fill(&mut assignments) {
-                            break missing.to_string();
+                    Ok(Some(ManagerToNode { word: Some(word) })) => match word {
+                        ManagerWord::Content(item) => self.contents.add(item),
+                        ManagerWord::Assignments(mut assignments) => match self.contents.fill(&mut assignments) {
+                            Ok(()) => self.say(SessionEvent::Assignments(assignments)).await?,
+                            Err(missing) => break missing.to_string(),
+                        },
+                        ManagerWord::Seen(seen) => {
+                            self.seen = Some(seen.clone());
+                            self.say(SessionEvent::Seen(seen)).await?;
                         }
-                        self.say(SessionEvent::Assignments(assignments)).await?;
-                    }
-                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Seen(seen)) })) => {
-                        self.seen = Some(seen.clone());
-                        self.say(SessionEvent::Seen(seen)).await?;
-                    }
-                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Log(order)) })) => {
-                        self.say(SessionEvent::Log(order)).await?;
-                    }
-                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Visit(order)) })) => {
-                        self.say(SessionEvent::Visit(order)).await?;
-                    }
-                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Redirect(_)) })) => {
-                        break "the manager no longer leads".to_string();
-                    }
-                    Ok(Some(ManagerToNode { word: Some(ManagerWord::Welcome(welcome)) })) => {
-                        period.send_replace(Duration::from_millis(welcome.heartbeat_period_ms.max(100)));
-                    }
+                        ManagerWord::Log(order) => self.say(SessionEvent::Log(order)).await?,
+                        ManagerWord::Visit(order) => self.say(SessionEvent::Visit(order)).await?,
+                        ManagerWord::Redirect(_) => break "the manager no longer leads".to_string(),
+                        ManagerWord::Welcome(welcome) => {
+                            period.send_replace(Duration::from_millis(welcome.heartbeat_period_ms.max(100)));
+                        }
+                    },
                     Ok(Some(ManagerToNode { word: None })) => {}
                     Ok(None) => break "the manager closed the session".to_string(),
                     Err(status) => break status.message().to_string(),

@@ -9,14 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use skep_swarm::model::{Assignments, AssignmentsKind, PayloadItem, payload_key};
 
+use super::hello::Held;
 use super::wire::ManagerWord;
-
-/// The keys of the contents that a node has when its session begins.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Held {
-    #[prost(string, repeated, tag = "1")]
-    pub keys: Vec<String>,
-}
 
 /// The manager's side: the messages that carry `word` to a node. `held` is `None` for a node of an older version.
 pub fn split(word: ManagerWord, held: Option<&Held>) -> Vec<ManagerWord> {

@@ -4,9 +4,10 @@
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use skep_swarm::model::CertNames;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
@@ -28,22 +29,16 @@ impl Default for Gate {
 impl Gate {
     /// The token under which a new connection lives; cancelled already when the gate is shut.
     pub fn token(&self) -> CancellationToken {
-        self.lock().child_token()
+        self.token.lock().child_token()
     }
 
     pub fn shut(&self) {
-        self.lock().cancel();
+        self.token.lock().cancel();
     }
 
     /// Lets new connections in again.
     pub fn open(&self) {
-        *self.lock() = CancellationToken::new();
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, CancellationToken> {
-        self.token
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+        *self.token.lock() = CancellationToken::new();
     }
 }
 

@@ -4,9 +4,10 @@
 //! Each order has an id, which connects the node's stream with the client that waits for it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_swarm::model::id::object_id;
 use tokio::sync::oneshot;
 
@@ -41,7 +42,7 @@ struct Entry<T> {
 
 impl<T> Drop for Entry<T> {
     fn drop(&mut self) {
-        self.inbox.lock().remove(&self.id);
+        self.inbox.waiting.lock().remove(&self.id);
     }
 }
 
@@ -58,7 +59,7 @@ impl<T> Pending<T> {
                 return begun.ok();
             }
             // Without an entry, the node's answer is being handed over.
-            if let Some(waiting) = self.entry.inbox.lock().get_mut(&self.entry.id)
+            if let Some(waiting) = self.entry.inbox.waiting.lock().get_mut(&self.entry.id)
                 && !std::mem::take(&mut waiting.is_node_busy)
             {
                 break;
@@ -86,7 +87,7 @@ impl<T> Inbox<T> {
             begun: tell,
             is_node_busy: false,
         };
-        self.lock().insert(id.clone(), waiting);
+        self.waiting.lock().insert(id.clone(), waiting);
         Pending {
             entry: Entry {
                 inbox: Arc::clone(self),
@@ -98,7 +99,7 @@ impl<T> Inbox<T> {
 
     /// Who waits for what `node_id` begins to send; `None` if nobody does (any more).
     pub fn take(&self, id: &str, node_id: &str) -> Option<oneshot::Sender<T>> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if waiting.get(id)?.node_id != node_id {
             return None;
         }
@@ -106,10 +107,6 @@ impl<T> Inbox<T> {
         let others = waiting.values_mut().filter(|other| other.node_id == node_id);
         others.for_each(|other| other.is_node_busy = true);
         (!begun.is_closed()).then_some(begun)
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Waiting<T>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

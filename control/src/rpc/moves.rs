@@ -4,7 +4,8 @@
 //! These addresses are not stored. Every connection checks the other manager's certificate, so a wrong address does no harm.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 /// How many hints are kept. The oldest hint goes first.
 const HINTS: usize = 16;
@@ -37,13 +38,9 @@ impl Moves {
         &self.own
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Where to dial the node that the caller expects at `address`.
     pub fn follow(&self, node_id: &str, address: &str) -> String {
-        match self.lock().moved.get(node_id) {
+        match self.inner.lock().moved.get(node_id) {
             Some((listed, now)) if listed == address => now.clone(),
             _ => address.to_string(),
         }
@@ -51,7 +48,7 @@ impl Moves {
 
     /// A manager that the membership lists at `listed` says that it is at `now`.
     pub fn note(&self, node_id: &str, listed: &str, now: &str) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if listed == now {
             inner.moved.remove(node_id);
             return;
@@ -64,7 +61,7 @@ impl Moves {
 
     /// Forgets the managers for which `is_listed(node id, old address)` is no longer true.
     pub fn retain(&self, is_listed: impl Fn(&str, &str) -> bool) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner
             .moved
             .retain(|node_id, (listed, _)| is_listed(node_id, listed));
@@ -72,18 +69,23 @@ impl Moves {
 
     /// The new addresses of all managers that have moved.
     pub fn known(&self) -> Vec<String> {
-        self.lock().moved.values().map(|(_, now)| now.clone()).collect()
+        self.inner
+            .lock()
+            .moved
+            .values()
+            .map(|(_, now)| now.clone())
+            .collect()
     }
 
     pub fn hint(&self, address: &str) {
-        let hints = &mut self.lock().hints;
+        let hints = &mut self.inner.lock().hints;
         hints.retain(|known| known != address);
         hints.push_front(address.to_string());
         hints.truncate(HINTS);
     }
 
     pub fn hints(&self) -> Vec<String> {
-        self.lock().hints.iter().cloned().collect()
+        self.inner.lock().hints.iter().cloned().collect()
     }
 }
 

@@ -16,15 +16,19 @@ mod session;
 mod visits;
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use skep_swarm::model::Roster;
+use tonic::{Status, Streaming};
 
 use super::gate::Gate;
+use super::orders::Orders;
 use crate::leader::Lead;
 use crate::raft::group::Group;
+use crate::raft::propose::Proposer;
+use crate::raft::pulse::Pulses;
 use door::Door;
-use guard::Connections;
 
+pub use guard::Guard;
 pub use pulses::serve_pulses;
 
 #[cfg(test)]
@@ -32,28 +36,21 @@ pub(crate) use guard::METHODS;
 
 pub use port::{ServerError, bind, serve};
 
-/// What the services share.
+/// What the services share. Each file in `server/` implements one service for it.
 pub struct Desk {
     pub group: Arc<Group>,
+    pub pulses: Arc<Pulses>,
+    pub proposer: Arc<Proposer>,
+    pub orders: Arc<Orders>,
     pub lead: Arc<Lead>,
-    pub cluster_id: String,
-    /// The managers as this node was told when it became one.
-    told: Roster,
-    gate: Arc<Gate>,
-    door: Arc<Door>,
-    connections: Connections,
+    pub guard: Arc<Guard>,
+    pub gate: Arc<Gate>,
+    pub door: Arc<Door>,
 }
 
-impl Desk {
-    pub fn new(group: Arc<Group>, lead: Arc<Lead>, cluster_id: &str, told: Roster, gate: Arc<Gate>) -> Desk {
-        Desk {
-            group,
-            lead,
-            cluster_id: cluster_id.to_string(),
-            told,
-            gate,
-            door: Arc::default(),
-            connections: Connections::default(),
-        }
-    }
+/// The first message of a node's stream. `missing` is the error if the message is late or the stream is empty.
+async fn first_message<T>(stream: &mut Streaming<T>, missing: &str) -> Result<T, Status> {
+    let first = tokio::time::timeout(Duration::from_secs(5), stream.message()).await;
+    let first = first.map_err(|_| Status::deadline_exceeded(missing))??;
+    first.ok_or_else(|| Status::invalid_argument(missing))
 }

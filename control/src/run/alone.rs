@@ -4,21 +4,19 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use skep_swarm::core::newest::restored_text;
 use skep_swarm::model::{Change, ForceNewCluster};
 
-use super::{RunError, RunningManager, files, start};
+use super::error::RunError;
+use super::files;
+use super::start::{self, RunningManager};
 use crate::ca::{Identity, UnlockKey};
-use crate::manager::{ControlError, Propose};
-use crate::raft::group::Store;
-
-/// How long the first command is tried again: the state is applied anew before the leader is one.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::manager::Manager;
+use crate::raft::store::Store;
 
 /// Starts the stopped manager of this node as the only one of its swarm. Everything its log holds is kept. `listen` and
-/// `advertise` replace the stored ones where they are given. `after`: see [`super::take_back`].
+/// `advertise` replace the stored ones where they are given. `after`: see [`super::kept::take_back`].
 pub async fn force_new_cluster(
     state_dir: &Path,
     identity: &Identity,
@@ -38,38 +36,22 @@ pub async fn force_new_cluster(
         unlock,
         alone_at: Some(facts.advertise.clone()),
     };
-    let running = start::assemble(config, store).await?;
-    // Managers that it lost may be back, and its state does not say yet that they are none any more.
-    running.gate.shut();
-    let finished = async {
-        let change = Change::ForceNewCluster(ForceNewCluster {
-            node_id: identity.node_id.clone(),
-            manager_address: facts.advertise.clone(),
-            seen_key: rand::random::<[u8; 32]>().to_vec(),
-            after,
-        });
-        let end = tokio::time::Instant::now() + PATIENCE;
-        loop {
-            match running.group.propose(change.clone()).await {
-                Ok(_) => break,
-                Err(ControlError::NoLeader) if tokio::time::Instant::now() < end => {}
-                Err(error) => return Err(RunError::FirstCommand(error)),
-            }
-        }
+    let change = Change::ForceNewCluster(ForceNewCluster {
+        node_id: identity.node_id.clone(),
+        manager_address: facts.advertise.clone(),
+        seen_key: rand::random::<[u8; 32]>().to_vec(),
+        after,
+    });
+    let propose = |manager: Manager| {
+        let change = change.clone();
+        async move { manager.propose(change).await }
+    };
+    let finish = |running: &RunningManager| {
         let state = running.manager.state().borrow().clone();
         if let Some(restored) = state.cluster.as_ref().and_then(|cluster| cluster.restored) {
             tracing::warn!("{}", restored_text(&restored));
         }
         files::store_facts(state_dir, &facts)
     };
-    match finished.await {
-        Ok(()) => {
-            running.gate.open();
-            Ok(running)
-        }
-        Err(error) => {
-            running.stop().await;
-            Err(error)
-        }
-    }
+    start::start_alone(config, store, propose, finish).await
 }

@@ -1,7 +1,7 @@
-//! Reads, writes and removes a node's files about its swarm: `node.json`, certificates and `raft/`. Checks at the start
-//! that they are whole and not locked. Interrupted joins and missing files: `whole.rs`; the certificate files:
-//! `ca/identity.rs`.
+//! Reads, writes and removes a node's files about its swarm: `node.json`, certificates and `raft/`. Whether they are complete:
+//! `whole.rs`; the certificate files: `ca/identity.rs`.
 
+use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -11,15 +11,24 @@ use ring::digest::{SHA256, digest};
 use serde::de::Error;
 use serde::{Deserialize, Serialize};
 
-use super::whole::{self, Step};
-use super::{Facts, RunError};
-use crate::ca::identity::{CERT, ROOT, write_private};
-use crate::ca::{Identity, IdentityError, UnlockKey};
-use crate::raft::group::KEYS;
-use crate::raft::{past, seal};
+use super::error::RunError;
+use crate::ca::Identity;
+use crate::ca::identity::write_private;
+use crate::raft::past;
 
 pub(super) const FACTS: &str = "node.json";
 pub(super) const RAFT: &str = "raft";
+
+/// What a member of a swarm knows of itself between two runs, beside its identity (`node.json` in the state directory).
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct Facts {
+    /// 0 for a worker.
+    pub raft_id: u64,
+    pub listen: SocketAddr,
+    pub advertise: String,
+    /// `host:port` of the managers at the time of the join; the assignments tell of newer ones.
+    pub managers: Vec<String>,
+}
 
 pub(super) fn raft_dir(state_dir: &Path) -> PathBuf {
     state_dir.join(RAFT)
@@ -40,43 +49,6 @@ pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
         .mode(0o700)
         .create(path)
         .map_err(file_error("make the directory", path))
-}
-
-/// Facts and identity of this node's swarm; `None` when it is in none. `unlock` opens what is locked. Blocking file reads.
-///
-/// # Errors
-/// A part of what it stored is missing, damaged or locked, or an init, join or leave was cut short.
-pub fn stored(state_dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Facts, Identity)>, RunError> {
-    let Some(facts) = stored_facts(state_dir)? else {
-        whole::check_empty(state_dir)?;
-        return Ok(None);
-    };
-    let unfinished = whole::unfinished(state_dir)?;
-    if let Some(step @ Step::Leave) = unfinished {
-        return Err(RunError::Unfinished { step });
-    }
-    for name in [CERT, ROOT] {
-        if !state_dir.join(name).exists() {
-            return Err(RunError::Missing {
-                missing: state_dir.join(name),
-                found: state_dir.join(FACTS),
-            });
-        }
-    }
-    let identity = match Identity::load(state_dir, unlock) {
-        Ok(identity) => identity.ok_or(RunError::Certificate)?,
-        Err(IdentityError::Locked { .. }) => return Err(RunError::Locked),
-        Err(error) => return Err(error.into()),
-    };
-    // A crash may have locked the one and not the other.
-    // What else is wrong with the key file is said when the manager starts: the node goes on without it.
-    if matches!(seal::opens(&raft_dir(state_dir).join(KEYS), unlock), Ok(false)) {
-        return Err(RunError::Locked);
-    }
-    if unfinished.is_some() && facts.raft_id == 0 {
-        whole::finish(state_dir)?;
-    }
-    Ok(Some((facts, identity)))
 }
 
 /// This node's id, also while what it stored is locked; `None` when it is in no swarm.
@@ -139,15 +111,6 @@ pub fn store_facts(state_dir: &Path, facts: &Facts) -> Result<(), RunError> {
     })?;
     write_private(&path, &bytes)?;
     Ok(())
-}
-
-/// Forgets the swarm: what a node that leaves does last, after its manager was stopped. Other files stay.
-pub fn clear(state_dir: &Path) -> Result<(), RunError> {
-    for name in [FACTS, CERT, ROOT] {
-        remove(&state_dir.join(name))?;
-    }
-    clear_raft(state_dir)?;
-    whole::finish(state_dir)
 }
 
 /// Removes the Raft store: of a node that is no manager any more, or not yet.

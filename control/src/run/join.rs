@@ -1,24 +1,29 @@
 //! `docker swarm join`: gets a certificate, starts a manager if the token is a manager's, and undoes everything on an error.
 //! Decides when a new manager may give up. The leader's side: `leader/joins.rs`. The node's addresses: `agent/src/daemon/join.rs`.
-//! Calls to the managers: `rpc/join.rs`.
+//! Calls to the managers: `first_calls.rs`.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use skep_plumbing::chain;
 use skep_swarm::model::*;
 use tokio::sync::watch;
 
-use super::whole::{self, Step};
-use super::{JoinParams, Joined, ManagerConfig, RunError, RunningManager, files, start};
+use super::error::{JoinError, RunError};
+use super::files::{self, Facts};
+use super::first_calls::{fetch_root, issue};
+use super::start::{self, ManagerConfig, RunningManager};
+use super::step::Step;
+use super::whole;
 use crate::ca::authority::make_request;
 use crate::ca::{Identity, token};
 use crate::clock::Clock;
-use crate::raft::group::Store;
+use crate::raft::catch_up::is_listed;
+use crate::raft::store::Store;
 use crate::rpc::channel::Credentials;
 use crate::rpc::client::{ClientError, NodeClient};
-use crate::rpc::join::{JoinCallError, fetch_root, issue};
-use crate::rpc::server::{ServerError, bind};
+use crate::rpc::server::bind;
 use crate::rpc::wire::IssueRequest;
 
 /// How long a new voter may take to apply the log that it has copied.
@@ -26,41 +31,28 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a manager that gives up tries to tell the others.
 const TELL: Duration = Duration::from_secs(5);
 
-#[derive(Debug, thiserror::Error)]
-pub enum JoinError {
-    /// Swarm's text; nothing was changed.
-    #[error("invalid join token")]
-    InvalidToken,
-    #[error("remote CA does not match fingerprint. Expected: {expected}")]
-    Fingerprint { expected: String },
-    #[error("no remote address was given")]
-    NoRemote,
-    #[error("the manager could not be reached: {last}")]
-    Unreachable { last: String },
-    /// The manager's own words.
-    #[error("{0}")]
-    Refused(String),
-    #[error("the leader did not take this manager into the swarm: {0}")]
-    NotMember(#[source] ClientError),
-    #[error("the state of the swarm did not arrive in time")]
-    NoState,
-    #[error(transparent)]
-    Run(#[from] RunError),
+/// What a joining node says of itself.
+#[derive(Clone, Debug)]
+pub struct JoinParams {
+    /// Routable address of this node, without port.
+    pub address: String,
+    /// Empty = `address`.
+    pub data_path_address: String,
+    pub description: NodeDescription,
+    pub availability: Availability,
+    /// The newest level that this version knows.
+    pub newest_level: u32,
+    pub clock: Clock,
 }
 
-impl From<JoinCallError> for JoinError {
-    fn from(error: JoinCallError) -> JoinError {
-        match error {
-            JoinCallError::InvalidToken => JoinError::InvalidToken,
-            JoinCallError::Fingerprint { expected } => JoinError::Fingerprint { expected },
-            JoinCallError::Unreachable { last } => JoinError::Unreachable { last },
-            JoinCallError::Refused(text) if text == JoinError::InvalidToken.to_string() => {
-                JoinError::InvalidToken
-            }
-            JoinCallError::Refused(text) => JoinError::Refused(text),
-            JoinCallError::Tls(error) => JoinError::Refused(error.to_string()),
-        }
-    }
+/// The outcome of a join. A worker runs no manager.
+pub struct Joined {
+    pub identity: Identity,
+    pub node_id: String,
+    pub role: Role,
+    pub cluster_id: String,
+    pub managers: Managers,
+    pub running: Option<RunningManager>,
 }
 
 /// Joins a swarm as worker or manager, as the token says. `remote_addrs`: `host:port` of managers. On an error this node
@@ -85,7 +77,7 @@ pub async fn join(
         if managers.addresses.is_empty() {
             managers.addresses = remote_addrs.to_vec();
         }
-        let facts = super::Facts {
+        let facts = Facts {
             raft_id: issued.raft_id,
             listen,
             advertise: advertise.to_string(),
@@ -129,7 +121,7 @@ pub async fn join(
     match joined.await {
         Ok(joined) => Ok(joined),
         Err(error) => {
-            files::clear(state_dir)?;
+            whole::clear(state_dir)?;
             Err(error)
         }
     }
@@ -149,8 +141,7 @@ async fn give_up(identity: &Identity, managers: Managers, clock: Clock) {
         clock,
     });
     if let Err(error) = client.leave_within(TELL).await {
-        let error = &error as &dyn std::error::Error;
-        tracing::warn!(error, "tell the managers that the join failed");
+        tracing::warn!(error = %chain(&error), "tell the managers that the join failed");
     }
 }
 
@@ -188,7 +179,7 @@ async fn first_certificate(
         let issued = async {
             let root_pem = fetch_root(address, join_token).await?;
             let reply = issue(address, &root_pem, request.clone(), &params.clock).await?;
-            Ok::<_, JoinCallError>((root_pem, reply))
+            Ok::<_, JoinError>((root_pem, reply))
         };
         match issued.await {
             Ok((root_pem, reply)) => {
@@ -204,8 +195,8 @@ async fn first_certificate(
                 });
             }
             // Only one that was not there is passed over: an answer holds for all managers.
-            Err(error @ JoinCallError::Unreachable { .. }) => last = error.into(),
-            Err(error) => return Err(error.into()),
+            Err(error @ JoinError::Unreachable { .. }) => last = error,
+            Err(error) => return Err(error),
         }
     }
     Err(last)
@@ -214,7 +205,7 @@ async fn first_certificate(
 /// Asks the leader to be made a voter, and waits until this member has the swarm's state. On an error the manager is stopped.
 ///
 /// A manager that may be a voter never gives up, because the quorum may need it. Its join counts as done, and the agent
-/// goes on asking ([`super::enter`]).
+/// goes on asking ([`super::promote::enter`]).
 async fn become_member(
     state_dir: &Path,
     running: RunningManager,
@@ -231,15 +222,14 @@ async fn become_member(
         running.gate.shut();
         let may_vote = match &error {
             JoinError::NotMember(ClientError::Refused(_)) => running.is_voter(),
-            _ => running.group.is_listed().await,
+            _ => is_listed(&running.group).await,
         };
         if !may_vote {
             running.stop().await;
             return Err(error);
         }
         running.gate.open();
-        let error = &error as &dyn std::error::Error;
-        tracing::warn!(error, "this manager may be a voter already: it stays");
+        tracing::warn!(error = %chain(&error), "this manager may be a voter already: it stays");
     }
     let mut state = running.manager.state();
     let own = running.identity.node_id.clone();
@@ -248,10 +238,4 @@ async fn become_member(
         tracing::warn!("this manager does not have the swarm's state yet");
     }
     Ok(running)
-}
-
-impl From<ServerError> for JoinError {
-    fn from(error: ServerError) -> JoinError {
-        JoinError::Run(error.into())
-    }
 }

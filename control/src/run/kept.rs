@@ -5,8 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::files::{self, FACTS, RAFT, file_error};
-use super::{Facts, RunError};
+use super::error::RunError;
+use super::files::{self, FACTS, Facts, RAFT, file_error};
 use crate::ca::identity::{CERT, ROOT};
 use crate::ca::{Identity, UnlockKey};
 use crate::raft::past;

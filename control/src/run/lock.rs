@@ -3,10 +3,11 @@
 
 use std::path::Path;
 
-use super::{RunError, files};
+use super::error::RunError;
+use super::files;
 use crate::ca::{Identity, UnlockKey};
-use crate::raft::group::KEYS;
 use crate::raft::seal::{self, SealError};
+use crate::raft::store::KEYS;
 
 /// Locks the Raft store and the node's key with `new`, or opens them for `None`. `old` is what they are locked with now.
 /// Fails if neither key opens them. Blocking.

@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use skep_swarm::model::{Managers, Roster};
 
-use super::{Facts, JoinError, ManagerConfig, RunError, RunningManager, files, kept, start};
+use super::error::{JoinError, RunError};
+use super::files::{self, Facts};
+use super::kept;
+use super::start::{self, ManagerConfig, RunningManager};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
-use crate::raft::group::Store;
+use crate::raft::store::Store;
 use crate::rpc::client::NodeClient;
 
 /// How long the first copy of the state may take.
@@ -27,26 +30,19 @@ pub async fn promote(
     clock: Clock,
 ) -> Result<RunningManager, RunError> {
     let facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
+    let config = ManagerConfig {
+        raft_id,
+        told,
+        clock,
+        ..facts.manager_config(state_dir, identity.clone(), None)
+    };
     if facts.raft_id == raft_id {
-        let config = facts.manager_config(state_dir, identity.clone(), unlock);
-        return start::start(ManagerConfig {
-            told,
-            clock,
-            ..config
-        })
-        .await;
+        return start::start(ManagerConfig { unlock, ..config }).await;
     }
     files::clear_raft(state_dir)?;
     files::make_dir(&files::raft_dir(state_dir))?;
-    let facts = Facts { raft_id, ..facts };
-    let config = facts.manager_config(state_dir, identity.clone(), None);
-    let newest_level = config.newest_level;
-    let config = ManagerConfig {
-        told,
-        clock,
-        ..config
-    };
-    let running = start::assemble(config, Store::new(newest_level)).await?;
+    let (facts, store) = (Facts { raft_id, ..facts }, Store::new(config.newest_level));
+    let running = start::assemble(config, store).await?;
     // After the store exists: a start finds one that the facts speak of.
     match files::store_facts(state_dir, &facts) {
         Ok(()) => Ok(running),
@@ -84,13 +80,8 @@ pub async fn demote(
 ) -> Result<(), RunError> {
     let facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
     if let Some(running) = running {
-        let known = running
-            .manager
-            .state()
-            .borrow()
-            .cluster
-            .as_ref()
-            .map(|c| c.generation);
+        let state = running.manager.state().borrow().clone();
+        let known = state.cluster.as_ref().map(|cluster| cluster.generation);
         let identity = running.identity.clone();
         running.stop().await;
         if known.is_some_and(|known| known < generation) {

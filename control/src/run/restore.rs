@@ -6,27 +6,26 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_swarm::core::backup::Backup;
 use skep_swarm::core::restore::{Host, take_over};
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::core::{root, trust};
-use skep_swarm::model::Roster;
 
-use super::whole::{self, Step};
-use super::{ManagerConfig, RunError, RunningManager, files, start};
+use super::error::RunError;
+use super::files::{self, Facts};
+use super::start::{self, ManagerConfig, RunningManager};
+use super::step::Step;
+use super::whole;
 use crate::ca::authority::{KeyRequest, certify, make_request};
 use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
-use crate::manager::ControlError;
-use crate::raft::group::Store;
+use crate::manager::Manager;
 use crate::raft::seed::seed;
+use crate::raft::store::Store;
 use crate::rpc::client::greet::is_manager_at;
 
-/// How long the manager may take to lead.
-const PATIENCE: Duration = Duration::from_secs(30);
 /// Where a worker listens if it was promoted after the backup.
 const USUAL_PORT: u16 = 2377;
 
@@ -48,22 +47,17 @@ pub async fn restore(
     let (state, identity) = new_state(backup, host, &clock)?;
     let unlock_key = state.cluster.as_ref().map_or("", |cluster| &cluster.unlock_key);
     let lock = UnlockKey::stored(unlock_key).map_err(RunError::UnlockKey)?;
+    let facts = Facts::of_only_manager(identity.raft_id, listen, &host.manager_address);
     let config = ManagerConfig {
-        state_dir: state_dir.to_path_buf(),
-        listen,
-        advertise: host.manager_address.clone(),
-        raft_id: identity.raft_id,
-        identity,
-        unlock: lock.clone(),
         newest_level: host.newest_level,
-        told: Roster::default(),
         clock,
+        ..facts.manager_config(state_dir, identity, lock.clone())
     };
     whole::prepare(state_dir, Step::Restore)?;
-    match store_and_start(config, state).await {
+    match store_and_start(config, &facts, state).await {
         Ok(running) => Ok((running, lock)),
         Err(error) => {
-            files::clear(state_dir)?;
+            whole::clear(state_dir)?;
             Err(error)
         }
     }
@@ -99,7 +93,11 @@ fn new_state(backup: Backup, host: &Host, clock: &Clock) -> Result<(ClusterState
     Ok((state, identity.ok_or(RunError::Certificate)?))
 }
 
-async fn store_and_start(config: ManagerConfig, state: ClusterState) -> Result<RunningManager, RunError> {
+async fn store_and_start(
+    config: ManagerConfig,
+    facts: &Facts,
+    state: ClusterState,
+) -> Result<RunningManager, RunError> {
     let (state_dir, lock) = (&config.state_dir, &config.unlock);
     let raft_dir = files::raft_dir(state_dir);
     seed(
@@ -115,30 +113,11 @@ async fn store_and_start(config: ManagerConfig, state: ClusterState) -> Result<R
         unlock: lock.clone(),
         ..Store::new(config.newest_level)
     };
-    let running = start::assemble(config.clone(), store).await?;
-    running.gate.shut();
-    let finished = async {
-        let end = tokio::time::Instant::now() + PATIENCE;
-        loop {
-            match running.manager.barrier().await {
-                Ok(()) => break,
-                Err(ControlError::NoLeader) if tokio::time::Instant::now() < end => {}
-                Err(error) => return Err(RunError::FirstCommand(error)),
-            }
-        }
+    let barrier = |manager: Manager| async move { manager.barrier().await };
+    let finish = |_: &RunningManager| {
         config.identity.store(state_dir, lock.as_ref())?;
-        let facts = running.facts(config.listen, vec![config.advertise.clone()]);
-        files::store_facts(state_dir, &facts)?;
+        files::store_facts(state_dir, facts)?;
         whole::finish(state_dir)
     };
-    match finished.await {
-        Ok(()) => {
-            running.gate.open();
-            Ok(running)
-        }
-        Err(error) => {
-            running.stop().await;
-            Err(error)
-        }
-    }
+    start::start_alone(config.clone(), store, barrier, finish).await
 }

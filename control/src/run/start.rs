@@ -1,37 +1,134 @@
 //! Starts and stops all parts of a manager. Decides how long their work may take to end when the manager stops.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_swarm::model::Managers;
+use skep_swarm::core::level;
+use skep_swarm::model::{Managers, Roster};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{Facts, Life, ManagerConfig, RunError, RunningManager, files, whole};
-use crate::ca::Identity;
+use super::error::RunError;
+use super::files::{self, Facts};
+use super::whole;
+use crate::ca::{Identity, UnlockKey};
 use crate::clock::Clock;
 use crate::leader::Lead;
-use crate::manager::Manager;
+use crate::manager::{Manager, Parts};
 use crate::raft::elect::elections;
-use crate::raft::group::{Group, Store, Timing};
+use crate::raft::group::Group;
+use crate::raft::health::Health;
 use crate::raft::meet::meet;
 use crate::raft::network::Peers;
-use crate::raft::pulse;
-use crate::raft::recall::keep_past;
+use crate::raft::propose::{ControlError, Proposer};
+use crate::raft::pulse::{self, Pulses};
+use crate::raft::recall::{keep_past, remember};
 use crate::raft::snapshots::snapshots;
+use crate::raft::store::Store;
+use crate::raft::time::keep_time;
 use crate::rpc::channel::{Credentials, Dialer, Trust};
 use crate::rpc::gate::Gate;
-use crate::rpc::server::{Desk, bind, serve, serve_pulses};
+use crate::rpc::orders::Orders;
+use crate::rpc::server::{Desk, Guard, bind, serve, serve_pulses};
 
 /// How long the loops may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the Raft core may take to say who its members are. One that never became a member knows none.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the only manager of a swarm may take to lead: its state is applied anew first.
+const LEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Connections that wait for the thread that serves pulses.
 const PULSES: usize = 16;
+
+/// What a manager is started from.
+#[derive(Clone, Debug)]
+pub struct ManagerConfig {
+    pub state_dir: PathBuf,
+    pub listen: SocketAddr,
+    /// `host:port` that other nodes reach this manager by.
+    pub advertise: String,
+    pub identity: Identity,
+    pub raft_id: u64,
+    /// Opens the store where managers are locked.
+    pub unlock: Option<UnlockKey>,
+    /// The newest level that this version knows ([`skep_swarm::core::level`]).
+    pub newest_level: u32,
+    /// The managers as this node was last told of them: whom to believe until its own state says more.
+    pub told: Roster,
+    pub clock: Clock,
+}
+
+impl Facts {
+    pub(super) fn of_only_manager(raft_id: u64, listen: SocketAddr, advertise: &str) -> Facts {
+        Facts {
+            raft_id,
+            listen,
+            advertise: advertise.to_string(),
+            managers: vec![advertise.to_string()],
+        }
+    }
+
+    /// What [`start`] takes.
+    pub fn manager_config(
+        &self,
+        state_dir: &Path,
+        identity: Identity,
+        unlock: Option<UnlockKey>,
+    ) -> ManagerConfig {
+        ManagerConfig {
+            state_dir: state_dir.to_path_buf(),
+            listen: self.listen,
+            advertise: self.advertise.clone(),
+            identity,
+            raft_id: self.raft_id,
+            unlock,
+            newest_level: level::NEWEST,
+            told: Roster::default(),
+            clock: Clock::default(),
+        }
+    }
+}
+
+/// A manager at work: Raft member, node RPC, and the leader's loops while it leads.
+pub struct RunningManager {
+    pub manager: Manager,
+    pub identity: Identity,
+    pub raft_id: u64,
+    /// `host:port`.
+    pub advertise: String,
+    pub(super) group: Arc<Group>,
+    pub(super) proposer: Arc<Proposer>,
+    #[cfg(test)]
+    pub(super) lead: Arc<Lead>,
+    pub(super) renewed: watch::Sender<Identity>,
+    pub(super) gate: Arc<Gate>,
+    tasks: TaskTracker,
+    life: Life,
+}
+
+/// Ends a manager that is dropped without [`RunningManager::stop`], so that its port and its store become free.
+struct Life {
+    group: Arc<Group>,
+    gate: Arc<Gate>,
+    stop: CancellationToken,
+}
+
+impl Drop for Life {
+    fn drop(&mut self) {
+        self.gate.shut();
+        self.stop.cancel();
+        // Without a runtime the Raft core is gone already.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let group = self.group.clone();
+            runtime.spawn(async move { group.shut_down().await });
+        }
+    }
+}
 
 /// Starts the manager of a node that is one already. Fails if a part of its store is missing, damaged or locked.
 pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
@@ -42,17 +139,36 @@ pub async fn start(config: ManagerConfig) -> Result<RunningManager, RunError> {
         alone_at: None,
     };
     let running = assemble(config, store).await?;
-    let core = running.group.raft().wait(Some(MEMBERS_TIMEOUT));
-    let told = core.metrics(
-        |metrics| {
-            let members = metrics.membership_config.membership();
-            members.voter_ids().next().is_some()
-        },
-        "members",
-    );
-    if told.await.is_err() {
+    let members = tokio::time::timeout(MEMBERS_TIMEOUT, running.group.known_membership());
+    if !matches!(members.await, Ok(Some(_))) {
         tracing::info!("this manager is no member yet");
     }
+    Ok(running)
+}
+
+/// Starts the only manager of a swarm. Former managers may be back, so all connections stay shut until `first` has worked and
+/// `finish` has stored the outcome. `first` is repeated while there is no leader. On an error, the manager is stopped.
+pub(super) async fn start_alone<T, F: Future<Output = Result<T, ControlError>>>(
+    config: ManagerConfig,
+    store: Store,
+    first: impl Fn(Manager) -> F,
+    finish: impl FnOnce(&RunningManager) -> Result<(), RunError>,
+) -> Result<RunningManager, RunError> {
+    let running = assemble(config, store).await?;
+    running.gate.shut();
+    let end = Instant::now() + LEAD_TIMEOUT;
+    let finished = loop {
+        match first(running.manager.clone()).await {
+            Ok(_) => break finish(&running),
+            Err(ControlError::NoLeader) if Instant::now() < end => {}
+            Err(error) => break Err(RunError::FirstCommand(error)),
+        }
+    };
+    if let Err(error) = finished {
+        running.stop().await;
+        return Err(error);
+    }
+    running.gate.open();
     Ok(running)
 }
 
@@ -76,30 +192,41 @@ pub(super) async fn assemble_on(
         clock: config.clock.clone(),
     };
     let dialer = Dialer::new(Trust::Member(credentials), gate.clone()).of_manager_at(&config.advertise);
-    let timing = Timing {
-        clock: config.clock,
-        ..Timing::default()
-    };
+
     let group = Group::open(
         &files::raft_dir(&config.state_dir),
         &identity.cluster_id,
         &identity.node_id,
         config.raft_id,
         Arc::new(Peers::new(dialer)),
-        timing,
+        config.clock,
         store,
     )
     .await?;
-    let lead = Arc::new(Lead::new(group.clone()));
-    let desk = Arc::new(Desk::new(
-        group.clone(),
-        lead.clone(),
-        &identity.cluster_id,
-        config.told,
-        gate.clone(),
-    ));
-    let manager = Manager::new(group.clone(), group.state(), group.leader());
-    let manager = manager.with_sessions(lead.dispatcher().clone());
+    let pulses = Arc::new(Pulses::new(group.clone()));
+    let proposer = Arc::new(Proposer::new(group.clone(), pulses.clone()));
+    let health = Arc::new(Health::new(group.clone()));
+    let orders = Arc::new(Orders::new(proposer.clone()));
+    let lead = Arc::new(Lead::new(proposer.clone(), pulses.clone()));
+    let desk = Arc::new(Desk {
+        group: group.clone(),
+        pulses: pulses.clone(),
+        proposer: proposer.clone(),
+        orders: orders.clone(),
+        lead: lead.clone(),
+        guard: Arc::new(Guard::new(group.clone(), &identity.cluster_id, config.told)),
+        gate: gate.clone(),
+        door: Arc::default(),
+    });
+    let manager = Arc::new(Parts {
+        group: group.clone(),
+        proposer: proposer.clone(),
+        health: health.clone(),
+        orders,
+        dispatcher: lead.dispatcher.clone(),
+        leader: group.leader(),
+        began: Instant::now(),
+    });
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     let life = Life {
         group: group.clone(),
@@ -113,32 +240,27 @@ pub(super) async fn assemble_on(
             stop.run_until_cancelled(work).await
         });
     };
-    let (pulses, accepted) = mpsc::channel(PULSES);
-    spawn(Box::pin(serve(
-        listener,
-        desk.clone(),
-        current,
-        pulses,
-        stop.clone(),
-    )));
+    let (for_pulses, accepted) = mpsc::channel(PULSES);
+    let serving = serve(listener, desk.clone(), current, for_pulses, stop.clone());
+    spawn(Box::pin(serving));
     let beating = {
         let (group, desk) = (group.clone(), desk.clone());
         pulse::on_thread(stop.clone(), async move {
             tokio::join!(
-                pulse::beat(group.clone()),
+                desk.pulses.clone().beat(),
                 elections(group),
                 serve_pulses(desk, accepted)
             );
         })
     };
     tasks.spawn(beating.map_err(RunError::Thread)?);
-    spawn(Box::pin(desk.watch_access()));
+    spawn(Box::pin(desk.guard.clone().watch_access()));
     spawn(Box::pin(group.clone().watch_leader()));
-    spawn(Box::pin(group.clone().watch_reachable()));
+    spawn(Box::pin(health.watch()));
     spawn(Box::pin(meet(group.clone())));
-    spawn(Box::pin(group.clone().watch_core()));
+    spawn(Box::pin(pulses.watch_core()));
     spawn(Box::pin(group.clone().watch_store()));
-    spawn(Box::pin(group.clone().keep_time()));
+    spawn(Box::pin(keep_time(group.clone())));
     spawn(Box::pin(snapshots(group.clone())));
     spawn(Box::pin(keep_past(group.clone())));
     spawn(Box::pin(lead.clone().run()));
@@ -149,6 +271,7 @@ pub(super) async fn assemble_on(
         raft_id: config.raft_id,
         advertise: config.advertise,
         group,
+        proposer,
         #[cfg(test)]
         lead,
         renewed,
@@ -207,7 +330,7 @@ impl RunningManager {
     /// Hands the lead over, ends the loops and closes the connections. The store closes with the last request that is under
     /// way. The member stays a member of its swarm.
     pub async fn stop(self) {
-        self.group.hand_over().await;
+        self.proposer.hand_over().await;
         self.gate.shut();
         self.life.stop.cancel();
         if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait())
@@ -217,26 +340,6 @@ impl RunningManager {
             tracing::warn!("the manager's loops did not end in time");
         }
         self.group.shut_down().await;
-        self.group.remember().await;
-    }
-
-    pub(super) fn facts(&self, listen: SocketAddr, managers: Vec<String>) -> Facts {
-        Facts {
-            raft_id: self.raft_id,
-            listen,
-            advertise: self.advertise.clone(),
-            managers,
-        }
-    }
-
-    /// For tests: cuts this manager off from everything, or connects it again.
-    #[cfg(test)]
-    pub(crate) fn cut_off(&self, cut: bool) {
-        if cut { self.gate.shut() } else { self.gate.open() }
-    }
-
-    #[cfg(test)]
-    pub(crate) fn group(&self) -> &Arc<Group> {
-        &self.group
+        remember(&self.group).await;
     }
 }

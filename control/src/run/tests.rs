@@ -2,15 +2,40 @@
 //! restarts, sessions of nodes.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use skep_swarm::core::level;
+use skep_swarm::model::Subject;
+use skep_swarm::model::id::object_id;
+use skep_swarm::model::*;
 use tempfile::TempDir;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::*;
+use super::alone::force_new_cluster;
+use super::error::{JoinError, RunError};
+use super::files::{self, Facts, store_facts, stored_node_id};
+use super::init::{InitParams, init};
+use super::join::{JoinParams, Joined, join};
+use super::kept::{kept, take_back};
+use super::lock::{relock, store_identity};
+use super::promote::{demote, enter, promote};
+use super::start::{ManagerConfig, RunningManager, start};
+use super::whole::{self, stored};
+use crate::ca::authority::{Authority, KeyRequest, make_request};
+use crate::ca::{Identity, UnlockKey, token};
+use crate::clock::Clock;
+use crate::raft::group::Group;
 use crate::raft::log::LogError;
+use crate::raft::propose::ControlError;
+use crate::raft::store::GroupError;
 use crate::rpc::channel::Credentials;
-use crate::rpc::client::{Hello, NodeMessage, SessionConfig, SessionEvent, SessionHandle, session};
+use crate::rpc::client::{NodeMessage, SessionConfig, SessionEvent, SessionHandle, session};
+use crate::rpc::gate::Gate;
+use crate::rpc::hello::Hello;
 
 /// A machine as slow as it gets with other tests beside this one.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -19,6 +44,17 @@ struct Node {
     directory: TempDir,
     listen: SocketAddr,
     running: RunningManager,
+}
+
+impl RunningManager {
+    /// Cuts this manager off from everything, or connects it again.
+    fn cut_off(&self, cut: bool) {
+        if cut { self.gate.shut() } else { self.gate.open() }
+    }
+
+    fn group(&self) -> &Arc<Group> {
+        &self.group
+    }
 }
 
 fn free_address() -> SocketAddr {
@@ -99,7 +135,7 @@ impl Node {
         }
     }
 
-    async fn leader(&self) -> crate::manager::Leader {
+    async fn leader(&self) -> crate::raft::group::Leader {
         let mut leader = self.running.manager.leader();
         let found = timeout(PATIENCE, leader.wait_for(Option::is_some))
             .await
@@ -114,7 +150,7 @@ impl Node {
     }
 
     fn term(&self) -> u64 {
-        self.running.group().raft().metrics().borrow().current_term
+        self.running.group().core().metrics().borrow().current_term
     }
 
     async fn write(&self, name: &str) -> Result<Applied, ControlError> {
@@ -291,13 +327,13 @@ async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_was_cut_off_returns_as_follower() {
     let [one, two, three] = three().await;
-    let reads = (0..100).map(|_| one.running.group().read_index_here());
+    let reads = (0..100).map(|_| one.running.proposer.read_index_here());
     for index in futures_util::future::join_all(reads).await {
         assert!(index.unwrap().is_some());
     }
     one.running.cut_off(true);
     // By its own clock the leader still has its lease, as after a pause of its virtual machine.
-    assert_eq!(one.running.group().read_index_here().await.unwrap(), None);
+    assert_eq!(one.running.proposer.read_index_here().await.unwrap(), None);
     until("another leads", || two.leads() || three.leads()).await;
     until("it knows that it does not", || !one.leads()).await;
     two.write("after").await.unwrap();

@@ -1,14 +1,17 @@
-//! Notices that an init, join or leave was interrupted ("was cut short: run it again"), or that a file of the node's swarm is
-//! missing. Reading and writing the files: `files.rs`.
+//! Checks at the start that the files of the node's swarm are complete and not locked, and notices that an init, join or leave was
+//! interrupted ("was cut short: run it again"). Reading and writing the files: `files.rs`.
 //!
 //! An interrupted step is marked and can be repeated. If anything else is missing, nobody knows why, so nothing is removed.
 
 use std::path::{Path, PathBuf};
 
-use super::files::{FACTS, RAFT, file_error};
-use super::{RunError, files};
+use super::error::RunError;
+use super::files::{FACTS, Facts, RAFT, clear_raft, file_error, make_dir, raft_dir, remove, stored_facts};
+use super::step::Step;
 use crate::ca::identity::{CERT, ROOT, write_private};
-use crate::raft::group::LOG;
+use crate::ca::{Identity, IdentityError, UnlockKey};
+use crate::raft::seal;
+use crate::raft::store::{KEYS, LOG};
 
 /// Names the step that is under way.
 pub const MARK: &str = "unfinished";
@@ -16,36 +19,6 @@ pub const MARK: &str = "unfinished";
 const LEDGER: &str = "ledger.pb";
 /// Whatever of these is there belongs to a swarm.
 const PARTS: [&str; 5] = [FACTS, CERT, ROOT, RAFT, LEDGER];
-
-/// What changes a node's membership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    Init,
-    Join,
-    Leave,
-    Restore,
-}
-
-impl Step {
-    const ALL: [Step; 4] = [Step::Init, Step::Join, Step::Leave, Step::Restore];
-
-    fn name(self) -> &'static str {
-        match self {
-            Step::Init => "init",
-            Step::Join => "join",
-            Step::Leave => "leave",
-            Step::Restore => "restore",
-        }
-    }
-
-    /// What users run for this step.
-    pub fn command(self) -> String {
-        match self {
-            Step::Restore => "skep restore".to_string(),
-            _ => format!("docker swarm {}", self.name()),
-        }
-    }
-}
 
 /// The step that was begun and not finished. An empty mark counts as that of a leave, because then nothing that is left is of
 /// use.
@@ -71,7 +44,7 @@ pub fn begin(state_dir: &Path, step: Step) -> Result<(), RunError> {
 
 /// The step is done, or nothing of it is left.
 pub fn finish(state_dir: &Path) -> Result<(), RunError> {
-    files::remove(&state_dir.join(MARK))
+    remove(&state_dir.join(MARK))
 }
 
 /// Whether the manager's store has to be there. One whose join was cut short before it had a store makes it now, and asks to be
@@ -80,12 +53,12 @@ pub(super) fn has_store(state_dir: &Path) -> Result<bool, RunError> {
     if unfinished(state_dir)?.is_none() {
         return Ok(true);
     }
-    let raft_dir = files::raft_dir(state_dir);
+    let raft_dir = raft_dir(state_dir);
     if raft_dir.join(LOG).exists() {
         finish(state_dir)?;
         return Ok(true);
     }
-    files::make_dir(&raft_dir)?;
+    make_dir(&raft_dir)?;
     Ok(false)
 }
 
@@ -112,16 +85,62 @@ pub(super) fn check_empty(state_dir: &Path) -> Result<(), RunError> {
 /// Makes the directories for an init, a join or a restore. What an earlier one left that a crash cut short goes; anything else is an
 /// error.
 pub(super) fn prepare(state_dir: &Path, step: Step) -> Result<(), RunError> {
-    if files::stored_facts(state_dir)?.is_some() {
+    if stored_facts(state_dir)?.is_some() {
         return Err(RunError::AlreadyMember);
     }
     match check_empty(state_dir) {
         Err(RunError::Unfinished {
             step: Step::Init | Step::Join | Step::Restore,
-        }) => files::clear(state_dir)?,
+        }) => clear(state_dir)?,
         checked => checked?,
     }
-    files::make_dir(state_dir)?;
+    make_dir(state_dir)?;
     begin(state_dir, step)?;
-    files::make_dir(&files::raft_dir(state_dir))
+    make_dir(&raft_dir(state_dir))
+}
+
+/// Facts and identity of this node's swarm; `None` when it is in none. `unlock` opens what is locked. Blocking file reads.
+///
+/// # Errors
+/// A part of what it stored is missing, damaged or locked, or an init, join or leave was cut short.
+pub fn stored(state_dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Facts, Identity)>, RunError> {
+    let Some(facts) = stored_facts(state_dir)? else {
+        check_empty(state_dir)?;
+        return Ok(None);
+    };
+    let unfinished = unfinished(state_dir)?;
+    if let Some(step @ Step::Leave) = unfinished {
+        return Err(RunError::Unfinished { step });
+    }
+    for name in [CERT, ROOT] {
+        if !state_dir.join(name).exists() {
+            return Err(RunError::Missing {
+                missing: state_dir.join(name),
+                found: state_dir.join(FACTS),
+            });
+        }
+    }
+    let identity = match Identity::load(state_dir, unlock) {
+        Ok(identity) => identity.ok_or(RunError::Certificate)?,
+        Err(IdentityError::Locked { .. }) => return Err(RunError::Locked),
+        Err(error) => return Err(error.into()),
+    };
+    // A crash may have locked the one and not the other.
+    // What else is wrong with the key file is said when the manager starts: the node goes on without it.
+    if matches!(seal::opens(&raft_dir(state_dir).join(KEYS), unlock), Ok(false)) {
+        return Err(RunError::Locked);
+    }
+    if unfinished.is_some() && facts.raft_id == 0 {
+        finish(state_dir)?;
+    }
+    Ok(Some((facts, identity)))
+}
+
+/// Forgets the swarm: what a node that leaves does last, after its manager was stopped. Other files stay.
+pub fn clear(state_dir: &Path) -> Result<(), RunError> {
+    for name in [FACTS, CERT, ROOT] {
+        remove(&state_dir.join(name))?;
+    }
+    clear_raft(state_dir)?;
+    finish(state_dir)
 }

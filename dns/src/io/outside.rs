@@ -4,12 +4,14 @@
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::ServerConfig;
-use skep_share::{Limits, Place, Places, accept};
+use skep_plumbing::{accept, chain};
+use skep_share::{Limits, Place, Places};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -20,6 +22,7 @@ use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
 use super::frames::{IDLE, read_query, write_reply};
+use super::send_buffer;
 use super::udp::{BATCH, ERROR_PAUSE, send};
 use crate::core::message::{MAX_QUERY, Transport, ask_by_tcp, respond_outside, says_malformed};
 use crate::core::quota::{Quota, Verdict};
@@ -113,6 +116,8 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
     if kind == Type::STREAM {
         // Connections that have ended do not hold up a restart. For UDP it would hide that another process has the port.
         socket.set_reuse_address(true)?;
+    } else {
+        send_buffer::enlarge(&socket)?;
     }
     socket.bind(&address.into())?;
     if kind == Type::STREAM {
@@ -126,7 +131,7 @@ async fn datagrams(socket: UdpSocket, answers: Arc<Answers>) -> Infallible {
     loop {
         let ready = socket.readable().await;
         if let Err(error) = ready.and_then(|()| batch(&socket, &answers, &mut buffer)) {
-            warn!(%error, "receive a DNS query from outside");
+            warn!(error = %chain(&error), "receive a DNS query from outside");
             sleep(ERROR_PAUSE).await;
         }
         // Connections get their turn in a flood of datagrams.
@@ -158,7 +163,7 @@ async fn connections(listener: TcpListener, tls: Option<TlsAcceptor>, answers: A
                 place: &place,
             };
             if let Some(Err(error)) = place.hold(connection.run(stream, tls)).await {
-                debug!(%client, %error, "a DNS connection from outside ended");
+                debug!(%client, error = %chain(&error), "a DNS connection from outside ended");
             }
         }
     };
@@ -225,17 +230,14 @@ impl Answers {
         }
     }
 
-    fn quota(&self) -> MutexGuard<'_, Quota> {
-        self.quota.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn spend(&self, client: IpAddr, questions: u64) -> bool {
-        self.quota()
+        self.quota
+            .lock()
             .spend(client.into(), questions, self.started.elapsed())
     }
 
     fn to_datagram(&self, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
-        let verdict = self.quota().ask(client.ip().into(), self.started.elapsed());
+        let verdict = self.quota.lock().ask(client.ip().into(), self.started.elapsed());
         let reply = match verdict {
             Verdict::Answer => self.reply(query, Transport::Udp)?,
             Verdict::SayLess => ask_by_tcp(query)?,

@@ -8,7 +8,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_share::{Limits, Place, Places, accept};
+use skep_plumbing::{accept, chain};
+use skep_share::{Limits, Place, Places};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -33,7 +34,7 @@ pub async fn serve(listener: TcpListener, service: Arc<Service>, stop: Cancellat
         async move {
             let answering = answer(stream, client, &place, &service, &stop);
             if let Some(Err(error)) = place.hold(answering).await {
-                debug!(%client, %error, "a DNS connection ended");
+                debug!(%client, error = %chain(&error), "a DNS connection ended");
             }
         }
     };

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::chain;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +43,7 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, stop: CancellationT
         if let Err(error) =
             ready.and_then(|()| batch(&socket, &service, &mut replies, &mut buffer, &mut pending))
         {
-            warn!(%error, "receive a DNS query over UDP");
+            warn!(error = %chain(&error), "receive a DNS query over UDP");
             tokio::time::sleep(ERROR_PAUSE).await;
         }
     }
@@ -88,7 +89,7 @@ fn batch(
 /// A reply that finds no room is lost, as any datagram may be: the client asks again.
 pub fn send(socket: &UdpSocket, client: SocketAddr, reply: &[u8]) {
     if let Err(error) = socket.try_send_to(reply, client) {
-        debug!(%client, %error, "send a DNS reply over UDP");
+        debug!(%client, error = %chain(&error), "send a DNS reply over UDP");
     }
 }
 
@@ -97,6 +98,6 @@ fn report(done: Result<(), tokio::task::JoinError>) {
     if let Err(error) = done
         && error.is_panic()
     {
-        error!(%error, "a DNS query's task panicked");
+        error!(error = %chain(&error), "a DNS query's task panicked");
     }
 }

@@ -9,10 +9,10 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, ResponseCode};
+use parking_lot::{Mutex, MutexGuard};
 use skep_share::{Limits, Place, Places};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
@@ -84,11 +84,6 @@ impl Kept {
     }
 }
 
-/// A poisoned lock means that a thread panicked between two plain map operations; the data is whole.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// What a server's reply over UDP amounts to.
 enum Received {
     Answer(Message),
@@ -113,7 +108,7 @@ impl Upstream {
 
     /// What the present servers said: others may know other names.
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         let servers = self.servers.borrow();
         if kept.servers != *servers {
             *kept = Kept::new(servers.clone());

@@ -20,6 +20,7 @@ use aya::Ebpf;
 pub use foreign::ForeignPackets;
 pub use liveness::Liveness;
 use skep_ebpf_common::{Config, DropReason, LAYOUT};
+use skep_plumbing::chain;
 
 use crate::core::contents::{Contents, contents};
 use crate::core::slots::Written;
@@ -362,7 +363,7 @@ fn discard(pins: &Path) {
     let unused = attach::placed(pins).is_ok_and(|placed| placed.is_empty());
     if unused {
         for error in bpffs::clear(pins) {
-            tracing::warn!(%error, "maps without programs stay");
+            tracing::warn!(error = %chain(&error), "maps without programs stay");
         }
     }
 }

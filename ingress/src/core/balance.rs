@@ -4,14 +4,14 @@
 use http::HeaderMap;
 use http::header::COOKIE;
 
-/// An index below `count`; none only if there is nothing to choose from.
+/// Chooses an index below `count`. Returns `None` only if `count` is 0.
 ///
-/// `load` gives the open requests of a task, or none for one that should be left alone. If that is so for all, each of them may be
-/// chosen: asking is better than refusing.
+/// `load` returns a task's open requests, or `None` for a task to avoid. If all tasks are to be avoided, any task may be chosen, because
+/// trying is better than refusing.
 pub fn choose(count: usize, random: u64, load: impl Fn(usize) -> Option<u32>) -> Option<usize> {
     let count = u64::try_from(count).ok().filter(|count| *count > 0)?;
     let first = (random >> 32) % count;
-    // Another one than the first, if there is another.
+    // The second index differs from the first, unless there is only one task.
     let second = (first + 1 + (random & 0xffff_ffff) % count.max(2).saturating_sub(1)) % count;
     let index = |position: u64| usize::try_from(position % count).ok();
     let (first, second) = (index(first)?, index(second)?);

@@ -1,30 +1,27 @@
 //! Runs the middlewares of a router in order.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 
-use super::middlewares::{Flow, Middleware, Notes, Pass, Passed};
+use super::middlewares::pass::{Flow, Middleware, Moment, Notes, Pass, Passed};
 use super::request::*;
 use super::settings::Trusted;
 use super::{path, request};
 
-/// Time since the gateway started.
-pub type Moment = Duration;
-
-/// Shared by all requests of a router. Cheap to clone.
+/// The middlewares of a router, shared by all its requests. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Chain {
     middlewares: Arc<[Arc<dyn Middleware>]>,
     trusted: Trusted,
 }
 
-/// A request on its way through the middlewares. Keep it until the client has the whole answer: `inflightreq` counts by it.
+/// A request on its way through the middlewares. Keep this value until the client has the whole answer, because `inflightreq` counts the
+/// request that long.
 #[derive(Debug, Default)]
 pub struct Run {
     chain: Chain,
-    /// How many middlewares let it pass.
+    /// How many middlewares have let the request pass.
     passed: usize,
     is_started: bool,
     changes: Changes,
@@ -43,23 +40,6 @@ pub enum Step {
     Forward(Changes),
 }
 
-/// What becomes of a task's answer on its way to the client.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ResponseChanges {
-    pub headers: Vec<HeaderEdit>,
-    /// The client gets the body of this page, with the task's status (`errors`).
-    pub page: Option<Page>,
-}
-
-/// A page of another service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
-    /// Name in [`super::table::Table::target`].
-    pub service: String,
-    /// With its query.
-    pub path: String,
-}
-
 impl Chain {
     pub fn new(middlewares: Vec<Arc<dyn Middleware>>, trusted: Trusted) -> Chain {
         Chain {
@@ -68,7 +48,7 @@ impl Chain {
         }
     }
 
-    /// Answers 503 to everybody.
+    /// A chain that answers 503 to everybody.
     pub fn closed() -> Chain {
         Chain::new(vec![Arc::new(Closed)], Trusted::default())
     }
@@ -80,13 +60,13 @@ impl Chain {
         }
     }
 
-    /// Whether it lets only some clients pass.
+    /// Whether the chain lets only some clients pass.
     pub fn guards(&self) -> bool {
         self.middlewares.iter().any(|middleware| middleware.guards())
     }
 
-    /// Whether [`Run::next`] may compute for milliseconds, or for half a second if a password's bcrypt hash is that strong. Then call
-    /// it where that holds up nobody else, such as in `tokio::task::block_in_place`. False once the password is known to be right.
+    /// Whether [`Run::next`] has to check a password, which takes from milliseconds to half a second. Such a call belongs on a thread
+    /// that serves nobody else. False once the password is known to be right.
     pub fn is_slow(&self, request: &Request<'_>) -> bool {
         self.middlewares
             .iter()
@@ -94,7 +74,7 @@ impl Chain {
     }
 }
 
-/// Of a router that must not serve. See [`super::table::Router::closed`].
+/// The only middleware of a router that must not serve. See [`super::table::Router::closed`].
 #[derive(Debug)]
 struct Closed;
 
@@ -109,7 +89,7 @@ impl Middleware for Closed {
 }
 
 impl Run {
-    /// To be called until it answers [`Step::Reply`] or [`Step::Forward`].
+    /// Runs the remaining middlewares. Call this until it returns [`Step::Reply`] or [`Step::Forward`].
     pub fn next(&mut self, request: &Request<'_>, now: Moment) -> Step {
         if !self.is_started {
             self.is_started = true;
@@ -136,12 +116,12 @@ impl Run {
         Step::Forward(std::mem::take(&mut self.changes))
     }
 
-    /// `None`: nobody answered.
+    /// Stores the answer to a [`Step::Ask`]. `None`: nobody answered.
     pub fn answered(&mut self, answer: Option<Answer>) {
         self.answer = Some(answer);
     }
 
-    /// Call it with the head of the task's answer, or of what the gateway answers in its place (502, 503 or 504).
+    /// The changes to an answer with this head. The answer is the task's, or the gateway's 502, 503 or 504 in its place.
     pub fn response(&self, status: StatusCode, headers: &HeaderMap) -> ResponseChanges {
         let mut passed = Passed {
             status,
@@ -149,14 +129,14 @@ impl Run {
             notes: &self.notes,
             changes: ResponseChanges::default(),
         };
-        // The last one that saw the request sees the answer first.
+        // The last middleware that saw the request sees the answer first.
         for middleware in self.chain.middlewares[..self.passed].iter().rev() {
             middleware.response(&mut passed);
         }
         passed.changes
     }
 
-    /// Tasks get the path as the rules saw it. See [`path`]. `false`: no rule can have seen it.
+    /// Gives tasks the path as the rules saw it (see [`path`]). Returns false for a path that no rule accepts.
     fn clean_path(&mut self, request: &Request<'_>) -> bool {
         let written = request.path_and_query;
         let Some(clean) = path::clean(written.path()) else {
@@ -168,7 +148,7 @@ impl Run {
         true
     }
 
-    /// The middlewares before the one that replies change its answer as they would a task's.
+    /// Lets the earlier middlewares change a middleware's reply, as they would change a task's answer.
     fn finish(&self, mut reply: Reply) -> Reply {
         if self.passed == 0 {
             return reply;

@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use super::framing;
 use super::request::HeaderEdit;
 
-/// Shorter answers fit into one packet anyway. As in Traefik.
+/// The smallest answer that is compressed, in bytes, as in Traefik. Shorter answers fit into one packet anyway.
 const WORTH_IT: u64 = 1024;
 /// Endings of the types outside `text/` that are not compressed already.
 const LOOSE: [&str; 11] = [
@@ -54,7 +54,7 @@ pub fn is_worth_it(status: StatusCode, answer: &HeaderMap) -> bool {
         && !items(answer, CACHE_CONTROL).any(|item| item.eq_ignore_ascii_case("no-transform"))
 }
 
-/// For the head of an answer that is worth it. Caches must know that other clients may get other bytes.
+/// The changes to the head of an answer that [`is_worth_it`]. Caches must know that other clients may get other bytes.
 pub fn edits(answer: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
     let mut edits = Vec::new();
     if !items(answer, VARY).any(|name| name == "*" || name.eq_ignore_ascii_case("accept-encoding")) {
@@ -74,7 +74,7 @@ pub fn edits(answer: &HeaderMap, is_compressed: bool) -> Vec<HeaderEdit> {
     edits
 }
 
-/// Of a header that is a list.
+/// The items of a header whose value is a list.
 fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let lines = headers
         .get_all(name)

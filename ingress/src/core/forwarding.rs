@@ -10,7 +10,8 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Version};
 use pingora_http::{RequestHeader, ResponseHeader};
 
-/// As in Traefik's `pkg/middlewares/forwardedheaders/forwarded_header.go`; `forwarded` (RFC 7239) says the same in another way.
+/// The headers that claim a request's origin: those of Traefik's `pkg/middlewares/forwardedheaders/forwarded_header.go`, and `forwarded`
+/// (RFC 7239).
 const CLAIMS: [&str; 14] = [
     "x-forwarded-for",
     "x-forwarded-host",
@@ -48,8 +49,8 @@ pub struct Origin<'a> {
 
 /// Changes the headers of a request, whose target must be a path already.
 ///
-/// pingora's own methods read each name anew, and keep a second list of names as the client spelled them. Here that list ends: tasks
-/// get names in lower case from all clients, as HTTP/2 prescribes them.
+/// pingora's own methods parse each name again, and keep a second list of names as the client spelled them. This function drops that
+/// list, so tasks always get names in lower case, as in HTTP/2.
 pub fn change<T>(request: &mut RequestHeader, change: impl FnOnce(&mut HeaderMap) -> T) -> T {
     let (empty, ()) = http::Request::new(()).into_parts();
     let mut parts = Parts::from(std::mem::replace(request, empty.into()));
@@ -58,7 +59,8 @@ pub fn change<T>(request: &mut RequestHeader, change: impl FnOnce(&mut HeaderMap
     result
 }
 
-/// Tells a task where the request came from. What is there already was left by [`remove_claims`], so it is continued.
+/// Tells a task where the request came from. Existing forwarding headers are kept or extended, because [`remove_claims`] has left only
+/// those of trusted proxies.
 pub fn stamp(headers: &mut HeaderMap, origin: &Origin<'_>) {
     let before = headers.get_all(FORWARDED_FOR).iter();
     let before: Vec<_> = before.map(HeaderValue::as_bytes).collect();
@@ -102,7 +104,7 @@ pub fn claims_https(headers: &HeaderMap) -> bool {
     matches!(scheme, Some(b"https" | b"wss"))
 }
 
-/// The client in front of all trusted proxies, by what they say.
+/// The client's address according to the trusted proxies.
 pub fn client(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpAddr) -> bool) -> IpAddr {
     if !is_trusted(peer) {
         return peer;
@@ -110,7 +112,7 @@ pub fn client(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpAddr) -> 
     let path = headers.get(FORWARDED_FOR).and_then(|path| path.to_str().ok());
     let mut client = peer;
     for hop in path.unwrap_or_default().rsplit(',') {
-        // Whoever wrote something else there is the last one that can be believed.
+        // Nothing before an entry that is no address can be trusted.
         let Ok(address) = hop.trim().parse::<IpAddr>() else {
             break;
         };
@@ -122,10 +124,10 @@ pub fn client(headers: &HeaderMap, peer: IpAddr, is_trusted: impl Fn(IpAddr) -> 
     client
 }
 
-/// Removes the headers that `Connection` names, and leaves in it what the gateway itself obeys.
+/// Removes the headers that `Connection` names. `Connection` keeps only the options that the gateway itself obeys.
 ///
-/// It must run before the gateway or a middleware adds a header: else a client could have that one removed by naming it.
-/// Headers that frame the request are never removed this way.
+/// Call this before the gateway or a middleware adds a header, or a client could remove that header by naming it. Headers that frame the
+/// request are never removed.
 pub fn end_hop(headers: &mut HeaderMap) {
     let values = headers.get_all(CONNECTION);
     let plain: [&[u8]; 4] = [b"keep-alive", b"close", b"upgrade", b"keep-alive, upgrade"];
@@ -220,7 +222,7 @@ pub fn adapt_answer(response: &mut ResponseHeader, client: Version) {
     }
 }
 
-/// Removes from a task's answer what was between the task and the gateway.
+/// Removes the hop-by-hop headers from a task's answer.
 pub fn end_answer(response: &mut ResponseHeader) {
     let options = response.headers.get_all(CONNECTION).iter();
     let options = options.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
@@ -243,7 +245,7 @@ pub fn is_websocket(headers: &HeaderMap) -> bool {
 
 /// Removes what a request claims about its origin, unless a trusted proxy sent it.
 ///
-/// Names with underscores go in any case: programs of the CGI kind read `X_Real_Ip` as `X-Real-Ip`.
+/// Names with underscores are always removed, because CGI programs read `X_Real_Ip` as `X-Real-Ip`.
 pub fn remove_claims(headers: &mut HeaderMap, is_trusted: bool) {
     let is_false = |name: &&HeaderName| {
         let name = name.as_str();
@@ -271,7 +273,7 @@ fn joined(before: &[&[u8]], peer: &HeaderValue) -> HeaderValue {
     HeaderValue::from_bytes(&path).unwrap_or_else(|_| peer.clone())
 }
 
-/// Of `example.com:8080` and `[::1]:8080`.
+/// The port in `example.com:8080` or `[::1]:8080`.
 fn port(host: &[u8]) -> Option<&str> {
     let (_, port) = std::str::from_utf8(host).ok()?.rsplit_once(':')?;
     let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());

@@ -10,7 +10,8 @@ use pingora_http::authority::{RawTargetAuthority, raw_target_authority};
 
 /// What is wrong with a request, for the log.
 ///
-/// `raw` gives its head as it came over HTTP/1: pingora itself drops a `Content-Length` that stands beside `Transfer-Encoding`.
+/// `raw` returns the request's head as it arrived over HTTP/1. pingora's parsed head is not enough, because pingora drops a
+/// `Content-Length` beside `Transfer-Encoding`.
 pub fn fault<B: AsRef<[u8]>>(request: &RequestHeader, raw: impl FnOnce() -> B) -> Option<&'static str> {
     let headers = &request.headers;
     let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
@@ -38,12 +39,12 @@ pub fn fault<B: AsRef<[u8]>>(request: &RequestHeader, raw: impl FnOnce() -> B) -
     None
 }
 
-/// Turns the target `http://example.com/path` into `/path` with the header `Host: example.com` (RFC 9112, 3.2.2), and gives an
-/// HTTP/2 request the `Host` that its authority stands for. So everybody after this looks in one place.
+/// Turns the target `http://example.com/path` into `/path` with the header `Host: example.com` (RFC 9112, 3.2.2), and gives an HTTP/2
+/// request its authority as `Host`. Later code then needs to read only `Host`.
 ///
 /// # Errors
 ///
-/// The target is neither of these, a path nor `*`.
+/// The target is not an absolute URL, a path or `*`.
 pub fn normalize(request: &mut RequestHeader) -> Result<(), &'static str> {
     let failed = |_| "invalid target";
     if !request.headers.contains_key(HOST)

@@ -3,6 +3,7 @@
 //! [`Asked`] holds what one service asks for. `table/` combines that with the other services. For "there is no such label" see
 //! `labels/sort.rs`, for labels of Traefik v1 `labels/v1.rs`.
 
+mod names;
 mod options;
 mod routers;
 mod sort;
@@ -13,10 +14,11 @@ use std::sync::Arc;
 
 use super::problem::{Grade, Problem};
 use crate::feed::Labels;
+pub use names::{normalize, plain};
 pub use options::{Fields, Options, flag, list};
 pub use routers::{Link, RouterSpec, TlsSpec};
 pub use sort::{MiddlewareSpec, sort};
-pub use targets::TargetSpec;
+pub use targets::{Scheme, Sticky, TargetSpec};
 
 /// What the labels of one service ask for.
 #[derive(Debug)]
@@ -39,9 +41,9 @@ pub enum Exposure {
     Yes,
     /// `traefik.enable=false`, or no label that asks for a route.
     No,
-    /// Its labels name a router, and say nothing else. The service is served unless the gateway is strict.
+    /// The service's labels name a router, but `traefik.enable` is absent. The service is served unless the gateway is strict.
     Implied,
-    /// Its labels seem to ask for a route, but `traefik.enable` is invalid, or the labels are for Traefik v1.
+    /// The service's labels seem to ask for a route, but `traefik.enable` is invalid, or the labels are for Traefik v1.
     Forgotten,
 }
 
@@ -74,7 +76,7 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
     };
     let port = sorted.general.get("skep.http.port").map(String::as_str);
     let targets = targets::read(&name, sorted.services, port, &mut problems);
-    // As in Traefik, a service without a router gets one; but not if it only defines middlewares for others, or is written for v1.
+    // As in Traefik, a service without a router gets a default router, unless it only defines middlewares or has labels for v1.
     let has_port = targets.iter().any(|target| target.port.is_ok());
     let is_silent =
         sorted.routers.is_empty() && !has_port && (!sorted.middlewares.is_empty() || old.is_some());
@@ -107,22 +109,6 @@ pub fn read(service: &str, labels: &Labels) -> Asked {
         middlewares: sorted.middlewares,
         problems,
     }
-}
-
-/// The name that a service has in routes: each run of characters other than letters and digits becomes `-`, as in Traefik's
-/// `provider.Normalize`: `shop_web` is `shop-web`.
-pub fn normalize(service: &str) -> String {
-    let words = service
-        .split(|character: char| !character.is_alphanumeric())
-        .filter(|word| !word.is_empty());
-    words.collect::<Vec<_>>().join("-")
-}
-
-/// The name by which a router, service or middleware is found: without case, and without what follows `@`, which in Traefik is the
-/// place where it is defined (`auth@file`).
-pub fn plain(reference: &str) -> String {
-    let name = reference.split('@').next().unwrap_or_default();
-    name.trim().to_lowercase()
 }
 
 #[cfg(test)]

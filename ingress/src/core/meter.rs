@@ -2,13 +2,15 @@
 //! reports what was counted since its last report, and the agent adds it up.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::feed::{BOUNDS, Counted, Counts};
 
-/// Of one router. Counting takes no lock.
+/// The counters of one router. Counting takes no lock.
 #[derive(Debug, Default)]
 pub struct Meter {
     answers: [AtomicU64; 5],
@@ -18,7 +20,7 @@ pub struct Meter {
     sent: AtomicU64,
 }
 
-/// One [`Meter`] for each router that there is, or that still has a request. Names come only from labels, so their number is limited.
+/// One [`Meter`] for each router that exists or still has a request. Names come only from labels, so their number is limited.
 #[derive(Debug, Default)]
 pub struct Meters {
     routers: Mutex<HashMap<Name, Arc<Meter>>>,
@@ -33,8 +35,8 @@ struct Name {
 }
 
 impl Meter {
-    /// `received` and `sent` are the sizes of the bodies in bytes. The time of a connection that leaves HTTP (status 101) says nothing
-    /// and is not counted.
+    /// Counts a request. `received` and `sent` are the sizes of the bodies in bytes. The duration of an upgraded connection (status 101)
+    /// is not counted.
     pub fn add(&self, status: u16, duration: Duration, received: u64, sent: u64) {
         let add = |counter: &AtomicU64, number| {
             counter.fetch_add(number, Ordering::Relaxed);
@@ -54,7 +56,7 @@ impl Meter {
         add(&self.sent, sent);
     }
 
-    /// What was counted since the last call; none: nothing.
+    /// What was counted since the last call, if anything.
     fn take(&self) -> Option<Counts> {
         let take = |counter: &AtomicU64| match counter.load(Ordering::Relaxed) {
             0 => 0,
@@ -77,20 +79,20 @@ impl Meters {
             router: router.to_owned(),
             service: service.to_owned(),
         };
-        let mut routers = self.routers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut routers = self.routers.lock();
         routers.entry(name).or_default().clone()
     }
 
-    /// What was counted since the last call. Whoever calls must keep it until the agent has it.
+    /// What was counted since the last call. The caller must keep the result until the agent has received it.
     pub fn take(&self) -> Vec<Counted> {
         let others = self.others.take().map(|counts| Counted {
             counts,
             ..Counted::default()
         });
         let mut counted = Vec::from_iter(others);
-        let mut routers = self.routers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut routers = self.routers.lock();
         routers.retain(|name, meter| {
-            // Before it is read: without another handle, nothing more is counted.
+            // Check this before reading the meter: a meter without another handle counts nothing more.
             let is_in_use = Arc::get_mut(meter).is_none();
             counted.extend(meter.take().map(|counts| Counted {
                 router: name.router.clone(),
@@ -135,6 +137,6 @@ mod tests {
         last.add(200, Duration::ZERO, 0, 0);
         drop(last);
         assert_eq!(meters.take().len(), 1);
-        assert!(meters.routers.lock().unwrap().is_empty());
+        assert!(meters.routers.lock().is_empty());
     }
 }

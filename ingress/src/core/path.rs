@@ -15,13 +15,13 @@ use http::uri::PathAndQuery;
 /// The path of one request, as rules see it.
 #[derive(Debug)]
 pub struct Reading<'a> {
-    /// Decoded but for the characters with a meaning in URLs, as in Traefik: ``PathPrefix(`/foo bar`)`` takes `/foo%20bar`.
+    /// The path, decoded except for reserved characters, as in Traefik: ``PathPrefix(`/foo bar`)`` takes `/foo%20bar`.
     pub exact: Cow<'a, str>,
     loose: OnceCell<Option<String>>,
 }
 
 impl<'a> Reading<'a> {
-    /// `None`: see [`clean`].
+    /// Returns `None` for a path that [`clean`] refuses.
     pub fn new(path: &'a str) -> Option<Reading<'a>> {
         let exact = match clean(path)? {
             Cow::Borrowed(path) => decode(path, is_reserved),
@@ -33,7 +33,7 @@ impl<'a> Reading<'a> {
         })
     }
 
-    /// As the most careless server reads it. See [`loosen`].
+    /// The path as the most careless server reads it. See [`loosen`].
     pub fn loose(&self) -> &str {
         let loose = self.loose.get_or_init(|| match loosen(&self.exact) {
             Cow::Borrowed(_) => None,
@@ -76,7 +76,7 @@ pub fn clean(path: &str) -> Option<Cow<'_, str>> {
     })
 }
 
-/// As a server may read it that decodes everything, takes `\` for `/`, drops what follows a `;`, and ignores case.
+/// The path as read by a server that decodes everything, takes `\` for `/`, drops what follows a `;`, and ignores case.
 pub fn loosen(path: &str) -> Cow<'_, str> {
     let is_plain = |byte: u8| !byte.is_ascii_uppercase() && !matches!(byte, b'%' | b'\\' | b';');
     if path.bytes().all(is_plain) {
@@ -124,7 +124,7 @@ pub fn with_query(path: &str, query: Option<&str>) -> Option<PathAndQuery> {
     PathAndQuery::try_from(text).ok()
 }
 
-/// Decodes all codes but those of bytes that are to be kept encoded. Their codes are then in upper case.
+/// Decodes all percent codes, except those of bytes for which `is_kept` is true. Kept codes are written in upper case.
 pub fn decode(text: &str, is_kept: impl Fn(u8) -> bool) -> Cow<'_, str> {
     if !text.contains('%') {
         return Cow::Borrowed(text);
@@ -142,7 +142,7 @@ pub fn decode(text: &str, is_kept: impl Fn(u8) -> bool) -> Cow<'_, str> {
     Cow::Owned(String::from_utf8_lossy(&decoded).into_owned())
 }
 
-/// With the length of its text: 3 for `%41`. A `%` that begins no code stands for itself.
+/// The first decoded byte, and the length of its text: 3 for `%41`. A `%` that begins no code stands for itself.
 fn first_byte(text: &[u8]) -> Option<(u8, usize)> {
     let digit = |at: usize| text.get(at).and_then(|byte| char::from(*byte).to_digit(16));
     match (text.first()?, digit(1), digit(2)) {
@@ -151,7 +151,7 @@ fn first_byte(text: &[u8]) -> Option<(u8, usize)> {
     }
 }
 
-/// As in `/%zz`. Once its neighbours are decoded, it could turn into a code: `/%%32%65`.
+/// Whether a `%` begins no code, as in `/%zz`. Decoding its neighbours could turn such a `%` into a code: `/%%32%65`.
 fn has_broken_code(mut path: &[u8]) -> bool {
     while let Some((byte, length)) = first_byte(path) {
         if byte == b'%' && length == 1 {
@@ -162,7 +162,7 @@ fn has_broken_code(mut path: &[u8]) -> bool {
     false
 }
 
-/// Without `.`, `..` and `//`. A slash at the end stays.
+/// Resolves `.`, `..` and `//`. A slash at the end stays.
 fn resolve(path: &str) -> String {
     let mut segments: Vec<&str> = Vec::new();
     for segment in path.split('/') {

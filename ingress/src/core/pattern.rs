@@ -6,11 +6,11 @@ use std::str::Chars;
 
 use regex::{Regex, RegexBuilder};
 
-/// Largest size of a compiled expression, in bytes. One that needs more is most likely a mistake, such as `(a{1000}){1000}`.
+/// The largest compiled expression, in bytes. A larger expression is most likely a mistake, such as `(a{1000}){1000}`.
 const SIZE_LIMIT: usize = 1 << 20;
 
 /// # Errors
-/// What is wrong with it, for users.
+/// What is wrong with the pattern, for users.
 pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
     let built = RegexBuilder::new(&translate(pattern))
         .case_insensitive(ignores_case)
@@ -38,7 +38,7 @@ fn translate(pattern: &str) -> String {
         match character {
             '\\' => escape(&mut rest, &mut translated, false),
             '[' => class(&mut rest, &mut translated),
-            // Go takes a brace that begins no repetition for itself.
+            // In Go, a brace that begins no repetition is a literal.
             '{' if !is_repetition(rest.clone()) => translated.push_str("\\{"),
             character => translated.push(character),
         }
@@ -46,7 +46,7 @@ fn translate(pattern: &str) -> String {
     translated
 }
 
-/// What follows a backslash. In Go, classes such as `\w` have only ASCII characters.
+/// Translates what follows a backslash. In Go, classes such as `\w` have only ASCII characters.
 fn escape(rest: &mut Peekable<Chars<'_>>, translated: &mut String, is_in_class: bool) {
     let Some(character) = rest.next() else {
         return translated.push('\\');
@@ -77,7 +77,7 @@ fn quoted(rest: &mut Peekable<Chars<'_>>, translated: &mut String) {
     rest.by_ref().take(length).for_each(drop);
 }
 
-/// What follows `[`. The crate knows classes inside of classes, and `&&`, `--` and `~~` between them; Go does not.
+/// Translates what follows `[`. Unlike Go, the crate `regex` knows nested classes, and the operators `&&`, `--` and `~~`.
 fn class(rest: &mut Peekable<Chars<'_>>, translated: &mut String) {
     translated.push('[');
     translated.extend(rest.next_if_eq(&'^'));

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub grade: Grade,
-    /// Name of the service that has the label. Empty: it is one of the gateway's own.
+    /// Name of the service that has the label. Empty for a label of the gateway.
     pub service: String,
-    /// As it is written, without its value.
+    /// The label's key as the user wrote it.
     pub label: String,
     /// A sentence without a full stop.
     pub text: String,
@@ -20,7 +20,7 @@ pub struct Problem {
 pub enum Grade {
     /// All works. The label is not needed, or does less than it does in Traefik.
     Note,
-    /// It works for now, but should be written in another way.
+    /// The label works for now, but should be written in another way.
     Warning,
     /// Something that the label asks for does not happen.
     Error,

@@ -8,28 +8,28 @@ use super::table::{State, Table};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// By service and name.
+    /// Sorted by service and name.
     pub routers: Vec<Row>,
-    /// By service, the gravest first. Notes are for those who ask for details.
+    /// Sorted by service, the gravest problem first. Notes are shown only on request.
     pub problems: Vec<Problem>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     pub name: String,
-    /// Of the swarm.
+    /// The name of the swarm's service.
     pub service: String,
     pub rule: String,
-    /// As in its label. Empty: the usual ones.
+    /// The entry points in the router's label. If empty, the defaults apply.
     pub entry_points: Vec<String>,
-    /// It takes only HTTPS.
+    /// The router takes only HTTPS.
     pub tls: bool,
     /// `http`, `https`, both or none.
     pub ports: Vec<String>,
-    /// Its service has no label `traefik.enable`: only a gateway that is not strict serves the router.
+    /// The router's service has no label `traefik.enable`, so a strict gateway does not serve the router.
     pub implied: bool,
     pub middlewares: Vec<String>,
-    /// `serves`, `closed: ` with the reason why it answers 503, or `not served: ` with the reason why it is as if it was not there.
+    /// `serves`; `closed: REASON` for a router that answers 503; or `not served: REASON` for a router that takes no requests.
     pub state: String,
 }
 
@@ -40,13 +40,13 @@ pub struct Wanted {
     pub service: String,
     /// Empty: the service is in no stack.
     pub stack: String,
-    /// That a certificate can be ordered for, in lower case.
+    /// The names that a certificate can be ordered for, in lower case.
     pub names: Vec<String>,
     /// The names are those of `tls.domains`, which asks for one certificate with all of them.
     pub is_one: bool,
     /// Those of `names` that the router's rule may match.
     pub routed: Vec<String>,
-    /// That need a certificate of the user's own: wildcards (they need DNS), addresses, and names without a dot.
+    /// The names that need a certificate from the user: wildcards (which need a DNS challenge), addresses, and names without a dot.
     pub others: Vec<String>,
 }
 
@@ -94,8 +94,8 @@ impl Table {
         Report { routers, problems }
     }
 
-    /// For each router on HTTPS that serves, or would but for a fault or for another service's router with the same name. A name can
-    /// be in several.
+    /// The names of each router on HTTPS that serves, is closed, or only conflicts with another service's router. Several routers can
+    /// have the same host name.
     pub fn hosts_with_tls(&self) -> Vec<Wanted> {
         let is_there = |state: &State| !matches!(state, State::NotServed(_));
         let routers = self

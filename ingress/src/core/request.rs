@@ -15,11 +15,11 @@ use crate::feed::Host;
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
     pub method: &'a Method,
-    /// In lower case, without port.
+    /// The host name in lower case, without port.
     pub host: &'a str,
-    /// As the client wrote it. What a task gets is in [`Changes::path_and_query`] if it differs.
+    /// The target as the client wrote it. If a task gets another target, that is in [`Changes::path_and_query`].
     pub path_and_query: &'a PathAndQuery,
-    /// As the client wrote them, before the gateway adds its own. Forwarding headers count only if `client` is a trusted proxy.
+    /// The client's headers, before the gateway adds its own. Forwarding headers count only if `client` is a trusted proxy.
     pub headers: &'a HeaderMap,
     /// The other end of the connection: with another proxy in front, that proxy.
     pub client: IpAddr,
@@ -37,9 +37,9 @@ pub struct Reply {
 /// A change of one header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HeaderEdit {
-    /// In place of all that have the name.
+    /// Replaces all headers with this name.
     Set(HeaderName, HeaderValue),
-    /// Beside those that have the name.
+    /// Adds a header and keeps others with this name.
     Add(HeaderName, HeaderValue),
     Remove(HeaderName),
 }
@@ -47,9 +47,9 @@ pub enum HeaderEdit {
 /// What becomes of a request on its way to a task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// In place of the client's.
+    /// Replaces the client's target.
     pub path_and_query: Option<PathAndQuery>,
-    /// In this order.
+    /// Applied in this order.
     pub headers: Vec<HeaderEdit>,
     /// Largest body in bytes; a larger one is answered with 413.
     pub max_body: Option<u64>,
@@ -59,6 +59,23 @@ pub struct Changes {
     pub attempts: u32,
     /// The answer may be compressed.
     pub compress: bool,
+}
+
+/// What becomes of a task's answer on its way to the client.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ResponseChanges {
+    pub headers: Vec<HeaderEdit>,
+    /// The client gets the body of this page, with the task's status (`errors`).
+    pub page: Option<Page>,
+}
+
+/// A page of another service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The service's key for [`super::table::Table::target`].
+    pub service: String,
+    /// The page's path and query.
+    pub path: String,
 }
 
 /// A request that a middleware wants answered before it decides (`forwardauth`).
@@ -80,7 +97,7 @@ pub struct Answer {
 }
 
 impl Request<'_> {
-    /// With the port, if the client wrote one.
+    /// The host, with the port if the client wrote one.
     pub fn authority(&self) -> Cow<'_, str> {
         let written = self
             .headers
@@ -102,7 +119,7 @@ impl Request<'_> {
 }
 
 impl Reply {
-    /// With the status as its text.
+    /// A reply whose text is the name of the status.
     pub fn new(status: StatusCode) -> Reply {
         Reply::with_text(status, status.canonical_reason().unwrap_or_default())
     }
@@ -161,4 +178,12 @@ pub fn edited<'a>(
         }
     }
     values
+}
+
+pub fn header_name(text: &str) -> Result<HeaderName, String> {
+    HeaderName::from_bytes(text.as_bytes()).map_err(|_| format!("`{text}` is no name of a header"))
+}
+
+pub fn header_value(text: &str) -> Result<HeaderValue, String> {
+    HeaderValue::from_str(text).map_err(|_| format!("`{text}` has characters that no header may have"))
 }

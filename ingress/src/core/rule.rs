@@ -9,10 +9,8 @@ mod translate;
 
 use std::collections::BTreeSet;
 
-use super::path::Reading;
-use super::request::Request;
 use matcher::Matcher;
-pub use matcher::network;
+pub use matcher::{HostKey, Subject, network};
 use syntax::Expression;
 pub use translate::Syntax;
 
@@ -22,23 +20,6 @@ pub struct Rule {
     tree: Node,
     hosts: Option<BTreeSet<HostKey>>,
     names: Vec<String>,
-}
-
-/// A request, and what is worked out of it once for all rules.
-#[derive(Debug)]
-pub struct Subject<'a> {
-    pub request: &'a Request<'a>,
-    /// In lower case, without port, brackets of IPv6, and a dot at the end.
-    pub host: &'a str,
-    pub path: Reading<'a>,
-}
-
-/// By what a table finds the rules that a host may match.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum HostKey {
-    Exact(String),
-    /// All names with exactly one label more.
-    Under(String),
 }
 
 /// `!` stands only at matchers, as `!(a && b)` is `!a || !b`.
@@ -60,7 +41,7 @@ pub enum Care {
 }
 
 impl Rule {
-    /// With the rule in v3's syntax if it is written in v2's.
+    /// Compiles a rule. For a rule in v2's syntax, also returns its text in v3's syntax.
     ///
     /// # Errors
     /// What is wrong and where, for users.
@@ -82,7 +63,7 @@ impl Rule {
         self.tree.matches(subject, care)
     }
 
-    /// If there are any, the rule matches no other hosts.
+    /// The only hosts that the rule can match. `None`: the rule may match any host.
     pub fn hosts(&self) -> Option<&BTreeSet<HostKey>> {
         self.hosts.as_ref()
     }
@@ -96,21 +77,9 @@ impl Rule {
         })
     }
 
-    /// The values of all `Host` that are not behind a `!`, in lower case: a certificate is for these.
+    /// The names that need a certificate: the values of all `Host` matchers that are not negated, in lower case.
     pub fn names(&self) -> &[String] {
         &self.names
-    }
-}
-
-impl<'a> Subject<'a> {
-    /// `None`: no rule takes its path. See [`super::path::clean`].
-    pub fn new(request: &'a Request<'a>) -> Option<Subject<'a>> {
-        let host = request.host.trim_start_matches('[').trim_end_matches(']');
-        Some(Subject {
-            request,
-            host: host.strip_suffix('.').unwrap_or(host),
-            path: Reading::new(request.path_and_query.path())?,
-        })
     }
 }
 

@@ -14,12 +14,12 @@ use crate::feed::Labels;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// What names of entry points mean, in lower case. `None`: routers there are not served.
+    /// The port of each entry point, by name in lower case. Routers on an entry point with `None` are not served.
     entry_points: BTreeMap<String, Option<Port>>,
     /// Only services with this `traefik.constraint-label` are served.
     pub constraint: Option<String>,
-    /// Only services with `traefik.enable=true` or `skep.http.*` are served. True without a label: a gateway that an earlier version
-    /// switched on has none, and an upgrade must open no service.
+    /// Only services with `traefik.enable=true` or `skep.http.*` are served. True if the label is absent, as on a gateway that an earlier
+    /// version switched on: an upgrade must open no service.
     pub is_strict: bool,
     /// A request over HTTP is redirected if only a router with TLS takes it.
     pub redirects: bool,
@@ -66,7 +66,7 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// A wrong value changes nothing and is a problem.
+    /// Reads the settings. An invalid value is reported and ignored.
     pub fn read(labels: &Labels) -> (Settings, Vec<Problem>) {
         let mut settings = Settings::default();
         let mut problems = Vec::new();
@@ -129,13 +129,13 @@ impl Settings {
                     "`{value}` must be on, staging, off, or an address that begins with https://"
                 ));
             }
-            // The proxy and the managers read the others.
+            // The proxy and the managers read the other settings.
             _ => (),
         }
         Ok(())
     }
 
-    /// `names` as in the label `entrypoints`. None: all, as in Traefik.
+    /// The ports for the entry points in a router's label. As in Traefik, no name means all ports.
     pub fn ports(&self, names: &[String]) -> Ports {
         let mut ports = Ports {
             http: names.is_empty(),

@@ -11,14 +11,14 @@ use skep_share::Source;
 pub struct Holder {
     pub client: Source,
     pub bytes: u64,
-    /// Since it last made progress.
+    /// The time since the holder last made progress.
     pub waited: Duration,
 }
 
 /// The positions of the holders that must go, so that the others have at most `limit` bytes.
 ///
-/// A client's share is half of what each would get in equal parts. With full parts, a browser that loads a page would be the only
-/// client above its share among a thousand addresses that each hold one idle connection.
+/// A client's share is half of an equal part of `limit`. With whole parts, a browser that loads a page would be the only client above its
+/// share among a thousand addresses that each hold one idle connection.
 pub fn evict(holders: &[Holder], limit: u64) -> Vec<usize> {
     let mut used = HashMap::<Source, u64>::new();
     for holder in holders {

@@ -7,36 +7,14 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use list::LABELS;
-
-/// One kind of label. Names that users choose are `*`.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Label {
-    /// In lower case. Without the prefix if that can be `traefik.` or `skep.`.
-    pub key: &'static str,
-    pub support: Support,
-    /// A value that is valid.
-    pub example: &'static str,
-    /// For users; may be empty.
-    pub remark: &'static str,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Support {
-    Yes,
-    /// It does less than in Traefik, or nothing, and that does no harm.
-    Partly,
-    /// What has it is closed or not served, because it would do something else than its owner wants.
-    No,
-    /// Of Traefik v1. The reader shows what to write instead.
-    V1,
-}
+pub use list::{Label, Support};
 
 /// A label that a user wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found<'a> {
     pub label: &'static Label,
     pub section: Section,
-    /// That the user gave to a router, service or middleware; else empty.
+    /// The name that the user gave to a router, service or middleware; otherwise empty.
     pub name: &'a str,
     /// What follows the name, or the whole key.
     pub field: &'a str,
@@ -53,7 +31,7 @@ pub enum Section {
 static BY_KEY: LazyLock<HashMap<&str, &Label>> =
     LazyLock::new(|| LABELS.iter().map(|label| (label.key, label)).collect());
 
-/// In the order of `docs/gateway.md`.
+/// All labels, in the order of `docs/gateway.md`.
 pub fn all() -> &'static [Label] {
     LABELS
 }
@@ -82,14 +60,14 @@ pub fn find(key: &str) -> Option<Found<'_>> {
     })
 }
 
-/// The known key that is most like `key`, with the user's own names; for a hint after a slip of the pen.
+/// The known key that is most like `key`, with the user's own names. Used for the hint after a typo.
 pub fn nearest(key: &str) -> Option<String> {
     let body = without_prefix(key);
     let kind = pattern(body);
     let known = LABELS
         .iter()
         .filter(|label| !label.key.contains("**") && label.support != Support::V1);
-    // Who forgets a part in the middle knows the end.
+    // Prefer keys with the same last part, because users more often forget a part in the middle.
     let last = |key: &str| key.rsplit('.').next().map(str::to_string);
     let weight = |key| distance(&kind, key) + if last(key) == last(&kind) { 0 } else { 3 };
     let label = known.min_by_key(|label| weight(label.key))?;
@@ -135,8 +113,8 @@ pub fn markdown() -> String {
     table
 }
 
-/// `traefik.http.` and `skep.http.` mean the same.
-/// What a label is about by its place, whether there is such a label or not: the section, the name that the user chose, and the rest.
+/// Splits a key, known or not, into its section, the name that the user chose, and the rest. `traefik.http.` and `skep.http.` mean the
+/// same.
 pub fn parts(key: &str) -> (Section, &str, &str) {
     split(without_prefix(key))
 }

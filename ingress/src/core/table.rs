@@ -1,101 +1,102 @@
-//! Finds the router that a request goes to. `table/build.rs` builds the table from the services' labels. `table/merge.rs` resolves
-//! names that several services define, and `table/link.rs` decides whether a router serves or is closed. `table/index.rs` keeps
-//! look-ups fast.
+//! Builds the table of routers, and finds the router that a request goes to. `table/memory.rs` reads the services' labels,
+//! `table/merge.rs` resolves names that several services define, and `table/link.rs` decides whether a router serves or is closed.
+//! `table/index.rs` keeps look-ups fast.
 
-mod build;
 mod index;
 mod link;
+mod memory;
 mod merge;
+mod router;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use http::Uri;
 
-use super::chain::Chain;
-use super::meter::{Meter, Meters};
+use super::labels::Asked;
+pub use super::labels::{Scheme, Sticky};
+use super::meter::Meters;
+use super::middlewares::find::Finder;
 use super::problem::Problem;
 use super::request::Request;
 use super::rule::Subject;
-use crate::feed::{Backend, Feed};
-pub use build::Listed;
-use index::Index;
+use crate::feed::{Exposed, Feed};
+use index::{Index, Route};
+use link::Linker;
 pub use link::State;
+pub use memory::Listed;
+use memory::Memory;
+use merge::{Served, Targets};
+pub use router::{Router, Target};
 
-/// Made anew whenever the feed changes. Look-ups by host do not slow down with the number of routers.
+/// All routers. Rebuilt whenever the feed changes. Look-ups by host do not slow down with the number of routers.
 #[derive(Debug, Default)]
 pub struct Table {
     index: Index,
-    /// By the key that `table/merge.rs` gives them.
+    /// The targets, by the key that `table/merge.rs` gives them.
     targets: HashMap<String, Arc<Target>>,
-    build: build::Memory,
-    /// The same in all tables that follow each other.
+    memory: Memory,
+    /// Each table inherits the meters of its predecessor.
     pub meters: Arc<Meters>,
-}
-
-#[derive(Debug)]
-pub struct Router {
-    /// As in its labels.
-    pub name: String,
-    pub chain: Chain,
-    pub target: Arc<Target>,
-    /// Why it answers 503 in place of its service, for users: a middleware of it is missing or invalid, or its service cannot be
-    /// reached. Never its authentication alone is left out.
-    pub closed: Option<String>,
-    pub meter: Arc<Meter>,
-}
-
-/// The tasks that answer, and how they are spoken to.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Target {
-    /// As in its labels.
-    pub name: String,
-    /// Of the swarm.
-    pub service: String,
-    /// Empty: 503.
-    pub backends: Vec<Backend>,
-    pub port: u16,
-    pub scheme: Scheme,
-    /// The task gets the client's `Host` header; else its own address.
-    pub passes_host: bool,
-    pub sticky: Option<Sticky>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scheme {
-    Http,
-    /// The task's certificate is not checked: nobody could know it.
-    Https,
-    /// HTTP/2 without TLS.
-    H2c,
-}
-
-/// A cookie that leads a client to the same task again.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sticky {
-    pub name: String,
-    /// What follows `NAME=VALUE` in `Set-Cookie`, such as `; Path=/; HttpOnly`.
-    pub attributes: String,
 }
 
 /// Where a request goes.
 #[derive(Debug)]
 pub enum Way<'a> {
     Router(&'a Arc<Router>),
-    /// A router has it on HTTPS only.
+    /// The request's router takes only HTTPS.
     ToHttps(Uri),
     /// 404.
     Nowhere,
 }
 
 impl Table {
-    /// `former`: what is unchanged is taken from it, with all counters.
+    /// Builds the table. Unchanged parts are taken from `former`, with their counters.
     pub fn new(feed: &Feed, former: Option<&Table>) -> Table {
-        build::build(feed, former)
+        let former_memory = former.map(|table| &table.memory);
+        let mut memory = Memory::new(feed, former_memory);
+        let mut services: Vec<&Exposed> = feed.services.iter().collect();
+        services.sort_by_key(|service| (&service.name, &service.id));
+        let asked: Vec<Arc<Asked>> = services
+            .iter()
+            .map(|service| memory.read(service, former_memory))
+            .collect();
+        let all = services
+            .iter()
+            .zip(&asked)
+            .map(|(service, asked)| Served { service, asked });
+        let (served, left): (Vec<_>, Vec<_>) = all.partition(|one| memory.refusal(one).is_none());
+        for one in &left {
+            memory.list_left(one);
+        }
+        let targets = Targets::new(&served, |key| former?.targets.get(key).cloned());
+        let shelf = memory.new_shelf(feed, &served, &left, &targets, former_memory);
+        let meters = former.map(|table| Arc::clone(&table.meters)).unwrap_or_default();
+        let trusted = memory.settings.trusted.clone();
+        let mut linker = Linker {
+            finder: Finder::new(&shelf),
+            targets: &targets,
+            trusted: &trusted,
+            meters: &meters,
+        };
+        let mut routes = Vec::new();
+        for defined in merge::routers(&served) {
+            let ports = memory.ports(defined.spec);
+            let (router, state) = linker.link(&defined, &ports);
+            routes.extend(router.map(|router| Route::new(router, Arc::clone(defined.spec), &ports)));
+            memory.list(defined.owners[0], defined.spec, state, defined.conflict.is_some());
+        }
+        memory.shelf = shelf;
+        Table {
+            index: Index::new(routes),
+            targets: targets.by_key(),
+            memory,
+            meters,
+        }
     }
 
-    /// The router with the highest priority whose rule matches, as in Traefik. Unlike there, nobody gets around a router that guards
-    /// its service by another spelling of the path (see [`super::path`]) or by plain HTTP.
+    /// The matching router with the highest priority, as in Traefik. Unlike in Traefik, neither another spelling of the path (see
+    /// [`super::path`]) nor plain HTTP gets around a router that guards its service.
     pub fn find(&self, request: &Request<'_>) -> Way<'_> {
         let Some(subject) = Subject::new(request) else {
             return Way::Nowhere;
@@ -104,14 +105,14 @@ impl Table {
         if request.is_tls {
             return https().map_or(Way::Nowhere, |route| Way::Router(&route.router));
         }
-        let redirects = self.build.settings.redirects;
+        let redirects = self.memory.settings.redirects;
         match self.index.find(&subject, false) {
             None if redirects && https().is_some() => self.to_https(request),
             None => Way::Nowhere,
             Some(route) => {
                 let is_stricter =
-                    |other: &index::Route| other.is_guarded && !other.on_http && other.order < route.order;
-                // Few tables have such routers; others need no second look-up.
+                    |other: &Route| other.is_guarded && !other.on_http && other.order < route.order;
+                // Few tables have a guarding router on HTTPS only. Other tables need no second look-up.
                 if redirects && self.index.guards_https && https().is_some_and(is_stricter) {
                     return self.to_https(request);
                 }
@@ -120,21 +121,21 @@ impl Table {
         }
     }
 
-    /// By the key in [`super::chain::Page`].
+    /// The target with this key, as in [`super::request::Page`].
     pub fn target(&self, key: &str) -> Option<&Arc<Target>> {
         self.targets.get(key)
     }
 
     /// All routers, also those that are not served.
     pub fn listed(&self) -> &[Listed] {
-        &self.build.listed
+        &self.memory.listed
     }
 
     pub fn problems(&self) -> impl Iterator<Item = &Problem> {
-        self.build
+        self.memory
             .problems
             .iter()
-            .chain(self.build.asked().flat_map(|asked| &asked.problems))
+            .chain(self.memory.asked().flat_map(|asked| &asked.problems))
     }
 
     fn to_https(&self, request: &Request<'_>) -> Way<'_> {
@@ -143,7 +144,7 @@ impl Table {
             .rfind(':')
             .filter(|at| !authority[*at..].contains(']'))
             .map_or(&*authority, |at| &authority[..at]);
-        let port = self.build.settings.https_port;
+        let port = self.memory.settings.https_port;
         let authority = if port == 443 {
             host.to_string()
         } else {

@@ -20,7 +20,7 @@ pub enum Line {
 }
 
 impl Line {
-    /// The next bytes of the request, with its target encoded. None: they need no change.
+    /// The next bytes of the request, with its target encoded. `None`: the bytes need no change.
     pub fn encode(self, bytes: &[u8]) -> Option<Vec<u8>> {
         let (mut line, mut encoded, mut copied) = (self, Vec::new(), 0);
         for (at, byte) in bytes.iter().copied().enumerate() {

@@ -5,9 +5,10 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
-use super::chain::{Chain, Moment, Run, Step};
+use super::chain::{Chain, Run, Step};
 use super::labels;
 use super::middlewares::find::Finder;
+use super::middlewares::pass::Moment;
 use super::middlewares::shelf::{Definition, Owner, Shelf};
 use super::request::{Changes, HeaderEdit, Reply, Request, apply};
 use super::settings::Settings;

@@ -1,10 +1,8 @@
 //! Takes connections and serves them: limits first, then TLS, then one request after the other (HTTP/1) or many at once (HTTP/2).
 
-use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use pingora_core::apps::{HttpServerApp, HttpServerOptions, ServerApp};
 use pingora_core::protocols::http::ServerSession;
@@ -12,10 +10,10 @@ use pingora_core::protocols::http::v2::server::{H2Options, default_h2_options};
 use pingora_core::server::ShutdownWatch;
 use pingora_core::server::configuration::ServerConf;
 use pingora_proxy::{HttpProxy, http_proxy};
+use skep_plumbing::next_connection;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
-use tracing::warn;
 
 use super::connection::{Connection, Link, Socket};
 use super::http2::{WINDOW_OF_CONNECTION, Watched};
@@ -25,13 +23,11 @@ use super::state::Gateway;
 use super::tls;
 use super::transit::Transit;
 
-/// After an error that another attempt would meet again, such as too many open files.
-const PAUSE: Duration = Duration::from_millis(50);
-/// An HTTP/2 client may send so much of a body before the task takes it: enough for 80 Mbit/s over 100 ms.
+/// The bytes of a body that an HTTP/2 client may send before the task reads them: enough for 80 Mbit/s over 100 ms.
 const WINDOW: u32 = 1 << 20;
 /// What an HTTP/2 stream keeps of an answer that its client does not take.
 const UNSENT: usize = 128 * 1024;
-/// A thread keeps at most so many idle connections to tasks, and one for each MiB of memory for clients.
+/// The most idle connections to tasks that a thread keeps. The limit is lower if clients have less than 1 MiB of memory for each.
 const IDLE_TO_TASKS: u64 = 1024;
 
 /// What one thread serves its connections with.
@@ -81,27 +77,17 @@ impl Server {
         }
     }
 
-    /// Until another worker takes the connections. The socket itself stays open, since the supervisor has it, too.
+    /// Accepts connections until another worker takes over. The socket stays open, because the supervisor holds it too.
     pub async fn accept(self, listener: TcpListener, is_tls: bool) {
         let mut replaced = self.replaced.clone();
         loop {
-            let accepted = tokio::select! {
+            let (stream, peer) = tokio::select! {
                 biased;
-                accepted = listener.accept() => accepted,
+                accepted = next_connection(&listener) => accepted,
                 _ = replaced.wait_for(|replaced| *replaced) => return,
             };
-            match accepted {
-                Ok((stream, peer)) => {
-                    let server = self.clone();
-                    tokio::spawn(async move { server.serve(stream, peer, is_tls).await });
-                }
-                // The client gave up before it was its turn.
-                Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
-                Err(error) => {
-                    warn!("taking a connection failed: {error}");
-                    tokio::time::sleep(PAUSE).await;
-                }
-            }
+            let server = self.clone();
+            tokio::spawn(async move { server.serve(stream, peer, is_tls).await });
         }
     }
 
@@ -135,8 +121,9 @@ impl Server {
         if !is_tls {
             return Some(Connection::new(Socket::Plain(stream), link));
         }
+        let handshake = link.ticket.handshake(self.tls.accept(stream));
         // Clients that fail here are too many to be logged: scanners, and browsers that do not like the certificate.
-        let stream = tokio::time::timeout(self.gateway.limits.times.handshake, self.tls.accept(stream))
+        let stream = tokio::time::timeout(self.gateway.limits.times.handshake, handshake)
             .await
             .ok()?
             .ok()?;
@@ -154,7 +141,7 @@ impl Server {
             connection.place().touch();
             let load = connection.place().load(REQUEST);
             let mut session = ServerSession::new_http1(connection);
-            // "For ever": the connection itself has the time limits.
+            // 0 means no time limit. `Connection` enforces the limits.
             session.set_keepalive(Some(0));
             let Some(rest) = self.proxy.process_new_http(session, &self.closing).await else {
                 return;
@@ -172,8 +159,8 @@ impl Server {
         }
     }
 
-    /// While the gateway closes, a client that still has something to ask is served and told to come back on another
-    /// connection. But it is not waited for as long as usual.
+    /// Waits for the next request. While the gateway closes, the wait is shorter, and a request that still comes is the connection's
+    /// last.
     async fn is_asked_again(&self, connection: &mut Connection) -> bool {
         let mut closing = self.closing.clone();
         tokio::select! {
@@ -193,7 +180,7 @@ fn http2() -> H2Options {
         .initial_window_size(WINDOW)
         .initial_connection_window_size(WINDOW_OF_CONNECTION)
         .max_send_buffer_size(UNSENT)
-        // Requests that are taken back before the gateway has seen them; others are counted by `Link`.
+        // Limits requests that are cancelled before the gateway has seen them. `Link` counts other cancelled requests.
         .max_pending_accept_reset_streams(STREAMS as usize)
         .max_local_error_reset_streams(Some(100));
     options

@@ -9,9 +9,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use serde::Serialize;
 
-/// Lines that wait to be written.
+/// The most lines that may wait to be written.
 const WAITING: usize = 4096;
-/// The bytes of these lines. Clients choose how long a line is.
+/// The most bytes that may wait to be written. Clients control the length of a line.
 const WAITING_BYTES: usize = 4 << 20;
 
 pub struct AccessLog {
@@ -31,9 +31,9 @@ pub struct Entry<'a> {
     pub path: &'a str,
     /// 499: the client left before there was an answer.
     pub status: u16,
-    /// Of the answer's body.
+    /// The size of the answer's body.
     pub bytes: usize,
-    /// Until the answer's end, in milliseconds.
+    /// The time until the answer's end, in milliseconds.
     pub duration: f64,
     pub router: Option<&'a str>,
     pub service: Option<&'a str>,
@@ -84,7 +84,7 @@ impl AccessLog {
     }
 }
 
-/// Many lines go out in one write while there are many.
+/// Writes the waiting lines, several at a time.
 fn write(waiting: Receiver<Vec<u8>>, unwritten: &AtomicUsize, mut output: impl Write) {
     let mut block = Vec::new();
     while let Ok(first) = waiting.recv() {
@@ -93,7 +93,7 @@ fn write(waiting: Receiver<Vec<u8>>, unwritten: &AtomicUsize, mut output: impl W
             block.extend_from_slice(&line);
             block.push(b'\n');
         }
-        // Without a reader there is nobody to tell about it.
+        // If the write fails, nobody is left to read an error.
         output.write_all(&block).and_then(|()| output.flush()).ok();
         unwritten.fetch_sub(block.len(), Ordering::Relaxed);
         block.clear();

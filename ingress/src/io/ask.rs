@@ -4,37 +4,39 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use http::Uri;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::uri::Scheme;
+use parking_lot::Mutex;
 use pingora_core::connectors::http::Connector;
 use pingora_core::protocols::http::client::HttpSession;
 use pingora_core::upstreams::peer::HttpPeer;
 use pingora_http::RequestHeader;
 use rand::seq::IndexedRandom;
+use skep_plumbing::chain;
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::core::request::{Answer, Question};
 
-/// For the whole exchange.
+/// The time limit for a whole exchange.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Of an answer's body, in bytes.
+/// The largest body of an answer, in bytes.
 const ENOUGH: usize = 1 << 20;
 /// Names are looked up again after this time.
 const NAME: Duration = Duration::from_secs(2);
-/// Servers often close idle connections after 5 s.
+/// How long an idle connection is kept. Servers often close idle connections after 5 s.
 const REUSE: Duration = Duration::from_secs(4);
-/// Between two lines in the log.
+/// The least time between two warnings in the log.
 const SILENCE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct Asker {
-    /// Made when it is first needed: it reads the system's root certificates.
+    /// Created on first use, because creating the connector reads the system's root certificates.
     connector: OnceLock<Connector>,
     names: Mutex<HashMap<String, (Instant, SocketAddr)>>,
     complaint: Mutex<Option<Instant>>,
@@ -68,7 +70,7 @@ impl Asker {
             .await
     }
 
-    /// `asked` is on the heap: else each request of a client would need room for it, and few ask anything.
+    /// `asked` is boxed, because otherwise every request's future would need room for it, and few requests ask anything.
     async fn in_time(
         &self,
         asked: Pin<Box<impl Future<Output = Result<Answer, Error>>>>,
@@ -82,13 +84,12 @@ impl Asker {
             .ok()
     }
 
-    /// Once in a while: all requests of a router may fail for the same reason.
+    /// Logs an error at most once per [`SILENCE`], because all requests of a router may fail for the same reason.
     fn complain(&self, uri: &Uri, error: &Error) {
-        let mut last = self.complaint.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.complaint.lock();
         if last.is_none_or(|last| last.elapsed() > SILENCE) {
             *last = Some(Instant::now());
-            let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
-            warn!("no answer from {uri}: {error}{}", cause.unwrap_or_default());
+            warn!("no answer from {uri}: {}", chain(error));
         }
     }
 
@@ -119,7 +120,7 @@ impl Asker {
                     return Ok(answer);
                 }
                 Ok(None) => return Err(Error::Large),
-                // The server had closed it before the question came.
+                // The server had closed the reused connection before the question came.
                 Err(_) if is_reused => {}
                 Err(error) => return Err(error),
             }
@@ -131,7 +132,7 @@ impl Asker {
             return Ok(SocketAddr::new(address, port));
         }
         let name = format!("{host}:{port}");
-        let known = self.names().get(&name).copied();
+        let known = self.names.lock().get(&name).copied();
         if let Some((_, address)) = known.filter(|(since, _)| since.elapsed() < NAME) {
             return Ok(address);
         }
@@ -140,12 +141,8 @@ impl Asker {
             .map_err(Error::Unknown)?
             .next();
         let address = found.ok_or(Error::Address)?;
-        self.names().insert(name, (Instant::now(), address));
+        self.names.lock().insert(name, (Instant::now(), address));
         Ok(address)
-    }
-
-    fn names(&self) -> std::sync::MutexGuard<'_, HashMap<String, (Instant, SocketAddr)>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -157,7 +154,7 @@ async fn exchange(session: &mut HttpSession, question: &Question) -> pingora_cor
     for (header, value) in &question.headers {
         request.append_header(header, value)?;
     }
-    // The question is about a request, and has no body even if that one has.
+    // The question has no body, even if the client's request has one.
     request.remove_header(&CONTENT_LENGTH);
     if !question.headers.contains_key(HOST) {
         request.insert_header(HOST, question.uri.authority().map_or("", |name| name.as_str()))?;

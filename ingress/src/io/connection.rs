@@ -19,54 +19,46 @@ use pingora_core::protocols::{
 };
 use socket2::SockRef;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
-use tokio_rustls::server::TlsStream;
 
 use self::burst::Burst;
-use self::write::Stall;
 use super::room::Place;
 use super::transit::Unsent;
 use crate::core::target::Line;
 use crate::core::target::frames::Frames;
 pub use link::{Link, Phase};
+pub use socket::Socket;
 
 mod burst;
-mod linger;
 mod link;
 mod read;
+mod socket;
 mod write;
 
 /// What is stuck in an HTTP/2 connection whose client does not read, in bytes. Bodies count for their requests.
 const STUCK_FRAMES: u64 = 128 * 1024;
 
 #[derive(Debug)]
-pub enum Socket {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-}
-
-#[derive(Debug)]
 pub struct Connection {
-    /// None only while it is dropped.
+    /// `None` only while the connection is dropped.
     socket: Option<Socket>,
     is_http2: bool,
     /// Set once the connection is served as HTTP/2.
     frames: Option<Frames>,
     burst: Burst,
-    /// Of the present HTTP/1 request.
+    /// How far the first line of the current HTTP/1 request has been read.
     line: Line,
     link: Arc<Link>,
     /// Leads each request to its [`Link`].
     digest: Arc<ProxyDigest>,
     tls: Option<Arc<SslDigest>>,
-    /// Came from the client, but belongs to what pingora reads later.
+    /// Bytes from the client that pingora has not read yet.
     ahead: Vec<u8>,
     /// Bytes of the present head so far.
     head: usize,
-    /// Of the present head.
+    /// The deadline for the current head.
     deadline: Instant,
-    /// Not yet given to the socket: what follows `sent`.
+    /// Collected output. The bytes from `sent` on have not reached the socket yet.
     out: Vec<u8>,
     sent: usize,
     stall: Stall,
@@ -75,11 +67,21 @@ pub struct Connection {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Socket {
-    fn tcp(&self) -> &TcpStream {
-        match self {
-            Socket::Plain(stream) => stream,
-            Socket::Tls(stream) => stream.get_ref().0,
+/// How long an answer has waited for the client to read, and how many bytes the client read meanwhile.
+#[derive(Debug, Default)]
+struct Stall {
+    since: Option<Instant>,
+    before: Duration,
+    taken: usize,
+}
+
+impl Stall {
+    fn goes_on(&mut self, taken: usize) {
+        if let Some(since) = self.since.take() {
+            self.before += since.elapsed();
+        }
+        if !self.before.is_zero() {
+            self.taken += taken;
         }
     }
 }
@@ -113,11 +115,6 @@ impl Connection {
         }
     }
 
-    /// Waits for the first bytes of the next request. False: the client has closed the connection, or its time is over.
-    pub async fn is_asked(&mut self) -> bool {
-        std::future::poll_fn(|context| self.poll_asked(context)).await
-    }
-
     /// Whether the client speaks HTTP/2. Without TLS, only its first bytes show that, so call it once, after [`Connection::is_asked`].
     pub fn is_http2(&mut self) -> bool {
         // No method of HTTP/1 begins like that: RFC 9113, 3.4.
@@ -139,7 +136,7 @@ impl Connection {
         &self.link.ticket.place
     }
 
-    /// Makes it ready for the next request.
+    /// Prepares the connection for the next request.
     pub fn rest(&mut self) {
         self.link.enter(Phase::Head);
         self.head = 0;
@@ -158,18 +155,8 @@ impl Connection {
         self.deadline = self.deadline.min(Instant::now() + last_call);
     }
 
-    fn poll_asked(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        if !self.ahead.is_empty() {
-            return Poll::Ready(true);
-        }
-        match self.poll_ahead(context) {
-            Poll::Ready(read) => Poll::Ready(read.is_ok()),
-            Poll::Pending => self.poll_timer(context, self.deadline).map(|()| false),
-        }
-    }
-
-    /// The timer is moved only to an earlier time. If it ends too early, it starts again: so it seldom has to be touched, though
-    /// each request has time limits of its own.
+    /// Waits until `at`. The timer is moved only to earlier times, and restarts if it fires too early. That saves resetting it for every
+    /// request.
     fn poll_timer(&mut self, context: &mut Context<'_>, at: Instant) -> Poll<()> {
         let timer = self
             .timer
@@ -197,7 +184,7 @@ impl Drop for Connection {
         } else if !self.ahead.is_empty()
             || self.head > 0 && matches!(self.link.phase(), Phase::Head | Phase::Body)
         {
-            linger::close(socket, self.link.clone());
+            socket::linger(socket, self.link.clone());
         }
     }
 }

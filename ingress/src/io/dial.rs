@@ -33,7 +33,7 @@ pub struct Dialler {
     pub buffer: Option<usize>,
 }
 
-/// Another handle of a connection's socket. pingora closes its own before it reports an error.
+/// A second handle of a connection's socket, because pingora closes its own handle before it reports an error.
 #[derive(Debug)]
 struct Handle(OwnedFd);
 
@@ -84,7 +84,7 @@ impl Connect for Dialler {
         let handle = socket.as_fd().try_clone_to_owned();
         let handle = Handle(handle.or_err(ErrorType::ConnectError, "no file descriptor is left")?);
         let mut stream = Stream::from(socket);
-        // pingora keeps this as long as the connection. It is meant for proxies on the way, of which there are none.
+        // pingora keeps the digest as long as the connection. The digest is meant for upstream proxies, which the gateway does not have.
         let (response, ()) = http::Response::new(()).into_parts();
         stream.set_proxy_digest(ProxyDigest::new(
             Box::new(response.into()),
@@ -95,14 +95,14 @@ impl Connect for Dialler {
 }
 
 impl Sent {
-    /// To be called just before the request is sent. None: the connection is not of [`Dialler`].
+    /// Call this just before the request is sent. `None`: [`Dialler`] did not make the connection.
     pub fn new(digest: &Digest) -> Option<Sent> {
         let connection = digest.proxy_digest.clone()?;
         let before = Counters::of(&connection)?;
         Some(Sent { connection, before })
     }
 
-    /// Whether the task had not closed the connection before.
+    /// Whether the connection was still open just before the request was sent.
     pub fn had_a_chance(&self) -> bool {
         self.before.is_open
     }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::chain;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -20,11 +21,11 @@ use tracing::{info, warn};
 use super::state::{Gateway, State};
 use crate::feed::{Counted, Feed, Word};
 
-/// Larger ones are an error of the agent.
+/// The largest feed, in bytes. A larger length is an error of the agent.
 const LARGEST: u32 = 256 << 20;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// From one report of the counters to the next.
+/// The time between two reports of the counters.
 const REPORT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +70,7 @@ pub async fn follow(
             pause = FIRST_PAUSE;
         }
         warn!("{}", chain(&error));
-        // Many gateways may have lost their agents at the same moment, but each has one of its own: no need for chance.
+        // The pause needs no jitter, because each gateway has its own agent.
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
     }
@@ -126,7 +127,7 @@ async fn receive(
     }
 }
 
-/// Each request is reported once, whatever becomes of the connection.
+/// Reports the counters. Each request is reported once, even if the connection breaks.
 async fn report(
     writer: &Mutex<OwnedWriteHalf>,
     gateway: &Gateway,
@@ -144,7 +145,7 @@ async fn report(
             counters.left.clear();
         }
         if let Some(asked) = counters.asked.take() {
-            // Who asked may have given up waiting.
+            // The asker may have given up waiting.
             asked.send(()).ok();
         }
         tokio::select! {
@@ -158,10 +159,4 @@ async fn say(writer: &Mutex<OwnedWriteHalf>, word: &Word) -> Result<(), Error> {
     let mut line = serde_json::to_vec(word)?;
     line.push(b'\n');
     writer.lock().await.write_all(&line).await.map_err(Error::Ended)
-}
-
-/// An error with all that caused it.
-fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

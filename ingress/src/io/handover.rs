@@ -15,7 +15,7 @@ use rustix::net::{
     SendFlags, recvmsg, sendmsg,
 };
 
-/// The kernel takes no more file descriptors in one message.
+/// The most file descriptors that the kernel takes in one message.
 pub const MOST: usize = 253;
 pub const READY: u8 = b'r';
 
@@ -43,7 +43,7 @@ pub enum Error {
     Content,
 }
 
-/// The supervisor's part.
+/// Sends the sockets to a worker.
 pub fn send(line: &UnixStream, listeners: &[Listener]) -> Result<(), Error> {
     let letters = listeners.iter().map(|listener| match listener.protocol {
         Protocol::Http => b'h',
@@ -60,7 +60,7 @@ pub fn send(line: &UnixStream, listeners: &[Listener]) -> Result<(), Error> {
     sent.map(drop).map_err(|error| Error::Send(error.into()))
 }
 
-/// The worker's part. Also gives the line to the supervisor, for [`READY`].
+/// Receives the sockets from the supervisor. Also returns the line to the supervisor, for [`READY`].
 pub fn receive() -> Result<(Vec<Listener>, UnixStream), Error> {
     let failed = |error: io::Error| Error::Receive(error);
     let line = io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;

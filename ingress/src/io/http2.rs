@@ -1,10 +1,8 @@
 //! Gives each HTTP/2 request its place in the gateway's memory, and ends requests whose client stops in the middle of the body.
 //! pingora has a time limit for bodies only in HTTP/1.
 
-use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -19,46 +17,18 @@ use super::connection::Link;
 use super::limits::REQUEST;
 use super::proxy::Proxy;
 use super::transit::Transit;
+use super::upload::Upload;
 use crate::core::framing;
 
-/// A client may send so many bytes of all its bodies together before the tasks take them.
+/// The bytes of all its bodies together that a client may send before the tasks read them.
 pub const WINDOW_OF_CONNECTION: u32 = 2 << 20;
 /// A body of this size fits into the memory that each request has.
 const SMALL: u64 = 64 * 1024;
-const OVER: u64 = u64::MAX;
-
-/// Bytes of a body that have come; the request's extensions have it.
-#[derive(Clone, Debug, Default)]
-pub struct Upload(Arc<AtomicU64>);
 
 /// The proxy, for HTTP/2.
 pub struct Watched {
     pub proxy: Arc<HttpProxy<Proxy>>,
     pub patience: Duration,
-}
-
-impl Upload {
-    pub fn add(&self, bytes: usize) {
-        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
-    /// Nothing more is expected: the body has ended, or the task answers already, and both may take their time.
-    pub fn end(&self) {
-        self.0.store(OVER, Ordering::Relaxed);
-    }
-
-    /// Returns when nothing has come for `patience`.
-    async fn stalls(&self, patience: Duration) {
-        let mut before = 0;
-        loop {
-            tokio::time::sleep(patience).await;
-            match self.0.load(Ordering::Relaxed) {
-                OVER => pending().await,
-                now if now == before => return,
-                now => before = now,
-            }
-        }
-    }
 }
 
 impl Watched {
@@ -67,7 +37,7 @@ impl Watched {
         let headers = &session.req_header().headers;
         let is_large = has_body && framing::size(headers).is_none_or(|size| size > SMALL);
         let _window = is_large.then(|| link.window(WINDOW_OF_CONNECTION.into()));
-        // Its requests are conversations in which the client may be silent for long.
+        // A gRPC request is a conversation in which the client may be silent for long.
         let is_grpc = headers
             .get(CONTENT_TYPE)
             .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -97,7 +67,7 @@ impl HttpServerApp for Watched {
         let _load = transit.place.load(REQUEST);
         session.req_header_mut().extensions_mut().insert(transit.clone());
         transit.carry(pin!(self.serve(session, &link, shutdown))).await;
-        // The end of the answer may still be in the connection's queue. Only the end of the connection is sure to remove it there.
+        // The end of the answer may still be in the connection's queue. Only closing the connection is sure to free that memory.
         if !transit.is_sent() {
             tokio::select! {
                 biased;

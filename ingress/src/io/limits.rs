@@ -4,26 +4,28 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use parking_lot::Mutex;
 use skep_share::Source;
 use tokio::sync::{Notify, Semaphore};
 
+use super::handshakes::Handshakes;
 use super::room::{Load, Place, Room};
 
-/// A client that is slow to read takes at least so much within [`Times::stall`].
+/// The fewest bytes that a client must read within [`Times::stall`].
 pub const LEAST_TAKEN: usize = 16 * 1024;
-/// Of a request's head, in bytes.
+/// The largest head of a request, in bytes.
 pub const HEAD_SIZE: usize = 64 * 1024;
-/// Headers of an HTTP/2 request, as pingora allows over HTTP/1. All cookies count as one.
+/// The most headers of an HTTP/2 request, the same as pingora's limit for HTTP/1. All cookies count as one header.
 pub const HEADERS: usize = 256;
 /// Requests that an HTTP/2 connection may have open at once.
 pub const STREAMS: u32 = 100;
-/// An HTTP/2 connection may take back so many requests at once, and one more for each [`CANCELLED_EVERY`], before it is closed
-/// (rapid reset, CVE-2023-44487). A browser takes back hundreds when its user scrolls through photos or a map.
+/// How many requests an HTTP/2 connection may cancel at once, plus one for each [`CANCELLED_EVERY`], before it is closed (rapid reset,
+/// CVE-2023-44487). A browser cancels hundreds when its user scrolls through photos or a map.
 pub const CANCELLED: u32 = 1000;
 pub const CANCELLED_EVERY: Duration = Duration::from_millis(20);
 
@@ -35,9 +37,9 @@ pub const CONNECTION: u64 = 64 * 1024;
 pub const REQUEST: u64 = 256 * 1024;
 /// The smallest room in which a page can still load.
 const LEAST_ROOM: u64 = 16 << 20;
-/// For files, idle connections to tasks and so on.
+/// File descriptors that are kept for files, idle connections to tasks and so on.
 const RESERVED_FILES: u64 = 512;
-/// So many HTTP/2 connections at a time may have a burst of requests parsed.
+/// How many HTTP/2 connections at a time may have a burst of requests parsed.
 const BURSTS: usize = 4;
 const SHARDS: usize = 64;
 
@@ -50,11 +52,11 @@ pub struct Times {
     pub head: Duration,
     /// Between two requests of a connection.
     pub idle: Duration,
-    /// The same if half of the memory for clients is taken.
+    /// Replaces `idle` while half of the memory for clients is taken.
     pub idle_in_crowd: Duration,
-    /// The same while the gateway closes.
+    /// Replaces `idle` while the gateway closes.
     pub last_call: Duration,
-    /// To go on with what it reads (an answer) or sends (a request's body).
+    /// For any progress in reading an answer or sending a request's body.
     pub stall: Duration,
 }
 
@@ -89,9 +91,10 @@ pub struct Limits {
 /// All connections of one address, or of one /64 of IPv6.
 #[derive(Default)]
 struct Client {
-    /// Changed only while its shard is locked.
+    /// Changed only while the client's shard is locked.
     connections: AtomicU32,
     requests: AtomicU32,
+    handshakes: Handshakes,
 }
 
 /// The right to a connection, until it is dropped.
@@ -125,12 +128,12 @@ impl Limits {
         }
     }
 
-    /// None: the connection must be closed. The limit of one address is not for proxies in front of the gateway (`is_trusted`),
-    /// since many clients come from each.
+    /// Admits a connection. `None`: the client has too many. Trusted proxies have no such limit, because many clients share each proxy's
+    /// address.
     pub fn admit(self: &Arc<Self>, peer: IpAddr, is_trusted: bool) -> Option<Ticket> {
         let key = Source::from(peer);
         let client = {
-            let mut clients = self.shard(key).lock().unwrap_or_else(PoisonError::into_inner);
+            let mut clients = self.shard(key).lock();
             let client = clients.entry(key).or_default();
             if !is_trusted && client.connections.load(Ordering::Relaxed) >= self.max_of_client {
                 return None;
@@ -189,6 +192,14 @@ impl Ticket {
         &self.limits.times
     }
 
+    /// Runs a TLS handshake within the client's share of the processor. Trusted proxies have no such limit.
+    pub async fn handshake<F: Future>(&self, handshake: F) -> F::Output {
+        match self.is_trusted {
+            true => handshake.await,
+            false => self.client.handshakes.run(handshake).await,
+        }
+    }
+
     /// None: this client has too many HTTP/2 requests open.
     pub fn turn(&self) -> Option<Turn> {
         let turn = Turn(self.client.clone());
@@ -201,7 +212,7 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         {
             let shard = self.limits.shard(self.key);
-            let mut clients = shard.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut clients = shard.lock();
             if self.client.connections.fetch_sub(1, Ordering::Relaxed) == 1 {
                 clients.remove(&self.key);
             }
@@ -289,12 +300,7 @@ mod tests {
         assert_eq!(limits.open(), 1);
         drop(ticket);
         assert_eq!((limits.open(), limits.room.used()), (0, 0));
-        assert!(
-            limits
-                .clients
-                .iter()
-                .all(|shard| shard.lock().unwrap().is_empty())
-        );
+        assert!(limits.clients.iter().all(|shard| shard.lock().is_empty()));
     }
 
     #[test]

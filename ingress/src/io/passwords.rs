@@ -5,9 +5,10 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_share::Source;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -16,12 +17,12 @@ use tokio::time::Instant;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long a wrong password is remembered.
 const MEMORY: Duration = Duration::from_secs(60);
-/// So many clients are remembered. Then the older half is forgotten, apart from the clients that have a check in the queue.
+/// The most clients that are remembered. Beyond that, the older half is forgotten, except clients with a check in the queue.
 const CLIENTS: usize = 16 * 1024;
 
 pub struct Passwords {
     cores: Arc<Semaphore>,
-    /// A client that was wrong needs one of these before it waits for a core.
+    /// A client that recently sent a wrong password needs a permit of this semaphore before it waits for a core.
     guessing: Arc<Semaphore>,
     clients: Mutex<HashMap<Source, Client>>,
 }
@@ -32,7 +33,7 @@ struct Client {
     wrong: Option<Instant>,
 }
 
-/// It is the turn of this check among those of its client.
+/// A check that is first in its client's line.
 pub struct First {
     client: Source,
     permit: OwnedSemaphorePermit,
@@ -100,7 +101,7 @@ impl Passwords {
     }
 
     fn clients(&self) -> MutexGuard<'_, HashMap<Source, Client>> {
-        self.clients.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clients.lock()
     }
 }
 

@@ -18,7 +18,7 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::{FailToProxy, ProxyHttp, ProxyWarnLogContext, Session};
 use tracing::warn;
 
-use self::call::Call;
+use self::call::{Call, error_status};
 use self::compression::Compression;
 use super::connection::Phase;
 use super::dial::Sent;
@@ -31,12 +31,12 @@ mod call;
 mod compression;
 mod entry;
 
-/// A request goes to so many other tasks at least if one does not take it.
+/// The least number of other tasks that are tried if a task does not take a request.
 const OTHERS: usize = 2;
-/// In place of the task's answer, the client gets [`Call::reply`].
+/// The error that replaces the task's answer with [`Call::reply`].
 const REPLACED: ErrorType = ErrorType::new("Replaced");
 
-/// One for each thread, since each has its own connections to tasks.
+/// The proxy of one thread. Each thread has its own connections to tasks.
 pub struct Proxy {
     gateway: Arc<Gateway>,
     /// For requests whose answers may be compressed.
@@ -69,11 +69,11 @@ impl ProxyHttp for Proxy {
         Call::default()
     }
 
-    /// Compression is asked for only where it is wanted.
+    /// Adds no module, because `early_request_filter` adds compression only to requests that need it.
     fn init_downstream_modules(&self, _: &mut HttpModules) {}
 
     async fn early_request_filter(&self, session: &mut Session, call: &mut Call) -> Result<()> {
-        call.reply = self.enter(session, call).await.err();
+        call.reply = self.gateway.enter(session, call).await.err();
         if call.changes.compress {
             session.downstream_modules_ctx = self.compressing.build_ctx();
             if let Some(compression) = session.downstream_modules_ctx.get_mut::<Compression>() {
@@ -132,7 +132,7 @@ impl ProxyHttp for Proxy {
         error
     }
 
-    /// A request that must not be repeated is not sent on a connection that the task has closed. Others can be sent again.
+    /// Keeps a request that must not be repeated off a connection that the task has closed. Other requests can simply be sent again.
     async fn connected_to_upstream(
         &self,
         session: &mut Session,
@@ -176,7 +176,7 @@ impl ProxyHttp for Proxy {
             error.set_retry(false);
             return error;
         }
-        // A task that closes an idle connection is not ill, and may get the request again by a new one.
+        // A task that closed an idle connection is healthy, and may get the request again on a new connection.
         if !is_reused && let Some((visit, _)) = call.visit.take() {
             call.tried.push(visit.task.clone());
         }
@@ -280,7 +280,10 @@ impl ProxyHttp for Proxy {
             .map(|run| run.response(answer.status, &answer.headers))
         {
             if let Some(page) = changes.page
-                && let Some(reply) = self.page(session.req_header(), &page, answer.status).await
+                && let Some(reply) = self
+                    .gateway
+                    .page(session.req_header(), &page, answer.status)
+                    .await
             {
                 call.reply = Some(reply);
                 return Err(Error::new(REPLACED));
@@ -321,20 +324,20 @@ impl ProxyHttp for Proxy {
     }
 
     async fn fail_to_proxy(&self, session: &mut Session, error: &Error, call: &mut Call) -> FailToProxy {
-        let status = answer::status(error);
+        let status = error_status(error);
         let is_late = session
             .response_written()
             .is_some_and(|answer| !answer.status.is_informational());
         if let Some(status) = status.filter(|_| !is_late) {
             let reply = match call.reply.take() {
                 Some(reply) => reply,
-                None => self.apology(session.req_header(), call, status).await,
+                None => self.gateway.apology(session.req_header(), call, status).await,
             };
             session.set_keepalive(None);
-            // If that fails, the client is gone.
+            // If the write fails, the client is gone.
             answer::write(session, reply, call).await.ok();
         }
-        // The connection may be in the middle of something.
+        // The connection is not reused, because it may be in the middle of a message.
         FailToProxy {
             error_code: status.map_or(0, |status| status.as_u16()),
             can_reuse_downstream: false,
@@ -343,7 +346,7 @@ impl ProxyHttp for Proxy {
 
     async fn logging(&self, session: &mut Session, error: Option<&Error>, call: &mut Call) {
         if let Some(link) = call.link.as_ref().filter(|_| session.as_downstream().is_http2())
-            && error.is_some_and(|error| answer::status(error).is_none())
+            && error.is_some_and(|error| error_status(error).is_none())
         {
             link.count_cancelled();
         }
@@ -354,7 +357,7 @@ impl ProxyHttp for Proxy {
         }
     }
 
-    /// pingora's own lines: `log` is switched off in a worker, and these would still be put together.
+    /// Keeps pingora from formatting log lines that a worker would discard anyway.
     fn suppress_error_log(&self, _: &Session, _: &Call, _: &Error) -> bool {
         true
     }

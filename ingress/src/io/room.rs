@@ -4,9 +4,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_share::Source;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ use crate::core::share::{self, Holder};
 const SHARDS: usize = 64;
 /// A full room frees this fraction of its size at once, because choosing means looking at all places.
 const FREED: u64 = 32;
-/// Between two lines in the log.
+/// The least time between two warnings in the log.
 const SILENCE: Duration = Duration::from_secs(60);
 
 type Places = HashMap<u64, Weak<Place>>;
@@ -33,12 +34,12 @@ pub struct Room {
     evicting: Mutex<Option<Instant>>,
 }
 
-/// Of a connection, or of a request over HTTP/2.
+/// The memory account of a connection, or of an HTTP/2 request.
 pub struct Place {
     room: Arc<Room>,
     id: u64,
     client: Source,
-    /// The sum of its loads. None: the place is lost, and counts no more.
+    /// The sum of the place's loads. `None`: the place is lost, and no longer counts.
     bytes: Mutex<Option<u64>>,
     /// The last progress, in microseconds after [`Room::began`].
     progress: AtomicU64,
@@ -71,7 +72,7 @@ impl Room {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// For a connection.
+    /// A new place for a connection.
     pub fn place(self: &Arc<Self>, client: Source) -> Arc<Place> {
         self.add(client, None)
     }
@@ -92,14 +93,14 @@ impl Room {
     }
 
     fn make_room(&self) {
-        let mut warned = lock(&self.evicting);
+        let mut warned = self.evicting.lock();
         if self.used() <= self.size {
             return;
         }
         // A place that is dropped locks its shard, so none may be dropped while a shard is locked.
         let mut places = Vec::new();
         for shard in &self.places {
-            places.extend(lock(shard).values().filter_map(Weak::upgrade));
+            places.extend(shard.lock().values().filter_map(Weak::upgrade));
         }
         places.retain(|place| !place.is_lost());
         let now = self.now();
@@ -122,7 +123,7 @@ impl Room {
     }
 
     fn shard(&self, id: u64) -> MutexGuard<'_, Places> {
-        lock(&self.places[id as usize % SHARDS])
+        self.places[id as usize % SHARDS].lock()
     }
 
     fn now(&self) -> u64 {
@@ -131,15 +132,15 @@ impl Room {
 }
 
 impl Place {
-    /// For an HTTP/2 request of this connection.
+    /// A new place for an HTTP/2 request of this connection.
     pub fn request(self: &Arc<Self>) -> Arc<Place> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.room.add(self.client, Some(self.clone()))
     }
 
-    /// Any place may be lost by this call, also this one.
+    /// Plans more memory for this place. The call may evict any place, including this one.
     pub fn load(self: &Arc<Self>, bytes: u64) -> Load {
-        if let Some(sum) = lock(&self.bytes).as_mut() {
+        if let Some(sum) = self.bytes.lock().as_mut() {
             *sum += bytes;
             self.room.used.fetch_add(bytes, Ordering::Relaxed);
         }
@@ -157,14 +158,14 @@ impl Place {
 
     /// Takes the place away. Its owner waits in [`Place::lost`], and must then drop all that it holds.
     pub fn evict(&self) {
-        if let Some(bytes) = lock(&self.bytes).take() {
+        if let Some(bytes) = self.bytes.lock().take() {
             self.room.used.fetch_sub(bytes, Ordering::Relaxed);
         }
         self.lost.notify_waiters();
     }
 
     pub fn is_lost(&self) -> bool {
-        lock(&self.bytes).is_none()
+        self.bytes.lock().is_none()
     }
 
     pub async fn lost(&self) {
@@ -182,7 +183,7 @@ impl Place {
         };
         Holder {
             client: self.client,
-            bytes: lock(&self.bytes).unwrap_or_default(),
+            bytes: self.bytes.lock().unwrap_or_default(),
             waited: Duration::from_micros(waited),
         }
     }
@@ -200,15 +201,11 @@ impl Drop for Place {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        if let Some(sum) = lock(&self.place.bytes).as_mut() {
+        if let Some(sum) = self.place.bytes.lock().as_mut() {
             *sum -= self.bytes;
             self.place.room.used.fetch_sub(self.bytes, Ordering::Relaxed);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -241,6 +238,6 @@ mod tests {
         assert_eq!(room.used(), 90);
         drop((connection, busy, stuck, newcomer));
         assert_eq!(room.used(), 0);
-        assert!(room.places.iter().all(|shard| lock(shard).is_empty()));
+        assert!(room.places.iter().all(|shard| shard.lock().is_empty()));
     }
 }

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use super::access_log::AccessLog;
 use super::ask::Asker;
+use super::certificates::Certificates;
 use super::limits::Limits;
 use super::passwords::Passwords;
 use super::tasks::Tasks;
-use super::tls::Certificates;
 use crate::core::settings::{Settings, Trusted};
 use crate::core::table::Table;
 use crate::feed::{Feed, Labels};
@@ -26,11 +26,11 @@ pub struct Gateway {
     pub asker: Asker,
     pub passwords: Passwords,
     pub began: Instant,
-    /// Of the machine or container, for `X-Forwarded-Server`.
+    /// The host name of the machine or container, for `X-Forwarded-Server`.
     pub name: HeaderValue,
 }
 
-/// Made anew for each feed.
+/// The state that one feed describes.
 #[derive(Debug, Default)]
 pub struct State {
     pub table: Table,
@@ -44,8 +44,8 @@ pub struct State {
 }
 
 impl State {
-    /// Also a sentence for everything in the feed that cannot be used. What is unchanged is taken from the former state, with
-    /// its counters.
+    /// Returns the state, and a sentence for each part of the feed that cannot be used. Unchanged parts are taken from `former`, with
+    /// their counters.
     pub fn new(feed: &Feed, former: &State) -> (State, Vec<String>) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);
@@ -60,7 +60,7 @@ impl State {
             table: Table::new(feed, Some(&former.table)),
             tasks: Tasks::new(feed, &former.tasks),
             certificates,
-            // The table tells users what is wrong with it.
+            // The table reports invalid settings.
             trusted: Settings::read(&feed.settings).0.trusted,
             logs_access,
             proofs: proofs.collect(),

@@ -31,12 +31,12 @@ pub struct Options {
     /// Ports for HTTP and HTTPS, on all addresses.
     pub http: u16,
     pub https: u16,
-    /// What a worker runs: it must call [`super::worker::work`]. If the file is replaced, a worker from the new one takes over.
+    /// The workers' program, which must call [`super::worker::work`]. If the file is replaced, a worker from the new file takes over.
     pub program: PathBuf,
     pub arguments: Vec<OsString>,
 }
 
-/// How long connections are taken after the order to end. It comes when all nodes have been told to send none.
+/// How long connections are still accepted after the signal to end. The signal comes when all nodes have been told to send no more.
 const LAST: Duration = Duration::from_millis(300);
 
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ struct Supervisor {
     current: Option<Worker>,
     next: Option<Worker>,
     former: Vec<Worker>,
-    /// No worker is started from this version again: its last one never got ready.
+    /// A version whose worker never got ready. No worker is started from this version again.
     broken: Option<Version>,
 }
 
@@ -118,7 +118,7 @@ pub async fn supervise(options: Options) -> Result<(), Error> {
         ended.recv().await;
         supervisor.reap();
     }
-    // With the last process of a container its network goes, and with that what clients have not received yet.
+    // The container's network ends with its last process, and takes along the bytes that clients have not received yet.
     tokio::time::sleep(LAST).await;
     Ok(())
 }
@@ -147,7 +147,7 @@ impl Supervisor {
             .ok()
     }
 
-    /// The new worker is ready, or never will be.
+    /// Switches to the new worker if it is ready, and gives it up otherwise.
     fn switch(&mut self, is_ready: bool) {
         let Some(next) = self.next.take() else {
             return;
@@ -169,7 +169,7 @@ impl Supervisor {
         self.broken = next.version;
     }
 
-    /// Takes note of processes that have ended. As process 1, this one also gets those that nobody else waits for.
+    /// Reaps processes that have ended. As process 1, the supervisor also inherits orphaned processes.
     fn reap(&mut self) {
         while let Ok(status) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             let Some(process) = status.pid() else {
@@ -182,7 +182,7 @@ impl Supervisor {
             let current = self.current.take_if(|worker| worker.process == process);
             if let Some(current) = current {
                 warn!("the worker ended ({status:?}); another one starts");
-                // One that cannot even start would keep the machine busy: `look` starts the next one then.
+                // A worker that fails at once is restarted only at the next tick, so that it does not keep the machine busy.
                 if current.start.elapsed() > LOOK {
                     self.look();
                 }
@@ -192,12 +192,12 @@ impl Supervisor {
 }
 
 impl Worker {
-    /// Asks it to leave new connections to another worker, and to end after its last one.
+    /// Asks the worker to accept no more connections, and to exit after its last connection.
     fn finish(&self) {
         self.tell(Signal::SIGTERM);
     }
 
-    /// It may have ended already.
+    /// Sends a signal. Errors are ignored, because the worker may have ended already.
     fn tell(&self, signal: Signal) {
         kill(self.process, signal).ok();
     }
@@ -224,7 +224,7 @@ fn start(
     handover::send(&ours, listeners)?;
     ours.set_nonblocking(true)?;
     let line = tokio::net::UnixStream::from_std(ours)?;
-    // Its end is noticed by `reap`.
+    // `reap` notices when the process ends.
     let process = command.spawn()?;
     let process = Pid::from_raw(i32::try_from(process.id())?);
     Ok(Worker {

@@ -20,7 +20,7 @@ use crate::core::balance;
 use crate::core::table::{Scheme, Target};
 use crate::feed::{Backend, Feed};
 
-/// A task that refused a connection is left alone for so long.
+/// How long a task is avoided after it refused a connection.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Idle connections to tasks are closed before the tasks do it: gunicorn waits for 2 s, Node and uvicorn for 5 s. A request on a
 /// connection that is just being closed may be lost if it must not be sent twice; see [`super::dial`].
@@ -42,16 +42,16 @@ pub struct Tasks {
 #[derive(Debug)]
 pub struct Task {
     pub id: String,
-    /// In a sticky cookie it stands for the task. All gateways make the same of it.
+    /// The value of the sticky cookie that names this task. All gateways compute the same value.
     cookie: String,
-    /// Keeps connections of different tasks apart, also if one has the address of another that is gone.
+    /// Keeps the pooled connections of different tasks apart, even if a task gets the address of a former task.
     group: u64,
     open: AtomicU32,
-    /// Milliseconds after [`Tasks::start`].
+    /// When the task's pause ends, in milliseconds after [`Tasks::start`].
     pause_ends: AtomicU64,
 }
 
-/// A request that a task has; it counts until this is dropped.
+/// Counts one open request of a task until it is dropped.
 #[derive(Debug)]
 pub struct Visit {
     pub task: Arc<Task>,
@@ -90,7 +90,7 @@ impl Tasks {
         }
     }
 
-    /// None: the service has no task that is still there. `tried` are those that did not take the request.
+    /// Chooses a task, other than the `tried` tasks that did not take the request. `None`: no task is left.
     pub fn choose(
         &self,
         target: &Target,
@@ -119,7 +119,7 @@ impl Tasks {
             (!self.pauses(task) && !is_tried(task)).then(|| task.open.load(Ordering::Relaxed))
         };
         let chosen = balance::choose(target.backends.len(), rand::random(), load)?;
-        // What is chosen in want of a better one may be gone.
+        // If no task was available, the chosen task may be gone or already tried.
         let left = target.backends[chosen..].iter().chain(&target.backends[..chosen]);
         let mut left = left.filter_map(|backend| Some((known(backend)?, backend)));
         let (task, backend) = left.find(|(task, _)| !is_tried(task))?;
@@ -138,7 +138,8 @@ impl Tasks {
         known.any(|task| !tried.iter().any(|other| Arc::ptr_eq(other, task)))
     }
 
-    /// For a while, a task that refused a connection is asked only if all others did so, too. False: that is so already.
+    /// Avoids a task that refused a connection for [`PAUSE`], unless all other tasks are avoided too. Returns false if the task was
+    /// already paused.
     pub fn pause(&self, task: &Task) -> bool {
         let is_new = !self.pauses(task);
         let ends = (self.start.elapsed() + PAUSE).as_millis();
@@ -193,7 +194,7 @@ impl Visit {
         is_confined: bool,
     ) -> Box<HttpPeer> {
         let is_tls = scheme == Scheme::Https;
-        // pingora does not connect without a name. An address is not sent to the task as one.
+        // pingora needs a server name for TLS. An IP address is not sent to the task as SNI.
         let name = if is_tls {
             address.ip().to_string()
         } else {
@@ -214,7 +215,7 @@ impl Visit {
         options.verify_cert = false;
         options.verify_hostname = false;
         options.max_h2_streams = STREAMS;
-        // Clients share such a connection. Those that take no data must not use up the window of the others.
+        // Clients share a connection to a task. Clients that read nothing must not use up the window of the others.
         options.h2_stream_window_size = Some(WINDOW);
         options.h2_connection_window_size = Some(2 * WINDOW * STREAMS as u32);
         options.alpn = match scheme {
@@ -227,7 +228,7 @@ impl Visit {
             idle: Duration::from_secs(15),
             interval: Duration::from_secs(5),
             count: 3,
-            // Longer, since it also ends uploads that a task does not read.
+            // This limit is longer, because it also ends uploads that a task does not read.
             user_timeout: Duration::from_secs(120),
         });
         Box::new(peer)

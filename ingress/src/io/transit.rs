@@ -66,7 +66,7 @@ impl Transit {
         self.backlog.fetch_max(backlog, Ordering::Relaxed);
     }
 
-    /// The same bytes. They count as unsent until they are dropped.
+    /// Wraps the bytes, so that they count as unsent until they are dropped.
     pub fn follow(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         self.place.touch();
         self.is_bulk.store(bytes.len() >= BULK, Ordering::Relaxed);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use skep_plumbing::chain;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
@@ -30,7 +31,7 @@ pub use super::limits::Times;
 use super::limits::{Limits, memory_limit};
 use super::passwords::Passwords;
 use super::state::Gateway;
-use super::{feed, tls};
+use super::{certificates, feed, tls};
 
 /// What the kernel keeps for a client that does not read, in bytes.
 const UNSENT: u32 = 256 * 1024;
@@ -74,7 +75,7 @@ pub enum Error {
     #[error(transparent)]
     Handover(#[from] handover::Error),
     #[error(transparent)]
-    Tls(#[from] tls::Error),
+    Tls(#[from] certificates::Error),
     #[error("{0} failed")]
     System(&'static str, #[source] std::io::Error),
 }
@@ -87,11 +88,11 @@ fn failed(what: &'static str) -> impl Fn(std::io::Error) -> Error {
 ///
 /// # Errors
 ///
-/// It was not started by [`super::supervisor::supervise`], or the system has no memory or threads for it.
+/// The process was not started by [`super::supervisor::supervise`], or the system has no memory or threads left.
 pub async fn work(options: Options) -> Result<(), Error> {
-    // pingora reports each client that goes away in the middle of something. What matters is reported here.
+    // pingora logs every client that leaves early. The gateway logs what matters by itself.
     log::set_max_level(log::LevelFilter::Off);
-    // Its own timers need a thread that wakes up a hundred times a second.
+    // pingora's own timers need a thread that wakes up a hundred times a second.
     pingora_timeout::fast_timeout::set_fast_timeout_to_tokio_threshold(Some(Duration::ZERO));
     let mut terminate = signal(SignalKind::terminate()).map_err(failed("waiting for signals"))?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed("waiting for signals"))?;
@@ -135,7 +136,7 @@ pub async fn work(options: Options) -> Result<(), Error> {
 
     tokio::select! {
         _ = terminate.recv() => drop(replace.send_replace(true)),
-        // Nobody takes over. What still comes is served, or it would be lost with the sockets.
+        // No worker takes over. Connections that still arrive are served, or they would be lost with the sockets.
         _ = interrupt.recv() => drop(tokio::spawn(async move {
             tokio::time::sleep(LAST_CALL).await;
             replace.send_replace(true);
@@ -155,13 +156,13 @@ pub async fn work(options: Options) -> Result<(), Error> {
             }
         }
     };
-    // What is left after the time ends with the process.
+    // Connections that outlast the patience end with the process.
     tokio::time::timeout(options.patience, quiet).await.ok();
     report(&reports).await;
     Ok(())
 }
 
-/// Has the agent hear of the last requests. If it is not there, their numbers are lost.
+/// Reports the last requests to the agent. If the agent is away, their counts are lost.
 async fn report(reports: &mpsc::Sender<feed::Ask>) {
     let (ask, is_done) = oneshot::channel();
     if reports.send(ask).await.is_ok() {
@@ -169,12 +170,13 @@ async fn report(reports: &mpsc::Sender<feed::Ask>) {
     }
 }
 
-/// The supervisor never says anything more, so this waits for its end.
+/// Waits for the supervisor to end. The supervisor sends nothing after the sockets.
 async fn ended(line: &mut UnixStream) {
     line.read_u8().await.ok();
 }
 
-/// Starts as many threads as there are sockets for a protocol: the supervisor makes one for each core. Gives what closes each.
+/// Starts one thread for each socket of a protocol; the supervisor makes one socket for each core. Returns the senders that close the
+/// threads.
 fn start(
     gateway: &Arc<Gateway>,
     listeners: Vec<Listener>,
@@ -209,7 +211,7 @@ fn start(
                         Ok(socket) => drop(tokio::spawn(
                             server.clone().accept(socket, protocol == Protocol::Https),
                         )),
-                        Err(error) => tracing::error!("a socket cannot be used: {error}"),
+                        Err(error) => tracing::error!(error = %chain(&error), "a socket cannot be used"),
                     }
                 }
                 // Until the process ends.
@@ -245,7 +247,7 @@ fn authorities() -> Result<OwnedFd, Error> {
     let file = memfd_create("authorities", MFdFlags::MFD_CLOEXEC)
         .map_err(|error| failed("making a file")(error.into()))?;
     let mut file = std::fs::File::from(file);
-    file.write_all(tls::authority()?.as_bytes())
+    file.write_all(certificates::authority()?.as_bytes())
         .map_err(failed("writing a file"))?;
     Ok(file.into())
 }

@@ -6,12 +6,13 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_ingress::feed::{Counted, Counts, Feed, Word};
@@ -188,7 +189,7 @@ impl Stage {
         // This one and that for new connections are left.
         until(|| Arc::strong_count(&self.counted) == 2).await;
         let mut routers = BTreeMap::<String, Counts>::new();
-        for one in self.counted.lock().unwrap().drain(..) {
+        for one in self.counted.lock().drain(..) {
             routers.entry(one.router).or_default().add(&one.counts);
         }
         routers
@@ -258,7 +259,7 @@ async fn hear(
     let mut lines = BufReader::new(reader).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         let word: Word = serde_json::from_str(&line).unwrap();
-        counted.lock().unwrap().extend(word.counted);
+        counted.lock().extend(word.counted);
         if word.applied && answer.send(serde_json::from_str(&line).unwrap()).is_err() {
             return;
         }

@@ -1,5 +1,5 @@
-//! Leases of ingress addresses, which ensure that only one node holds an address at a time. Decides how long a lease lasts. Which
-//! node gets an address, and when another one takes over: `lease/owner.rs`.
+//! Leases of ingress addresses, which ensure that only one node holds an address at a time. How long a lease lasts: `lease/observer.rs`.
+//! Which node gets an address, and when another node takes over: `lease/owner.rs`.
 //!
 //! Nodes agree on the holder without the managers. Time and messages are arguments.
 //!
@@ -29,6 +29,7 @@ pub mod address;
 pub mod known;
 pub mod observer;
 pub mod owner;
+mod world;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,27 +39,9 @@ use crate::core::judge::Judge;
 use crate::core::message::{Part, Tenure};
 use crate::core::watched::Lease;
 use address::Address;
-
-/// How long an observer is bound by a grant.
-pub const LEASE: Duration = Duration::from_millis(400);
-/// By so much a holder's view ends before the grants: clocks that run apart, and time to write it into the kernel.
-pub const MARGIN: Duration = Duration::from_millis(20);
-
-/// What the machine asks the outside.
-pub trait World {
-    /// Whether this node may take the address now: the interface is here and has carrier. `alone`: and the rule for two
-    /// nodes says that it is the connected one.
-    fn may_hold(&mut self, index: u32, alone: bool) -> bool;
-    /// For what is told to people; nothing is decided by it.
-    fn unix_ms(&self) -> u64;
-}
-
-/// What surrounds one step of the machine.
-pub struct Around<'a> {
-    pub now: Duration,
-    pub judge: &'a Judge,
-    pub world: &'a mut dyn World,
-}
+pub use observer::LEASE;
+pub use owner::MARGIN;
+pub use world::{Around, World};
 
 /// All leases, as one node takes part in them.
 #[derive(Debug)]
@@ -94,7 +77,7 @@ impl Leases {
         }
     }
 
-    /// Takes in what another node said. Parts of other matters are ignored.
+    /// Handles one part of another node's message. Parts that are not about leases are ignored.
     pub fn receive(&mut self, from: u32, part: &Part, around: &mut Around<'_>) {
         let index = match part {
             Part::Claim(claim) => claim.index,
@@ -130,7 +113,7 @@ impl Leases {
         self.addresses.values_mut().for_each(Address::stop);
     }
 
-    /// What is to be sent, with its receivers.
+    /// Takes the messages to send, each with its receiver.
     pub fn take_out(&mut self) -> Vec<(u32, Part)> {
         let addresses = self.addresses.values_mut();
         addresses
@@ -138,7 +121,7 @@ impl Leases {
             .collect()
     }
 
-    /// Addresses of which the holder, or the end of this node's own hold, has changed: with both.
+    /// The addresses whose holder or whose end of this node's hold has changed, each with these two values.
     pub fn take_changed(&mut self) -> Vec<(u32, Held, Option<Duration>)> {
         let changed = |(index, address): (&u32, &mut Address)| {
             let held = address.take_changed()?;
@@ -147,7 +130,7 @@ impl Leases {
         self.addresses.iter_mut().filter_map(changed).collect()
     }
 
-    /// What is known counts as changed: whoever was not ready for it when it was told hears it again.
+    /// Marks all addresses as changed, so that a listener that missed a change gets it again.
     pub fn repeat(&mut self) {
         self.addresses.values_mut().for_each(Address::repeat);
     }

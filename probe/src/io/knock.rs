@@ -8,7 +8,10 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
+use skep_plumbing::chain;
 use tracing::debug;
+
+use crate::io::send_buffer;
 
 /// More wait for the next time.
 const BATCH: usize = 64;
@@ -21,6 +24,7 @@ impl Knocker {
     pub fn bind(address: IpAddr) -> std::io::Result<Self> {
         let socket = UdpSocket::bind((address, 0))?;
         socket.set_nonblocking(true)?;
+        send_buffer::enlarge(&socket)?;
         if address.is_ipv4() {
             setsockopt(&socket, sockopt::Ipv4RecvErr, &true)?;
         }
@@ -34,7 +38,7 @@ impl Knocker {
             sent = self.socket.send_to(&[0], address);
         }
         if let Err(error) = sent {
-            debug!(%address, %error, "knock at a silent peer");
+            debug!(%address, error = %chain(&error), "knock at a silent peer");
         }
     }
 
@@ -53,7 +57,7 @@ impl Knocker {
                 Err(errno) => {
                     let error = std::io::Error::from(errno);
                     if error.kind() != ErrorKind::WouldBlock {
-                        debug!(%error, "read who refused a knock");
+                        debug!(error = %chain(&error), "read who refused a knock");
                     }
                     break;
                 }

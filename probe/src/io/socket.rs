@@ -17,6 +17,7 @@ use crate::core::trouble::Trouble;
 use crate::core::watched::Watched;
 use crate::io::clock;
 use crate::io::knock::Knocker;
+use crate::io::send_buffer;
 use crate::io::sink::Sink;
 use crate::io::thread::{Findings, Prober};
 
@@ -154,6 +155,7 @@ fn bind(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     // As much as the system allows; it says nothing when that is less.
     socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
+    send_buffer::enlarge(&socket)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     Ok(socket.into())

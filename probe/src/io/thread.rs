@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use skep_plumbing::chain;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
@@ -108,14 +109,17 @@ impl Prober {
     ) {
         match priority::raise() {
             priority::Class::Ordinary(error) => {
-                warn!(%error, "the probes are scheduled like everything else: a busy node may be taken for a dead one");
+                warn!(
+                    error = %chain(&error),
+                    "the probes are scheduled like everything else: a busy node may be taken for a dead one"
+                );
             }
             class => info!(?class, "probes are scheduled first"),
         }
         let socket = match Datagrams::new(socket) {
             Ok(socket) => socket,
             Err(error) => {
-                warn!(%error, "the probe socket cannot be waited for: no probes");
+                warn!(error = %chain(&error), "the probe socket cannot be waited for: no probes");
                 return;
             }
         };
@@ -136,7 +140,7 @@ impl Prober {
                 },
                 () = tokio::time::sleep(due) => {}
                 ready = socket.readable(), if pause.is_zero() => if let Err(error) = ready {
-                    warn!(%error, "wait for a probe");
+                    warn!(error = %chain(&error), "wait for a probe");
                 },
             }
             // Before what has arrived is read: it may be signed with a key that this node was told just now.
@@ -163,7 +167,7 @@ impl Prober {
                 }
                 self.now = now;
             }
-            Err(error) => warn!(%error, "read the clock of the probes"),
+            Err(error) => warn!(error = %chain(&error), "read the clock of the probes"),
         }
     }
 
@@ -199,7 +203,7 @@ impl Prober {
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => {
-                    warn!(%error, "receive a probe");
+                    warn!(error = %chain(&error), "receive a probe");
                     return ERROR_PAUSE;
                 }
             }
@@ -289,7 +293,7 @@ impl Prober {
                 continue;
             };
             if let Err(error) = socket.send(&message.seal(key), *address) {
-                debug!(peer = receiver, %address, %error, "send a probe");
+                debug!(peer = receiver, %address, error = %chain(&error), "send a probe");
             }
         }
     }

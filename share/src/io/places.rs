@@ -1,8 +1,9 @@
 //! Places that tasks hold. A task ends when its place is given to somebody else. Who gives way: `core/table.rs`.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -47,7 +48,7 @@ impl Places {
     }
 
     fn table(&self) -> MutexGuard<'_, Table<CancellationToken>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

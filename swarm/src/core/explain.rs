@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
+
+use super::overview::Counted;
 use super::plan::schedule::why::{Answer, Reason, answers};
 use super::state::*;
-use super::{constraint, cron};
+use super::{constraint, faults};
 use crate::model::*;
 
 /// One finding of `skep explain`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Explained {
     pub text: String,
     /// A command, or what to do; empty if nothing is wrong.
@@ -26,19 +29,19 @@ fn say(text: impl Into<String>, remedy: impl Into<String>) -> Explained {
     }
 }
 
-/// A summary of the service, followed by its problems. Tasks with the same problem are reported once.
+/// The service's faults (`core/faults.rs`), or a summary if it has none, followed by the problems of its tasks. Tasks with the same
+/// problem are reported once.
 pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explained> {
-    let name = &service.spec.name;
-    let mut all = vec![how(state, service)];
-    let status = service.update_status.as_ref().filter(|_| service.cron.is_none());
-    if let Some(status) = status.filter(|status| status.state.ends_with("paused")) {
-        all.push(say(
-            format!("its update stands still: {}", status.message),
-            format!("docker service update --force {name}, or docker service rollback {name}"),
-        ));
+    let counted = Counted::of(state, service);
+    let faults = faults::of_service(state, &counted).into_iter();
+    let mut all: Vec<_> = faults
+        .map(|fault| say(fault.finding.text, fault.finding.remedy))
+        .collect();
+    if all.is_empty() {
+        all.push(say(summary(&counted), ""));
     }
     let mut places: BTreeMap<Place, &Task> = BTreeMap::new();
-    for task in state.tasks.values().filter(|t| t.service_id == service.id) {
+    for task in counted.tasks {
         let age = |task: &Task| (is_wanted(task), task.meta.created_at);
         let known = places.entry(place_of(task)).or_insert(task);
         if age(task) > age(known) {
@@ -69,29 +72,16 @@ fn runs(task: &Task) -> bool {
     is_wanted(task) && task.status.state == TaskState::Running as i32 && !task.status.unhealthy
 }
 
-fn how(state: &ClusterState, service: &Service) -> Explained {
-    let name = &service.spec.name;
-    let tasks = state.tasks.values().filter(|t| t.service_id == service.id);
-    let running = tasks.filter(|t| runs(t)).count();
-    if service.cron.is_some() {
-        if let Err(error) = cron::settings(&cron::swarm_labels(state), &service.spec.labels) {
-            return say(format!("service {name} never runs: {error}"), "");
-        }
-        let text = format!("{running} tasks run now, 'skep cron history {name}' lists all runs");
-        return say(format!("service {name} runs by its schedule: {text}"), "");
+fn summary(counted: &Counted) -> String {
+    let (spec, running) = (&counted.service.spec, counted.status.running_tasks);
+    let name = &spec.name;
+    match mode_of(spec) {
+        _ if counted.service.cron.is_some() => format!(
+            "service {name} runs by its schedule: {running} tasks run now, 'skep cron history {name}' lists all runs"
+        ),
+        "replicated" => format!("service {name} runs {running} of {} tasks", replicas_of(spec)),
+        mode => format!("service {name} ({mode}) runs {running} tasks"),
     }
-    say(
-        match &service.spec.mode {
-            Some(ServiceMode::Replicated(_)) | None => {
-                format!(
-                    "service {name} runs {running} of {} tasks",
-                    replicas_of(&service.spec)
-                )
-            }
-            _ => format!("service {name} ({}) runs {running} tasks", mode_of(&service.spec)),
-        },
-        "",
-    )
 }
 
 /// Nodes on which a global service has no task, because they do not meet its constraints.

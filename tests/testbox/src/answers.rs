@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::Arguments;
-use crate::fetch::unix_ms;
+use crate::arguments::Arguments;
+use crate::json::unix_ms;
 
 /// Flows that are asked in turn. A task that dies takes some of them with it, but not all: what is
 /// asked is whether the address answers.

@@ -11,8 +11,8 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType};
 
-use crate::Arguments;
-use crate::fetch::unix_ms;
+use crate::arguments::Arguments;
+use crate::json::unix_ms;
 
 const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 

@@ -10,7 +10,7 @@ use std::io::{ErrorKind, Read, Write};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
-use crate::Arguments;
+use crate::arguments::Arguments;
 
 /// `IFF_BROADCAST | IFF_MULTICAST`, without `IFF_UP` (linux/if.h).
 const DOWN: &[u8] = b"0x1002";

@@ -1,11 +1,13 @@
 //! `skep-testbox connect`: opens new TCP connections at a fixed rate, and prints which failed and how many were late.
 
 use std::net::TcpStream;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::fetch::{failure, parse_address, unix_ms};
-use crate::{Arguments, json};
+use parking_lot::Mutex;
+
+use crate::arguments::Arguments;
+use crate::json::{self, failure, unix_ms};
+use crate::resolve::parse_address;
 
 /// A connect that took longer was late: its first SYN was lost (TCP repeats it after 1 s).
 const LATE: Duration = Duration::from_millis(500);
@@ -38,7 +40,7 @@ pub fn connect(arguments: &Arguments<'_>) -> Result<(), String> {
             });
         }
     });
-    let summary = summary.lock().map_err(|error| error.to_string())?;
+    let summary = summary.lock();
     println!(
         "{{\"connects\":{count},\"failed\":{},\"slowest_ms\":{:.1},\"slowest_unix_ms\":{},\"late\":{}}}",
         summary.failed,
@@ -58,11 +60,10 @@ fn note(summary: &Mutex<Summary>, number: u32, unix_ms: u128, took: Duration, er
             json::string(&error.to_string()),
         );
     }
-    if let Ok(mut summary) = summary.lock() {
-        summary.failed += usize::from(error.is_some());
-        summary.late += usize::from(error.is_none() && took > LATE);
-        if took > summary.slowest {
-            (summary.slowest, summary.slowest_unix_ms) = (took, unix_ms);
-        }
+    let mut summary = summary.lock();
+    summary.failed += usize::from(error.is_some());
+    summary.late += usize::from(error.is_none() && took > LATE);
+    if took > summary.slowest {
+        (summary.slowest, summary.slowest_unix_ms) = (took, unix_ms);
     }
 }

@@ -1,13 +1,15 @@
-//! `skep-testbox get`, `udp` and `stream`: sends requests at fixed times, and prints a JSON line for each. Decides how errors
-//! are named (timeout, refused, reset), and after how many failures it stops.
+//! `skep-testbox get`, `udp` and `stream`: sends requests at fixed times, and prints a JSON line for each. Decides after how
+//! many failures a command stops.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use crate::{Arguments, json, resolve};
+use crate::arguments::Arguments;
+use crate::json::{self, failure, unix_ms};
+use crate::resolve::parse_address;
 
 struct Target {
     address: SocketAddr,
@@ -36,33 +38,6 @@ fn parse_url(url: &str) -> Result<Target, String> {
     })
 }
 
-pub fn parse_address(host: String) -> Result<SocketAddr, String> {
-    if let Ok(address) = host.parse() {
-        return Ok(address);
-    }
-    let (name, port) = host.rsplit_once(':').ok_or_else(|| format!("{host}: no port"))?;
-    let port: u16 = port.parse().map_err(|error| format!("{host}: port: {error}"))?;
-    let ip = *resolve::lookup(name, resolve::A, None, Duration::from_secs(5))?
-        .first()
-        .ok_or_else(|| format!("{name}: no address"))?;
-    (ip, port)
-        .to_socket_addrs()
-        .map_err(|error| error.to_string())?
-        .next()
-        .ok_or_else(|| host.clone())
-}
-
-/// What a failed request died of, as one word tests can compare.
-pub fn failure(error: &std::io::Error) -> &'static str {
-    match error.kind() {
-        ErrorKind::TimedOut | ErrorKind::WouldBlock => "timeout",
-        ErrorKind::ConnectionRefused => "refused",
-        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => "reset",
-        ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable => "unreachable",
-        _ => "other",
-    }
-}
-
 fn report(number: usize, started: Duration, took: Duration, result: Result<(u16, String), std::io::Error>) {
     let head = format!(
         "\"n\":{number},\"at_ms\":{},\"unix_ms\":{},\"ms\":{:.1}",
@@ -84,14 +59,6 @@ fn report(number: usize, started: Duration, took: Duration, result: Result<(u16,
             json::string(&error.to_string())
         ),
     }
-}
-
-/// So that what happened elsewhere on the machine can be told from what was sent before and after it.
-pub fn unix_ms() -> u128 {
-    SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_millis()
 }
 
 /// Requests that are sent one after the other end after so many failures.

@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::wait::wait;
 
-use crate::Arguments;
+use crate::arguments::Arguments;
 
 /// Where the new /run and /sys are put together before they replace the old ones. The file system
 /// under it is this mount namespace's own.

@@ -1,4 +1,7 @@
-//! Just enough JSON to print flat objects of strings.
+//! The values in the JSON lines that commands print: strings, times, and the names of errors (timeout, refused, reset).
+
+use std::io::ErrorKind;
+use std::time::SystemTime;
 
 /// `text` as a JSON string, quotes included.
 pub fn string(text: &str) -> String {
@@ -22,6 +25,25 @@ pub fn field<'a>(object: &'a str, name: &str) -> &'a str {
     let head = format!("\"{name}\":\"");
     let rest = object.split_once(&head).map_or("", |(_, rest)| rest);
     rest.split('"').next().unwrap_or("")
+}
+
+/// Names an error with one word that tests can compare.
+pub fn failure(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => "timeout",
+        ErrorKind::ConnectionRefused => "refused",
+        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => "reset",
+        ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable => "unreachable",
+        _ => "other",
+    }
+}
+
+/// The time in milliseconds since 1970. Tests compare it with the times of other events on the machine.
+pub fn unix_ms() -> u128 {
+    SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_millis()
 }
 
 #[cfg(test)]

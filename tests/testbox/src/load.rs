@@ -1,52 +1,19 @@
 //! `skep-testbox load`: sends as much traffic as the target can handle, and prints amount, CPU time and percentiles. Streams, requests
 //! and connections are in `load/talk.rs`, UDP in `load/flood.rs`, DNS queries in `load/questions.rs`, the server in `load/target.rs`.
 
+pub mod cpu;
 mod flood;
 mod questions;
+mod run;
 mod talk;
 pub mod target;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use nix::sched::{CpuSet, sched_setaffinity};
-use nix::time::{ClockId, clock_gettime};
-use nix::unistd::Pid;
-
-use crate::Arguments;
-use crate::fetch::parse_address;
-
-pub struct Options {
-    pub address: SocketAddr,
-    /// Connections side by side, or questions that are on their way at once.
-    pub flows: usize,
-    pub length: Duration,
-}
-
-/// What came of it.
-#[derive(Default)]
-pub struct Outcome {
-    pub elapsed: Duration,
-    /// Exchanges, connections or datagrams that arrived.
-    pub count: u64,
-    /// Bytes that arrived, of a stream.
-    pub bytes: u64,
-    pub failed: u64,
-    /// How long each took.
-    pub times: Vec<Duration>,
-}
-
-impl Outcome {
-    /// Together with what another flow did at the same time.
-    fn join(mut self, other: Self) -> Self {
-        self.elapsed = self.elapsed.max(other.elapsed);
-        self.count += other.count;
-        self.bytes += other.bytes;
-        self.failed += other.failed;
-        self.times.extend(other.times);
-        self
-    }
-}
+use self::cpu::{cpu, pin};
+use self::run::{Options, Outcome};
+use crate::arguments::Arguments;
+use crate::resolve::parse_address;
 
 /// Prints one JSON line: how much in how many seconds, the time of CPU that both ends used, and how long an exchange took.
 pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
@@ -81,33 +48,6 @@ pub fn load(arguments: &Arguments<'_>) -> Result<(), String> {
     };
     print(outcome, cpu()? + after.saturating_sub(before));
     Ok(())
-}
-
-/// Keeps a CPU from falling asleep, and leaves as much as it can to the other half of its core.
-pub fn awake(arguments: &Arguments<'_>) -> Result<(), String> {
-    pin(arguments)?;
-    loop {
-        std::hint::spin_loop();
-    }
-}
-
-/// To one CPU, if one is named: wherever the scheduler puts two programs that talk decides more than the way between them.
-fn pin(arguments: &Arguments<'_>) -> Result<(), String> {
-    let Some(text) = arguments.value("--cpu") else {
-        return Ok(());
-    };
-    let number = text.parse().map_err(|error| format!("--cpu {text}: {error}"))?;
-    let mut cpus = CpuSet::new();
-    cpus.set(number)
-        .and_then(|()| sched_setaffinity(Pid::from_raw(0), &cpus))
-        .map_err(|error| format!("--cpu {number}: {error}"))
-}
-
-/// What this process has used so far, with what the kernel did for it.
-fn cpu() -> Result<Duration, String> {
-    let used = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID);
-    used.map(Duration::from)
-        .map_err(|error| format!("time of CPU: {error}"))
 }
 
 fn print(mut outcome: Outcome, cpu: Duration) {

@@ -1,9 +1,10 @@
-//! `skep-testbox`, the one static program inside test nodes and test images: its commands and their options. Each command has
-//! a file of its own.
+//! `skep-testbox`, the one static program inside test nodes and test images: starts the command that is asked for. Each command
+//! has a file of its own. All options: `arguments.rs`.
 //!
 //! It is linked statically so that it runs in an image that holds nothing else.
 
 mod answers;
+mod arguments;
 mod arp;
 mod cable;
 mod connect;
@@ -21,44 +22,7 @@ mod websocket;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: skep-testbox <command>
-  serve [--port N] [--address ADDRESS]
-                              HTTP and UDP echo on N (default 80): who am I, whom do I see; with '::' as address
-                              HTTP answers IPv6 clients, too
-  get URL [--count N] [--interval-ms N] [--timeout-ms N]
-                              N requests, one started every interval, until SIGTERM; one JSON line each
-  stream URL --seconds N      read lines for N seconds; prints the longest gap
-  udp ADDRESS:PORT [--count N] [--timeout-ms N]
-                              the same as get, one datagram each
-  session ADDRESS:PORT --kind echo|idle|stream|udp [--count N] [--seconds N] [--interval-ms N] [--rate BYTES/S]
-          [--source ADDRESS] [--grace-ms N]
-                              N long-lived sessions; one JSON line when all are open, one for each at the end
-  websocket ADDRESS:PORT [--host NAME] [--count N] [--seconds N]
-                              N WebSocket sessions; one JSON line when all are open, one for each at the end
-  connect ADDRESS:PORT [--rate N] [--seconds N] [--timeout-ms N]
-                              N connects a second, whatever becomes of the others; a JSON line for each that
-                              failed, and a summary
-  load ADDRESS:PORT --kind stream|requests|connects|datagrams|questions [--flows N] [--ms N] [--cpu N] [--name NAME]
-                              as much as goes through to a target (of questions for NAME: to a name server); a JSON
-                              line with what it took
-  target [--port N] [--listen ADDRESS] [--cpu N]
-                              what load is aimed at (port 9000)
-  awake --cpu N               keeps a processor busy without getting in anybody's way, until it is killed
-  answers ADDRESS --port N [--interval-ms N] [--seconds N]
-                              a datagram each interval; prints the longest time without an answer
-  arp --address ADDRESS ... [--seconds N]
-                              who answers ARP for the addresses, or announces one; a JSON line each time
-  overhear --text TEXT        how many frames that pass hold the text, until SIGTERM
-  resolve NAME [--type A|AAAA] [--watch SECONDS] [--server ADDRESS] [--timeout-ms N]
-                              addresses of NAME (IPv4, unless told otherwise), by the first nameserver of /etc/resolv.conf; with --watch
-                              a line each time the answer is another
-  names TABLE [--listen ADDRESS]
-                              a name server on port 53; TABLE is 'name address name address ...'
-  registry DIRECTORY --auth BASE64 [--port N]
-                              images for 'docker pull' (port 5000), by basic authentication
-  init ...                    first process of a test node
-  cable --line PIPE --port NAME
-                              sets a switch port down when the node behind it dies";
+use arguments::{Arguments, USAGE};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -80,7 +44,7 @@ fn main() -> ExitCode {
         "connect" => connect::connect(&rest),
         "load" => load::load(&rest),
         "target" => load::target::serve(&rest),
-        "awake" => load::awake(&rest),
+        "awake" => load::cpu::awake(&rest),
         "answers" => answers::answers(&rest),
         "arp" => arp::arp(&rest),
         "overhear" => overhear::overhear(&rest),
@@ -97,39 +61,5 @@ fn main() -> ExitCode {
             eprintln!("{message}");
             ExitCode::FAILURE
         }
-    }
-}
-
-/// What was given after the command; few enough options to look them up by hand.
-pub struct Arguments<'a>(&'a [String]);
-
-impl Arguments<'_> {
-    /// The value after `name`.
-    pub fn value(&self, name: &str) -> Option<&str> {
-        self.values(name).into_iter().next()
-    }
-
-    /// Every value after an occurrence of `name`.
-    pub fn values(&self, name: &str) -> Vec<&str> {
-        self.0
-            .windows(2)
-            .filter(|pair| pair[0] == name)
-            .map(|pair| pair[1].as_str())
-            .collect()
-    }
-
-    /// A number after `name`, or `default` where it is missing or no number.
-    pub fn number<T: std::str::FromStr>(&self, name: &str, default: T) -> T {
-        self.value(name)
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(default)
-    }
-
-    /// The first argument, which has no name.
-    pub fn first(&self) -> Result<&str, String> {
-        self.0
-            .first()
-            .map(String::as_str)
-            .ok_or_else(|| USAGE.to_string())
     }
 }

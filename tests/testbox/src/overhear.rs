@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, sockopt};
 
-use crate::Arguments;
+use crate::arguments::Arguments;
 
 /// Frames that wait while this process does not run.
 const BUFFER: usize = 64 << 20;

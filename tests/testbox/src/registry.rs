@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::Arguments;
+use crate::arguments::Arguments;
 
 struct Registry {
     /// Holds `manifests/REFERENCE` (a tag's is a link to its digest's) and `blobs/DIGEST`, for repositories of any name.

@@ -3,11 +3,11 @@
 //!
 //! Written by hand because libc's resolver does not work in a static program and hides what the server said.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use crate::fetch::unix_ms;
-use crate::{Arguments, json};
+use crate::arguments::Arguments;
+use crate::json::{self, unix_ms};
 
 /// Record types: IPv4 and IPv6 addresses.
 pub const A: u8 = 1;
@@ -201,6 +201,19 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
             .send_to(&answer, client)
             .map_err(|error| format!("answer to {client}: {error}"))?;
     }
+}
+
+/// Parses `ADDRESS:PORT`, or resolves `NAME:PORT`.
+pub fn parse_address(host: String) -> Result<SocketAddr, String> {
+    if let Ok(address) = host.parse() {
+        return Ok(address);
+    }
+    let (name, port) = host.rsplit_once(':').ok_or_else(|| format!("{host}: no port"))?;
+    let port: u16 = port.parse().map_err(|error| format!("{host}: port: {error}"))?;
+    let ip = *lookup(name, A, None, Duration::from_secs(5))?
+        .first()
+        .ok_or_else(|| format!("{name}: no address"))?;
+    Ok((ip, port).into())
 }
 
 #[cfg(test)]

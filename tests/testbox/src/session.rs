@@ -5,7 +5,6 @@
 
 mod flow;
 
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -13,21 +12,10 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::fetch::parse_address;
-use crate::{Arguments, json};
-use flow::{Flow, Kind};
-
-pub struct Options {
-    pub target: SocketAddr,
-    pub source: Option<IpAddr>,
-    pub kind: Kind,
-    /// Pause between an answer and the next question.
-    pub interval: Duration,
-    /// Bytes in a second that a stream is to send.
-    pub rate: u64,
-    /// How long an answer, or a connection, may take before it counts as lost.
-    pub grace: Duration,
-}
+use crate::arguments::Arguments;
+use crate::json;
+use crate::resolve::parse_address;
+use flow::{Flow, Kind, Options};
 
 /// Opens `--count` sessions, says `{"event":"open",...}`, keeps them for `--seconds` (or until SIGTERM) and then prints
 /// one line for each. A session is ok if it made progress once more after the end of that time.
@@ -139,6 +127,8 @@ fn print(flow: &Flow, kind: Kind) {
 #[cfg(test)]
 mod tests {
     use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+
+    use std::net::{IpAddr, SocketAddr};
 
     use super::*;
     use crate::serve;

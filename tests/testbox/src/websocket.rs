@@ -9,8 +9,9 @@ use tungstenite::handshake::derive_accept_key;
 use tungstenite::protocol::Role;
 use tungstenite::{Error, Message, WebSocket};
 
-use crate::fetch::parse_address;
-use crate::{Arguments, json};
+use crate::arguments::Arguments;
+use crate::json;
+use crate::resolve::parse_address;
 
 /// Between an answer and the next message.
 const PAUSE: Duration = Duration::from_millis(50);

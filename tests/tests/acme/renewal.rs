@@ -13,7 +13,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::json;
 use skep_agent::certificates::core::settings::Server;
 use skep_agent::certificates::io::acme::Acme;
-use skep_control::clock::Clock;
+use skep_control::Clock;
 
 const ANSWER: &str = r#"{
   "suggestedWindow": {"start": "2025-01-02T04:00:00Z", "end": "2025-01-03T04:00:00Z"},

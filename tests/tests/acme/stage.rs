@@ -9,11 +9,10 @@ use std::time::Duration;
 use skep_agent::certificates::core::shown::{Row, certificates};
 use skep_agent::certificates::run;
 use skep_agent::core::desired::Desired;
-use skep_control::clock::Clock;
-use skep_control::manager::Manager;
-use skep_control::rpc::channel::Credentials;
-use skep_control::rpc::client::{Hello, NodeMessage, SessionConfig, SessionEvent, session};
-use skep_control::run::{InitParams, RunningManager, init};
+use skep_control::{
+    Clock, Credentials, Hello, InitParams, Manager, NodeMessage, RunningManager, SessionConfig, SessionEvent,
+    init, session,
+};
 use skep_swarm::core::gateway::IMAGE;
 use skep_swarm::core::level;
 use skep_swarm::core::state::ClusterState;

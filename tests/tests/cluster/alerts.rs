@@ -1,5 +1,6 @@
 //! Tests `skep alert`: the user's server gets one alert when a fault begins and one when it ends, also if the leader changes in
-//! between. A server that refuses is shown and tried again. Nobody can read the address.
+//! between. A server that refuses is shown and tried again. Nobody can read the address. All other places that show a
+//! fault use the words of the alert.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -76,6 +77,7 @@ fn what_is_wrong_is_told_once_and_its_end_too(cluster: &Cluster) -> Result<()> {
     let begun = "firing service stuck runs 0 of 1 tasks";
     wait_for(&webhook, begun)?;
     shows_it(second)?;
+    all_places_agree(second, &webhook)?;
 
     let leader = swarm::nodes(second)?;
     let leader = leader.iter().find(|[_, _, role]| role == "Leader");
@@ -113,6 +115,66 @@ fn shows_it(node: &Node) -> Result<()> {
         Ok(Some(()))
     })?;
     Ok(())
+}
+
+/// `skep status`, `doctor`, `explain` and the live page have the words and the remedy of the alert. The metrics have its name.
+fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
+    let taken = webhook.taken();
+    let alerts = taken.iter().filter_map(|message| message["alerts"].as_array());
+    let alert = alerts.flatten().find(|alert| {
+        alert["id"]
+            .as_str()
+            .is_some_and(|id| id.starts_with("service/stuck/"))
+    });
+    let alert = alert.context("no alert about the service")?;
+    let word = |field: &str| {
+        alert[field]
+            .as_str()
+            .with_context(|| format!("no {field}: {alert}"))
+    };
+    let (text, remedy) = (word("text")?, word("remedy")?);
+    let series = format!(
+        r#"skep_fault{{check="service",object="stuck",severity="{}"}} 1"#,
+        word("severity")?
+    );
+    let curl = |options: &[&str]| -> Result<String> {
+        // The stream of the live page never ends, so the exit code says nothing.
+        let curl = [
+            "curl",
+            "--silent",
+            "--no-buffer",
+            "--noproxy",
+            "*",
+            "--max-time",
+            "3",
+        ];
+        Ok(node.exec(&[&curl[..], options].concat())?.stdout)
+    };
+    let host = node.docker_host();
+    let stream = [
+        "--unix-socket",
+        host.trim_start_matches("unix://"),
+        "http://docker/skep/watch",
+    ];
+    node.skep(&["metrics", "on"])?;
+    let agreed = until("the same words in all places", PATIENCE, || {
+        for (place, shown) in [
+            ("status", node.skep(&["status", "--all"])?),
+            ("doctor", node.skep_output(&["doctor"])?.stdout),
+            ("explain", node.skep(&["explain", "stuck"])?),
+            ("the live page", curl(&stream)?),
+        ] {
+            ensure!(
+                shown.contains(text) && shown.contains(remedy),
+                "{place} lacks {alert}: {shown}"
+            );
+        }
+        let metrics = curl(&["http://127.0.0.1:7946/metrics/swarm"])?;
+        ensure!(metrics.contains(&series), "no {series}: {metrics}");
+        Ok(Some(()))
+    });
+    node.skep(&["metrics", "off"])?;
+    agreed.map(drop)
 }
 
 fn is_secret(cluster: &Cluster) -> Result<()> {

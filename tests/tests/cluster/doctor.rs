@@ -118,11 +118,6 @@ fn expect(node: &Node, options: &[&str], expected: &[&str]) -> Result<()> {
 fn a_healthy_node_has_no_findings(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     sh(node, CLOCK)?;
-    let output = node.skep_output(&["doctor"])?;
-    ensure!(
-        output.code == 0 && output.stdout.trim() == "nothing is wrong",
-        "{output}"
-    );
     // Tasks of the tests before may still be starting.
     let (status, _) = until("a healthy swarm", PATIENCE, || {
         let status = node.skep(&["status"])?;
@@ -132,6 +127,11 @@ fn a_healthy_node_has_no_findings(cluster: &Cluster) -> Result<()> {
     ensure!(
         status.contains("3 of 3 ready") && status.lines().count() < 24,
         "{status}"
+    );
+    let output = node.skep_output(&["doctor"])?;
+    ensure!(
+        output.code == 0 && output.stdout.trim() == "nothing is wrong",
+        "{output}"
     );
     let all = node.skep(&["status", "--all"])?;
     ensure!(

@@ -12,10 +12,10 @@ mod moving;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use skep_tests::machines::{Machine, Machines};
 use skep_tests::suite::{self, Test};
 

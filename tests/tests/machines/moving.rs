@@ -80,7 +80,7 @@ systemctl restart docker"#;
 
 fn installation_leaves_dockers_own_swarm_alone(stage: &Stage) -> Result<()> {
     stage.machine(3).sh(OWN_SOCKET)?;
-    *stage.bare.lock().map_err(|_| anyhow::anyhow!("poisoned"))? = Some(Inventory::of(stage.machine(3))?);
+    *stage.bare.lock() = Some(Inventory::of(stage.machine(3))?);
     let machine = stage.machine(1);
     machine.docker_ok(&["swarm", "init"])?;
     machine.sh("printf 'swarm ' | docker secret create password -")?;
@@ -167,7 +167,7 @@ fn a_purge_leaves_nothing_behind(stage: &Stage) -> Result<()> {
         FORGETFUL => Ok(()),
         _ => leave(machine),
     })?;
-    let bare = stage.bare.lock().map_err(|_| anyhow::anyhow!("poisoned"))?;
+    let bare = stage.bare.lock();
     let bare = bare
         .as_ref()
         .context("the first test did not look at the machine")?;

@@ -15,7 +15,7 @@ use skep_agent::gateway::GatewayFiles;
 use skep_agent::io::docker::Engine;
 use skep_agent::network::io::nft;
 use skep_agent::network::{self, Feed, Network, NetworkConfig};
-use skep_control::ca::Identity;
+use skep_control::Identity;
 use skep_swarm::model::{
     AttachmentItem, EndpointItem, IngressAddressItem, IpamConfig, Items, NetworkAttachment, NetworkItem,
     PeerItem, PortConfig, Protocol, PublishedItem, PublishedTask, Role, RowsSpec, ServiceItem, SwarmItem,
@@ -80,7 +80,7 @@ async fn serve(self_index: u32, address: IpAddr, mut items: Items) -> Result<()>
         self_index,
         is_new: true,
         data_path_port: 4789,
-        hook: skep_agent::agent::Attach::Auto.hook(),
+        hook: skep_agent::options::Attach::Auto.hook(),
         memory: 0,
         ingress_hook: Some(PathBuf::from(super::ingress::HOOK)),
         identity: watch::Sender::new(nobody()).subscribe(),

@@ -3,9 +3,9 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 use skep_tests::{Cluster, Node, Output, newest_nft, until};
 
 use super::PATIENCE;
@@ -63,15 +63,12 @@ impl Fixture {
 
     /// As [`Self::ask`], for node 2.
     pub fn ask_other(&self, line: &str) -> Result<String> {
-        self.other
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .ask(line)
+        self.other.lock().ask(line)
     }
 
     /// Kills node 1's network and starts it again, as after a crash. It knows [`ITEMS`] and these.
     pub fn restart(&self, more: &[&str]) -> Result<()> {
-        let mut alone = self.alone.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut alone = self.alone.lock();
         self.sh(&format!("kill -9 {}", alone.pid))?;
         alone.child.wait()?;
         *alone = Alone::start(self.node(), &[&ITEMS[..], more].concat())?;
@@ -91,10 +88,7 @@ impl Fixture {
 
     /// One line to the network; its answer, an error if it is one.
     pub fn ask(&self, line: &str) -> Result<String> {
-        self.alone
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .ask(line)
+        self.alone.lock().ask(line)
     }
 
     pub fn sh(&self, line: &str) -> Result<String> {

@@ -5,9 +5,9 @@
 //! - `unbuilt STEP FEATURE`: Skep has no such feature yet, the step may differ in anything, but it must differ.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 
 use super::compare::Difference;
 
@@ -70,7 +70,7 @@ impl Known {
 
     /// What is left of the differences of a step after those on purpose.
     pub fn unexplained(&self, step: &str, differences: Vec<Difference>) -> Vec<Difference> {
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock();
         differences
             .into_iter()
             .filter(|difference| {
@@ -86,7 +86,7 @@ impl Known {
 
     /// Lines that explained nothing, of those that name a step of `steps`.
     pub fn unused(&self, steps: &BTreeSet<String>) -> Vec<String> {
-        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = self.used.lock();
         let stale = self.purposes.iter().filter(|purpose| {
             !used.contains(&purpose.line) && steps.iter().any(|step| matches(&purpose.step, step))
         });

@@ -16,10 +16,10 @@ mod stacks;
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
 use skep_tests::{images, suite, testbox};
 
 use compare::Difference;
@@ -99,7 +99,7 @@ impl Stage {
                 _ => {}
             }
         }
-        let mut done = self.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut done = self.done.lock();
         done.extend(steps.iter().map(|step| step.id.clone()));
         if !wrong.is_empty() {
             bail!("{} of {} steps:\n{}", wrong.len(), steps.len(), wrong.join("\n"));
@@ -132,13 +132,13 @@ impl Stage {
     }
 
     fn note(&self, step: &str, unbuilt: bool) {
-        let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changes = self.changes.lock();
         changes.push((step.to_string(), unbuilt));
     }
 
     /// Writes `differences.txt` anew: without the steps that are as in Swarm now, with those that are not.
     fn write_list(&self) -> Result<()> {
-        let changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+        let changes = self.changes.lock();
         let old = read("differences.txt")?;
         let gone = |line: &str| {
             let step = line
@@ -209,7 +209,7 @@ fn lists(stage: &Stage) -> Result<()> {
     if bless() {
         stage.write_list()?;
     }
-    let done = stage.done.lock().unwrap_or_else(PoisonError::into_inner);
+    let done = stage.done.lock();
     let unused = stage.known.unused(&done);
     ensure!(
         unused.is_empty(),

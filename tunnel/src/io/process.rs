@@ -17,6 +17,7 @@ use gotatun::udp::{UdpTransportFactory, UdpTransportFactoryParams};
 use nix::sys::prctl::set_dumpable;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
+use skep_plumbing::chain;
 
 use super::tun::Tun;
 
@@ -85,7 +86,7 @@ fn serve(listener: &UnixListener, client: &UapiClient) {
     for stream in listener.incoming() {
         match stream {
             Ok(stream) => client.clone().wrap_read_write(stream),
-            Err(error) => tracing::warn!(%error, "a question to the tunnel"),
+            Err(error) => tracing::warn!(error = %chain(&error), "a question to the tunnel"),
         }
     }
 }

@@ -9,39 +9,27 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::client::conn::http1;
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
+use skep_plumbing::http::speak;
 use tokio::net::UnixStream;
-use tokio::task::JoinHandle;
 use tokio::time::{Sleep, sleep};
 
-/// What an answer consists of. The connection ends with it.
+/// The body of an answer. Dropping the body closes the connection.
 pub struct Answered {
     body: Incoming,
-    connection: JoinHandle<()>,
     end: Pin<Box<Sleep>>,
 }
 
-/// `session`: how long it goes on.
+/// `session` is the time that is left of the browser's session. The body ends after that time.
 pub async fn ask(
     socket: &Path,
     request: Request<Full<Bytes>>,
     session: Duration,
 ) -> io::Result<Response<Answered>> {
     let stream = UnixStream::connect(socket).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(io::Error::other)?;
-    let connection = tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(%error, "an answer for the live page broke off");
-        }
-    });
-    let response = sender.send_request(request).await.map_err(io::Error::other)?;
+    let response = speak(stream, request).await.map_err(io::Error::other)?;
     Ok(response.map(|body| Answered {
         body,
-        connection,
         end: Box::pin(sleep(session)),
     }))
 }
@@ -66,11 +54,5 @@ impl Body for Answered {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
-    }
-}
-
-impl Drop for Answered {
-    fn drop(&mut self) {
-        self.connection.abort();
     }
 }

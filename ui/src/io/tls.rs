@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
+use skep_plumbing::chain;
 
 /// Answers certificates and their key in PEM for a host name; `None`: there are none for it.
 pub type Named = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
@@ -40,8 +41,10 @@ impl ResolvesServerCert for Chooser {
         let name = hello.server_name().unwrap_or_default();
         let known = (self.named)(name).and_then(|pem| {
             let read = read(&pem);
-            read.inspect_err(|error| tracing::warn!(%error, name, "a certificate for the live page"))
-                .ok()
+            read.inspect_err(
+                |error| tracing::warn!(error = %chain(error), name, "a certificate for the live page"),
+            )
+            .ok()
         });
         Some(known.map_or_else(|| Arc::clone(&self.own), Arc::new))
     }

@@ -1,6 +1,7 @@
 //! Answers one request, with a page or with the API's answer.
 
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -14,17 +15,23 @@ use ring::digest;
 use serde_json::{Value, json};
 
 use super::visit::Visit;
-use super::{Server, now};
 use crate::core::gate::{self, Way, way};
 use crate::core::hide::hide;
 use crate::core::pages::page;
-use crate::core::token::{Grant, Refusal};
+use crate::core::token::{Grant, Key, Refusal};
 use crate::core::update::{self, Order, update};
 use crate::io::api::{Answered, ask};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub type Body = UnsyncBoxBody<Bytes, hyper::Error>;
 type Answer = Result<Response<Body>, Refused>;
+
+/// What all connections share.
+pub struct Server {
+    pub key: Key,
+    pub allows_changes: bool,
+    pub api: PathBuf,
+}
 
 /// An answer that says why there is no other.
 struct Refused {
@@ -233,4 +240,10 @@ where
     let read = Limited::new(body, limit).collect().await;
     let read = read.map_err(|error| refusal(StatusCode::BAD_REQUEST, error))?;
     Ok(read.to_bytes())
+}
+
+/// Unix seconds.
+fn now() -> i64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }

@@ -1,8 +1,8 @@
 //! Tests which certificate a browser gets, and which connections stay, with real handshakes.
 
 use std::net::Ipv4Addr;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
@@ -64,17 +64,17 @@ async fn a_name_gets_its_certificate_also_after_a_renewal() {
     let now = Arc::clone(&stored);
     let settings = Settings {
         pem: own.clone(),
-        named: Arc::new(move |name| (name == "swarm.example.com").then(|| now.lock().unwrap().clone())),
+        named: Arc::new(move |name| (name == "swarm.example.com").then(|| now.lock().clone())),
         allows_changes: false,
         api: PathBuf::new(),
     };
     let server = tokio::spawn(serve(listener, settings));
     assert!(shakes_hands(address, "swarm.example.com", &first).await);
     assert!(shakes_hands(address, "localhost", &own).await);
-    *stored.lock().unwrap() = second.clone();
+    *stored.lock() = second.clone();
     assert!(shakes_hands(address, "swarm.example.com", &second).await);
     assert!(!shakes_hands(address, "swarm.example.com", &first).await);
-    *stored.lock().unwrap() = "not PEM".to_string();
+    *stored.lock() = "not PEM".to_string();
     assert!(!shakes_hands(address, "swarm.example.com", &second).await);
     server.abort();
 }

@@ -1,11 +1,12 @@
 //! Which agent a benchmark measures: a release build of these sources, a debug build (`--debug`), or another program (`--agent`),
 //! such as an older build to compare with.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use anyhow::Result;
 
-use crate::{build_ebpf, test};
+use crate::{build_agent, build_ebpf};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Agent {
@@ -25,15 +26,19 @@ impl Agent {
             Some(agent) => Ok(std::path::absolute(agent)?),
             None => {
                 build_ebpf::run()?;
-                test::build_for_nodes(!self.debug)
+                build_agent::for_nodes(!self.debug)
             }
         }
     }
+}
 
-    /// Says with the results that they are not those of a release build.
-    pub fn remark(&self) {
-        if self.debug {
-            println!("\nThe agent is a debug build.");
+/// The first line of a report.
+impl fmt::Display for Agent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.agent {
+            Some(path) => write!(f, "The agent is {}, given with --agent.", path.display()),
+            None if self.debug => write!(f, "The agent is a debug build."),
+            None => write!(f, "The agent is a release build."),
         }
     }
 }

@@ -17,11 +17,8 @@ use self::figures::{Figure, Measure};
 use self::report::Row;
 use self::side::Side;
 use super::agent::Agent;
-use crate::setup::Purpose;
-use crate::{need_root, setup, step};
-
-/// The longest anything may take before it counts as stuck.
-const PATIENCE: Duration = Duration::from_secs(180);
+use crate::setup::{self, Purpose, need_root};
+use crate::step;
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
@@ -58,12 +55,7 @@ pub fn run(options: &Options) -> Result<()> {
     let skep = step::timed("start three nodes of Skep", || Side::skep(binary, load))?;
     let mut rows = Vec::new();
     let result = measure(options.rounds, &figures, [&swarm, &skep], &mut rows);
-    options.agent.remark();
-    println!("\n{}", report::table(&figures, &rows));
-    println!(
-        "Seconds unless the name says otherwise: medians, and the ratio of each pair as median (least to greatest)."
-    );
-    println!("{}", report::write(&figures, &rows)?.display());
+    report::of_rows(&figures, &rows).show(&options.agent)?;
     result
 }
 

@@ -21,8 +21,8 @@ use self::work::Work;
 use super::agent::Agent;
 use super::awake::Awake;
 use super::statistics::{median, remaining};
-use crate::setup::Purpose;
-use crate::{need_root, setup, step};
+use crate::setup::{self, Purpose, need_root};
+use crate::step;
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
@@ -76,9 +76,7 @@ pub fn run(options: &Options) -> Result<()> {
     })?;
     let mut rows = Vec::new();
     let result = measure(options, &places, &mut rows);
-    options.agent.remark();
-    println!("\n{}", report::tables(&rows));
-    println!("{}", report::write(&rows)?.display());
+    report::of_rows(&rows).show(&options.agent)?;
     result
 }
 
@@ -117,7 +115,7 @@ fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>) -> Result<()
             }
         }
         say(round + 1, options.rounds, begin.elapsed());
-        report::write(rows)?;
+        report::of_rows(rows).write()?;
     }
     Ok(())
 }

@@ -4,6 +4,9 @@ use serde_json::{Value, json};
 
 use super::statistics::Median;
 
+/// The note below tables of ratios.
+pub const MEDIANS: &str = "Medians; a ratio is the median of those of each round, with the interval in which the true one lies by 95 %.";
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bound {
     AtLeast(f64),
@@ -35,6 +38,18 @@ pub fn verdict(bound: Option<Bound>, ratio: Option<Median>) -> &'static str {
 
 pub fn interval(median: Median) -> Value {
     json!({"median": median.value, "low": median.low, "high": median.high})
+}
+
+/// A ratio with its interval.
+pub fn spread(ratio: Option<Median>) -> String {
+    let words = |Median { value, low, high }| format!("{value:.2} ({low:.2} to {high:.2})");
+    ratio.map_or_else(|| "-".to_string(), words)
+}
+
+/// Two cells of a table: the goal, and whether it is met.
+pub fn judged(bound: Option<Bound>, ratio: Option<Median>) -> String {
+    let goal = bound.map_or_else(|| "-".to_string(), describe);
+    format!("{goal}|{}", verdict(bound, ratio))
 }
 
 /// Three digits that mean something.

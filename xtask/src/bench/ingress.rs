@@ -18,8 +18,8 @@ use self::report::Row;
 use self::swarm::{Swarm, Variant};
 use super::agent::Agent;
 use super::statistics::remaining;
-use crate::setup::Purpose;
-use crate::{need_root, setup, step};
+use crate::setup::{self, Purpose, need_root};
+use crate::step;
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
@@ -58,10 +58,7 @@ pub fn run(options: &Options) -> Result<()> {
     let mut rows = Vec::new();
     let mut stressed = Value::Null;
     let result = measure(options, &swarm, keepalived, &mut rows, &mut stressed);
-    options.agent.remark();
-    println!("\n{}", report::table(&rows));
-    println!("Times are p50 / p99 / max; load is the mean of the machine's load average over a minute.");
-    println!("{}", report::write(&rows, &stressed)?.display());
+    report::of_rows(&rows, &stressed).show(&options.agent)?;
     result
 }
 
@@ -92,7 +89,7 @@ fn measure(
             let done = round * variants.len() + place + 1;
             say(done, total, begin.elapsed(), &new);
             rows.extend(new);
-            report::write(rows, stressed)?;
+            report::of_rows(rows, stressed).write()?;
         }
     }
     drop(keepalived);

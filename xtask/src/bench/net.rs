@@ -25,8 +25,8 @@ use self::report::{Measured, Row};
 use super::agent::Agent;
 use super::awake::Awake;
 use super::statistics::remaining;
-use crate::setup::Purpose;
-use crate::{build_ebpf, need_root, setup, step};
+use crate::setup::{self, Purpose, need_root};
+use crate::{build_ebpf, step};
 
 const QUICK_ROUNDS: u32 = 3;
 const QUICK_MS: u64 = 150;
@@ -96,11 +96,7 @@ pub fn run(options: &Options) -> Result<()> {
     if measured.is_empty() {
         return result;
     }
-    options.agent.remark();
-    println!("\n{}", report::tables(&contests, &measured));
-    for path in report::write(&contests, &measured)? {
-        println!("{}", path.display());
-    }
+    report::of_all(&contests, &measured).show(&options.agent)?;
     result
 }
 
@@ -143,7 +139,7 @@ fn measure(
                 place::load_average()?,
             );
         }
-        report::write(contests, measured)?;
+        report::of_all(contests, measured).write()?;
     }
     if options.wants(alone::NAME) {
         measured.alone = places.skep.alone()?;

@@ -9,9 +9,8 @@ use anyhow::{Context, Result, ensure};
 use skep_tests::acme::{AcmeServer, Place};
 use skep_tests::{Node, Reply, swarm, until};
 
-use super::PATIENCE;
 use super::points;
-use super::stage::Stage;
+use super::stage::{PATIENCE, Stage};
 
 const ADDRESS: &str = "192.168.50.100";
 const HOST: &str = "shop.example.com";

@@ -11,9 +11,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use skep_tests::{Node, SessionKind, swarm, until};
 
-use super::PATIENCE;
 use super::points;
-use super::stage::Stage;
+use super::stage::{PATIENCE, Stage};
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
 /// The service whose tasks are elsewhere, and the one whose only task is on the holder.

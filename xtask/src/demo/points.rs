@@ -10,8 +10,7 @@ use nix::unistd::Pid;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{client, until};
 
-use super::PATIENCE;
-use super::stage::Stage;
+use super::stage::{PATIENCE, Stage};
 
 const REQUESTS: usize = 60;
 

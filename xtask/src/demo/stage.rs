@@ -11,6 +11,8 @@ use skep_tests::{Cluster, Node};
 
 /// The longest a shown command may take; `service create` waits until it has converged.
 const DEADLINE: Duration = Duration::from_secs(120);
+/// How long a demo waits for a result. Enough for the slowest machine.
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Point {
     title: String,

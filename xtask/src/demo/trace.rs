@@ -20,7 +20,8 @@ use nix::sys::signal::{SigSet, Signal};
 use skep_tests::cluster::{ClusterFile, NodeEntry};
 
 use super::cluster_file;
-use crate::{build_ebpf, need_root, step};
+use crate::setup::need_root;
+use crate::{build_ebpf, step};
 
 /// How often logs are read.
 const TICK: Duration = Duration::from_millis(50);

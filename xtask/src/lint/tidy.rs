@@ -31,6 +31,8 @@ const NOWHERE: &[(&str, &str)] = &[
     ("todo!(", "unfinished"),
     ("unimplemented!(", "unfinished"),
     ("openssl::", "ring is the only crypto provider"),
+    ("%error,", "drops the causes: log `error = %chain(&error)`"),
+    ("as &dyn std::error::Error", "log `error = %chain(&error)`"),
 ];
 
 /// This file names what it forbids.

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-use crate::core::faults::Fault;
-use crate::core::finding::Finding;
+use skep_swarm::core::faults::Fault;
+use skep_swarm::core::finding::Finding;
 
 /// A fault that is away for this part of the waiting time has ended. So a service whose tasks start and fail in turn has one fault.
 const CALM: i64 = 4;

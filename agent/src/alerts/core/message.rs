@@ -104,17 +104,20 @@ fn harmless(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use skep_swarm::core::faults::Fault;
+
     use super::*;
     use crate::alerts::core::memory::Memory;
-    use crate::core::faults::Fault;
     use crate::core::finding::Finding;
 
     fn due(count: usize) -> Due {
         let mut memory = Memory::default();
-        let fault = |number| Fault {
-            finding: Finding::error("service", format!("service s{number}: <!channel>"), "mend it"),
-            object: format!("s{number:02}"),
-            step: 0,
+        let fault = |number| {
+            let text = format!("service s{number}: <!channel>");
+            Fault::new(
+                &format!("s{number:02}"),
+                Finding::error("service", text, "mend it"),
+            )
         };
         memory.observe((0..count).map(fault).collect(), 0, 0);
         memory.due(0, 0).unwrap()

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skep_swarm::core::faults::Fault;
 use skep_swarm::core::state::ClusterState;
 
 use super::memory::{Known, key};
 use super::message::time;
 use super::webhook::{Stored, host, stored};
-use crate::core::faults::Fault;
 use crate::core::finding::{Finding, Severity};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,21 +82,21 @@ fn row(finding: &Finding, known: Option<&Known>) -> Row {
     }
 }
 
-/// For `skep status`: that alerts cannot be sent, and what only the leader sees, such as other nodes' disks.
-pub fn findings(state: &ClusterState) -> Vec<Finding> {
+/// The faults that only the leader sees, and records for the other managers: full disks, and alerts that cannot be sent.
+pub fn recorded(state: &ClusterState) -> Vec<Fault> {
     let Some(Stored { webhook, memory, .. }) = stored(state) else {
         return Vec::new();
     };
-    let disks = memory
-        .faults
-        .into_values()
-        .filter(|known| known.finding.id == "disk-full" && known.gone_at.is_none() && is_told(known));
-    let mut found: Vec<Finding> = disks.map(|known| known.finding).collect();
+    let disks = memory.faults.into_iter().filter_map(|(key, known)| {
+        let node_id = key.strip_prefix("disk-full/")?;
+        (known.gone_at.is_none() && is_told(&known)).then(|| Fault::new(node_id, known.finding))
+    });
+    let mut found: Vec<Fault> = disks.collect();
     if memory.failures > 0 {
         let server = host(&webhook.url).unwrap_or_default();
         let text = format!("alerts cannot be sent to {server}: {}", memory.error);
         let remedy = "skep alert test tries it now; skep alert set gives another address";
-        found.push(Finding::warning("alerts", text, remedy));
+        found.push(Fault::new("", Finding::warning("alerts", text, remedy)));
     }
     found
 }

@@ -14,13 +14,13 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 /// What the first certificate of a chain says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// In lower case; `*.example.com` is a wildcard.
+    /// The certificate's names, in lower case. `*.example.com` is a wildcard.
     pub names: BTreeSet<String>,
     /// Unix seconds.
     pub not_before: i64,
     /// Unix seconds.
     pub not_after: i64,
-    /// By which an ACME server knows it (RFC 9773, 4.1); empty: by nothing.
+    /// The id by which an ACME server knows the certificate (RFC 9773, 4.1). Empty if the certificate has no such id.
     pub id: String,
 }
 
@@ -41,7 +41,7 @@ pub enum Unfit {
 }
 
 /// # Errors
-/// If there is none, or browsers could not use it.
+/// If the text has no certificate that browsers could use.
 pub fn read(pem: &[u8]) -> Result<Certificate, Unfit> {
     let der = CertificateDer::from_pem_slice(pem).map_err(|_| Unfit::NoCertificate)?;
     let unreadable = |error: &dyn std::fmt::Display| Unfit::Unreadable(error.to_string());
@@ -78,10 +78,10 @@ pub fn read(pem: &[u8]) -> Result<Certificate, Unfit> {
     })
 }
 
-/// Chain and key as one text, which is what a gateway is told.
+/// Joins chain and key into the text that a gateway gets.
 ///
 /// # Errors
-/// If they cannot be used together.
+/// If chain and key cannot be used together.
 pub fn join(chain: &str, key: &str) -> Result<(String, Certificate), Unfit> {
     let certificate = read(chain.as_bytes())?;
     let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();

@@ -6,10 +6,10 @@ use ring::digest::{SHA256, digest};
 
 pub type Names = BTreeSet<String>;
 
-/// Longest part of a secret's name that is made of what it is for: 64 characters are allowed in all.
+/// The most characters of a secret's name that describe its purpose. The whole name may have 64 characters.
 const LONGEST: usize = 36;
 
-/// The wildcard that covers a name: it stands for one label (RFC 9525, 6.3).
+/// The wildcard that covers a name. A wildcard stands for one label (RFC 9525, 6.3).
 pub fn wildcard(name: &str) -> Option<String> {
     name.split_once('.').map(|(_, parent)| format!("*.{parent}"))
 }
@@ -18,7 +18,7 @@ pub fn covers(names: &Names, name: &str) -> bool {
     names.contains(name) || wildcard(name).is_some_and(|wildcard| names.contains(&wildcard))
 }
 
-/// For a label and for users.
+/// The names as one text, for a label and for users.
 pub fn title(names: &Names) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(",")
 }
@@ -28,7 +28,7 @@ pub fn from_title(title: &str) -> Names {
     names.map(str::to_string).collect()
 }
 
-/// Name of the secret or config for `what`, such as `gateway-shop.example.com-1f0c22ab`. Another one for another `content`.
+/// The name of the secret or config for `what`, such as `gateway-shop.example.com-1f0c22ab`. Different `content` gives a different name.
 pub fn stored_as(kind: &str, what: &str, content: &[u8]) -> String {
     let is_allowed = |character: &char| character.is_ascii_alphanumeric() || "-.".contains(*character);
     let mark: String = digest(&SHA256, content).as_ref()[..4]

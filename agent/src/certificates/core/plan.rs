@@ -16,7 +16,7 @@ use super::stock::{ByName, Order, Stock, Stored};
 use super::turns::{Try, Waiting, turns};
 use super::wanted::Wish;
 
-/// Certificates whose renewal the server is asked about in one pass.
+/// The most certificates whose renewal time is asked for in one pass.
 const ASKED: usize = 5;
 
 pub struct Scene<'a> {
@@ -24,13 +24,13 @@ pub struct Scene<'a> {
     pub now: i64,
     /// Directory of the ACME server; `None`: nothing is ordered.
     pub server: Option<&'a str>,
-    /// They have no name in common.
+    /// The wanted certificates. No name is in two of them.
     pub wanted: &'a [Wish],
     /// The orders that were lately sent to the server.
     pub tries: &'a [Try],
     pub stock: &'a Stock,
     pub renewals: &'a Renewals,
-    /// The Raft index that all gateways in reach work by; `None`: there is no gateway.
+    /// The Raft index that all reachable gateways have applied. `None`: there is no gateway.
     pub followed: Option<u64>,
 }
 
@@ -43,12 +43,12 @@ pub enum Step<'a> {
     },
     /// Store an order, to be placed at once.
     Begin { names: Names },
-    /// Store these orders, and remove the one that failed.
+    /// Store these orders, and remove the failed order that they replace.
     Split {
         order: &'a Order,
         parts: Vec<(Names, Progress)>,
     },
-    /// Order at the server. `replaces`: id of a certificate that this one renews.
+    /// Place an order at the server. `replaces` is the id of the certificate that the order renews.
     Place {
         order: &'a Order,
         /// The stack in whose share the order counts.
@@ -159,7 +159,7 @@ impl<'s, 'a> Planner<'s, 'a> {
             .collect()
     }
 
-    /// Steps for those of `due` whose turn it is: sets of names, each with its order if one is stored.
+    /// The steps for those entries of `due` whose turn it is. Each entry is a set of names, with its stored order if there is any.
     fn next(&self, due: Vec<(Names, Option<&'a Order>)>) -> Vec<Step<'a>> {
         let Scene {
             now,
@@ -194,20 +194,20 @@ impl<'s, 'a> Planner<'s, 'a> {
         steps.collect()
     }
 
-    /// Whether one of these certificates can be shown for the name.
+    /// Whether a certificate for which `is_meant` is true covers the name.
     fn has(&self, name: &str, is_meant: impl Fn(&Stored) -> bool) -> bool {
         self.of(name)
             .any(|stored| self.is_valid(stored) && is_meant(stored))
     }
 
-    /// Those for tests count only while they are what is ordered.
+    /// Whether the certificate is valid. Certificates of a staging server count only while the swarm orders from such a server.
     fn is_valid(&self, stored: &Stored) -> bool {
         let is_staged = stored.acme.as_deref().is_some_and(is_staging);
         let is_for_tests = is_staged && !self.scene.server.is_some_and(is_staging);
         !is_for_tests && self.scene.now < until(stored)
     }
 
-    /// Whether it need not be renewed yet.
+    /// Whether the certificate need not be renewed yet.
     fn is_lasting(&self, stored: &Stored) -> bool {
         let renewal = self.scene.renewals.get(&stored.id);
         let window = renewal.and_then(|renewal| renewal.window);
@@ -233,8 +233,8 @@ impl<'s, 'a> Planner<'s, 'a> {
         })
     }
 
-    /// An order that the server has goes on while any of its names is needed: another order for them would be a second one. An
-    /// order that waits must also lie within one wish.
+    /// Whether an order is still needed. A placed order continues while any of its names is needed, which avoids a second order for those
+    /// names. An order that is not placed yet must also lie within one wish.
     fn is_needed(&self, order: &Order) -> bool {
         let wish = |name: &String| self.wishes.get(name.as_str());
         let is_open = |name: &String| self.is_missing(name) || self.may_be_renewing(order, name);
@@ -283,7 +283,7 @@ impl<'s, 'a> Planner<'s, 'a> {
         is_replaced || has_expired && !self.in_use.contains(stored.id.as_str())
     }
 
-    /// Certificates from the server that is in use: it knows no others.
+    /// The certificates from the current ACME server, which knows no others.
     fn known(&self) -> impl Iterator<Item = (&'a Stored, &'a Certificate)> + use<'a> {
         let (server, stock) = (self.scene.server, self.scene.stock);
         let own = stock
@@ -329,7 +329,7 @@ fn until(stored: &Stored) -> i64 {
         .map_or(0, |certificate| certificate.not_after)
 }
 
-/// Which of two certificates for the same name is better: users' own before all others, and those for tests last.
+/// Ranks certificates for the same name: the user's own are best, and those of a staging server worst.
 fn rank(stored: &Stored) -> impl Ord {
     let acme = stored.acme.as_deref();
     (

@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use super::names::Names;
 
-/// Seconds from a failure to the next try; the last one from then on. Let's Encrypt lets a name fail five times an hour.
+/// The seconds from each failure to the next try. The last pause repeats. Let's Encrypt lets a name fail five times an hour.
 const PAUSES: [i64; 6] = [60, 300, 900, 3600, 4 * 3600, 12 * 3600];
-/// A server may ask for a longer pause than ours, up to this one.
+/// The longest pause that a server may ask for, in seconds.
 const LONGEST: i64 = 7 * 24 * 3600;
-/// After so many failures an order of several names is split. Both ports have been tried by then.
+/// After this many failures, an order of several names is split. Both ports have been tried by then.
 const SPLIT_AFTER: u32 = 2;
 /// Characters of an error that are kept.
 const ERROR: usize = 1000;
@@ -19,16 +19,16 @@ const ERROR: usize = 1000;
 pub struct Progress {
     /// Directory of the ACME server.
     pub server: String,
-    /// Of the order at the server, while it can be finished; else empty.
+    /// The order's address at the server. Empty unless the order can still be finished.
     pub url: String,
-    /// Unix seconds of the last try; 0: there was none.
+    /// The time of the last try, in Unix seconds. 0 before the first try.
     pub tried_at: i64,
     pub failures: u32,
-    /// Why the last try failed, in the server's words; empty: it did not.
+    /// Why the last try failed, in the server's words. Empty if the try did not fail.
     pub error: String,
-    /// Unix seconds before which it is not tried again.
+    /// The earliest time for the next try, in Unix seconds.
     pub next_at: i64,
-    /// The names that the server refused in the last try; empty: it did not say which. `None`: the failure was not about names.
+    /// The names that the server refused in the last try. Empty if the server named none. `None` if the failure was not about names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused: Option<Names>,
 }
@@ -54,7 +54,7 @@ impl Progress {
         }
     }
 
-    /// The order is lost. `asked_for`: Unix seconds before which the server wants no other try.
+    /// The progress after the order has failed. `asked_for` is the earliest time at which the server wants another try, in Unix seconds.
     pub fn failed(&self, error: &str, now: i64, asked_for: Option<i64>) -> Progress {
         let pause = PAUSES[(self.failures as usize).min(PAUSES.len() - 1)];
         let asked_for = asked_for.unwrap_or(0).min(now + LONGEST);
@@ -78,7 +78,7 @@ impl Progress {
         let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {
             return Vec::new();
         };
-        // One more failure splits these again.
+        // One more failure splits the new orders again.
         let again = Progress {
             failures: SPLIT_AFTER - 1,
             ..Progress::begun(&self.server)

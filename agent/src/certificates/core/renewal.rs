@@ -12,13 +12,14 @@ pub type Renewals = BTreeMap<String, Renewal>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
-    /// Unix seconds. `None`: the server suggests none.
+    /// The window for the renewal, in Unix seconds. `None`: the server suggests no window.
     pub window: Option<(i64, i64)>,
     /// Unix seconds from which the server is asked again.
     pub ask_at: i64,
 }
 
-/// Unix seconds. Certificates with the same window are spread over it; each has its moment, whoever leads.
+/// When to renew a certificate, in Unix seconds. Certificates with the same window are spread over it. Every leader computes the same
+/// time.
 pub fn renew_at(certificate: &Certificate, window: Option<(i64, i64)>) -> i64 {
     let Certificate {
         not_before,

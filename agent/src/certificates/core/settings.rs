@@ -9,26 +9,26 @@ use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{Protocol, PublishMode, Service};
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// Browsers do not believe its certificates.
+/// Let's Encrypt's server for tests. Browsers do not trust its certificates.
 const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 
 /// An ACME server, and how this swarm speaks to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
-    /// Of its directory.
+    /// The address of the server's directory.
     pub url: String,
-    /// Empty: none is told.
+    /// The contact address for the account. If empty, the server gets none.
     pub email: String,
-    /// Roots in PEM that its own HTTPS certificate is checked with; `None`: those of the host.
+    /// The roots for checking the server's own HTTPS certificate, in PEM. `None`: the host's roots are used.
     pub roots: Option<Bytes>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Policy {
     Order(Server),
-    /// Nobody asked for it.
+    /// The user has not asked for certificates.
     Off,
-    /// Something is in the way, for users.
+    /// Certificates cannot be ordered. The text says why, for users.
     Hindered(String),
 }
 
@@ -52,7 +52,7 @@ pub fn policy(state: &ClusterState, gateway: &Service) -> Policy {
             return Policy::Hindered(text);
         }
     };
-    // An ACME server connects to these and no others (RFC 8555, 8.3; RFC 8737, 3).
+    // An ACME server connects only to these ports (RFC 8555, 8.3; RFC 8737, 3).
     if let Some(port) = [80, 443].into_iter().find(|port| !is_published(gateway, *port)) {
         return Policy::Hindered(format!(
             "port {port} is not published by the gateway: the ACME server would connect to ports 80 and 443"

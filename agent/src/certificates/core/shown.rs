@@ -22,7 +22,7 @@ const WAITS: &str = "it waits for its turn: orders are limited, and need a runni
 pub struct Shown {
     /// Directory of the ACME server, if certificates are ordered.
     pub server: Option<String>,
-    /// Why none is ordered.
+    /// Why no certificates are ordered.
     pub obstacle: Option<String>,
     pub certificates: Vec<Row>,
 }
@@ -31,7 +31,7 @@ pub struct Shown {
 #[serde(default)]
 pub struct Row {
     pub names: Vec<String>,
-    /// By which `rm` finds it.
+    /// The title by which `skep gateway certificate rm` finds the certificate.
     pub title: String,
     /// `own`, `imported`, or the ACME server; empty: there is no certificate yet.
     pub from: String,
@@ -96,7 +96,7 @@ fn shown(stock: &Stock, wanted: &[Wish], policy: &Policy, now: i64) -> Shown {
     shown
 }
 
-/// The secret of an order is removed a moment after its certificate is there.
+/// Whether the order's certificate has arrived. The order's secret is removed only a moment later.
 fn is_done(by_name: &ByName<'_>, order: &Order) -> bool {
     let first = order.names.first().map_or("", String::as_str);
     by_name.covering(first).any(|(stored, certificate)| {

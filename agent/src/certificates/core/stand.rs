@@ -11,15 +11,15 @@ use skep_swarm::core::state::{ClusterState, is_wanted, serves};
 use super::names::Names;
 use super::stock::Answer;
 
-/// Seconds after which an order is given up that neither fails nor ends.
+/// The seconds after which an unfinished order is given up.
 pub const PATIENCE: i64 = 3600;
 
 /// What the server says of an order (RFC 8555, 7.1.6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stand {
-    /// It will look for these proofs, or is doing so.
+    /// The server will check these proofs, or is checking them.
     Open(Vec<Proof>),
-    /// All names are proven: it wants to know the key.
+    /// All names are proven, and the server waits for the public key.
     Ready,
     Processing,
     /// The certificate can be fetched.
@@ -46,9 +46,9 @@ pub struct Proof {
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Move<'a> {
-    /// Have the gateways learn these answers.
+    /// Store these answers, so that the gateways get them.
     Post(Vec<&'a Proof>),
-    /// All gateways have them: the server may look.
+    /// All gateways have the answers, so tell the server to check them.
     Tell,
     Finalize,
     Fetch,
@@ -56,7 +56,7 @@ pub enum Move<'a> {
     Fail(&'a Refusal),
 }
 
-/// `followed`: the Raft index that all gateways in reach work by; `None`: there is no gateway.
+/// `followed` is the Raft index that all reachable gateways have applied, or `None` if there is no gateway.
 pub fn next<'a>(stand: &'a Stand, answers: &[Answer], followed: Option<u64>) -> Move<'a> {
     let proofs = match stand {
         Stand::Open(proofs) => proofs,
@@ -86,7 +86,7 @@ pub fn next<'a>(stand: &'a Stand, answers: &[Answer], followed: Option<u64>) -> 
 }
 
 /// The Raft index up to which every node with a gateway works by the state. Nodes that are down are not waited for. `None`: no gateway
-/// runs, so the ACME server would find nobody. `tables`: of [`skep_control::manager::Manager::tables`].
+/// runs, so the ACME server would find nobody. `tables`: of [`skep_control::Manage::tables`].
 pub fn followed(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let gateway = gateway(state)?;
     let tasks = state

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `skep.gateway.certificate` | secret | a certificate with its key; the value is its title |
 //! | `skep.gateway.order` | secret | the key of a certificate that is being ordered; the value is its names |
-//! | `skep.gateway.progress` | the same | how far that is ([`Progress`]) |
+//! | `skep.gateway.progress` | the order's secret | how far the order is ([`Progress`]) |
 //! | `skep.gateway.challenge` | config | the answer for an ACME server; the value is the domain |
 //! | `skep.gateway.account` | secret | the account with an ACME server; the value is the server |
 //! | `skep.gateway.acme` | all of them | Skep made it, and removes it; the value is the server, or `imported` |
@@ -33,7 +33,7 @@ pub struct Stock {
 }
 
 impl Stock {
-    /// Readable certificates, without those for whose names there is one that lasts longer.
+    /// The readable certificates, except those whose names another certificate covers for longer.
     pub fn newest(&self) -> impl Iterator<Item = (&Stored, &Certificate)> {
         let by_name = self.by_name();
         self.readable().filter(move |(_, old)| {
@@ -61,7 +61,7 @@ impl Stock {
     }
 }
 
-/// Readable certificates by each name in them; a wildcard is such a name.
+/// The readable certificates, by each of their names. A wildcard counts as a name.
 #[derive(Debug)]
 pub struct ByName<'a>(BTreeMap<&'a str, Vec<(&'a Stored, &'a Certificate)>>);
 
@@ -77,36 +77,37 @@ impl<'a> ByName<'a> {
 
 #[derive(Clone, Debug)]
 pub struct Stored {
-    /// Of the secret.
+    /// The secret's id.
     pub id: String,
-    /// Of the secret.
+    /// The secret's name.
     pub name: String,
     pub title: String,
     /// Raft index of the last change.
     pub version: u64,
     /// Unix seconds.
     pub created_at: i64,
-    /// The ACME server that it is from, or [`IMPORTED`]. `None`: a user's own, which nobody renews or removes.
+    /// The ACME server that issued the certificate, or [`IMPORTED`]. `None` for a user's own certificate, which Skep never renews or
+    /// removes.
     pub acme: Option<String>,
     pub read: Result<Arc<Certificate>, Unfit>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Order {
-    /// Of the secret.
+    /// The secret's id.
     pub id: String,
     /// Raft index of the last change.
     pub version: u64,
-    /// The secret: its data is the key of the certificate, in PEM.
+    /// The order's secret, whose data is the certificate's key in PEM.
     pub spec: PayloadSpec,
     pub names: Names,
     pub progress: Progress,
 }
 
-/// To a challenge of an ACME server.
+/// The stored answer to a challenge of an ACME server.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// Of the config.
+    /// The config's id.
     pub id: String,
     /// Raft index of the last change.
     pub version: u64,
@@ -114,7 +115,7 @@ pub struct Answer {
     pub authorization: String,
 }
 
-/// Certificates that were read before, by the id of their secret: its data never changes.
+/// Certificates that were already parsed, by the id of their secret. A secret's data never changes.
 pub type Known = BTreeMap<String, Result<Arc<Certificate>, Unfit>>;
 
 pub fn stock(state: &ClusterState, known: &mut Known) -> Stock {
@@ -138,7 +139,7 @@ pub fn stock(state: &ClusterState, known: &mut Known) -> Stock {
             });
         }
     }
-    // Others than ours are the users' matter.
+    // Only configs that Skep made count. Users look after their own configs.
     let configs = state
         .configs
         .values()

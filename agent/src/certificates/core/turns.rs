@@ -9,11 +9,12 @@ use super::wanted::Wish;
 
 /// The short-term limit: a number of orders, and the seconds within which they may be sent.
 const BURST: (usize, i64) = (20, 60);
-/// Let's Encrypt allows 300 in three hours.
+/// The long-term limit: a number of orders, and the seconds within which they may be sent. Let's Encrypt allows 300 in three hours.
 const BUDGET: (usize, i64) = (250, 3 * 3600);
-/// A stack must leave the others one order of [`BUDGET`] for so many that it has sent: alone, it can send 200.
+/// For this many orders that a stack has sent, it must leave one order of [`BUDGET`] to other stacks. A single stack can thus send 200.
 const SENT_FOR_ONE_LEFT: usize = 4;
-/// A stack must leave the others so many orders for each that brought no certificate: alone, it can fail 84 times.
+/// For each order that brought no certificate, a stack must leave this many orders to other stacks. A single stack can thus fail 84
+/// times.
 const LEFT_FOR_ONE_FAILED: usize = 2;
 
 /// An order that was sent to the server, whether the server took it or not.
@@ -21,7 +22,7 @@ const LEFT_FOR_ONE_FAILED: usize = 2;
 pub struct Try {
     /// Unix seconds.
     pub at: i64,
-    /// The stack in whose share it counts.
+    /// The stack in whose share the order counts.
     pub owner: String,
     pub names: Names,
 }
@@ -32,7 +33,7 @@ pub struct Waiting<'a, T> {
     /// See [`Wish::owners`].
     pub owners: &'a BTreeSet<String>,
     pub failures: u32,
-    /// Its names have had a certificate.
+    /// The order's names have had a certificate.
     pub is_renewal: bool,
     /// The order was chosen earlier, and already has its key.
     pub is_stored: bool,

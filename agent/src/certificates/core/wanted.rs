@@ -12,14 +12,15 @@ use skep_swarm::core::state::ClusterState;
 
 use super::names::Names;
 
-/// Let's Encrypt takes no more for one certificate.
+/// The most names that Let's Encrypt allows in one certificate.
 const MOST: usize = 100;
 
 /// The names of one certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wish {
     pub names: Names,
-    /// The stacks that want it; a service without a stack counts as one. Only a single name can have several.
+    /// The stacks that want the certificate. A service without a stack counts as a stack. Only a wish with a single name can have several
+    /// owners.
     pub owners: BTreeSet<String>,
 }
 
@@ -31,7 +32,7 @@ struct Asked {
     routed: Names,
 }
 
-/// The routers of the swarm. Which tasks answer them is left out: no name depends on it. `None`: the gateway is off.
+/// The swarm's routers, without their tasks, on which no name depends. `None`: the gateway is off.
 pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
     let items = routes(state);
     let gateway = items.gateways.into_values().next()?;
@@ -50,7 +51,7 @@ pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
     Some(Table::new(&feed, former))
 }
 
-/// No name is in two wishes.
+/// The certificates that the routers want. No name is in two wishes.
 pub fn wanted(table: &Table) -> Vec<Wish> {
     let mut stacks: BTreeMap<String, Asked> = BTreeMap::new();
     for wanted in table.hosts_with_tls() {
@@ -111,7 +112,7 @@ fn owners(stacks: &BTreeMap<String, Asked>) -> BTreeMap<&str, BTreeSet<String>> 
     owners
 }
 
-/// Every name is in one set at most: two routers may want the same.
+/// Removes overlaps between the sets, because two routers may want the same name.
 fn sets(mut asked: Vec<Names>) -> Vec<Names> {
     asked.sort_by(|one, other| (other.len(), one).cmp(&(one.len(), other)));
     let mut taken = Names::new();

@@ -9,7 +9,7 @@ use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, CertificateIdentifier, Challenge, ChallengeType,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
 };
-use skep_control::clock::Clock;
+use skep_control::Clock;
 
 use super::http::Http;
 use crate::certificates::core::names::Names;
@@ -50,8 +50,8 @@ impl AcmeError {
         self.is(&["accountDoesNotExist"])
     }
 
-    /// It is about the server or the account, and would happen to any other order, too. A rate limit or an internal error is not:
-    /// a single name can cause them.
+    /// Whether the error concerns the server or the account, so that any other order would fail too. Rate limits and internal errors do
+    /// not count, because a single name can cause them.
     pub fn is_general(&self) -> bool {
         !matches!(self, AcmeError::Refused { .. }) || self.is_no_account()
     }
@@ -61,7 +61,7 @@ impl AcmeError {
         self.is_refusal() && !self.is_general()
     }
 
-    /// Whether the server said something, so that the order is lost.
+    /// Whether the server refused the request, which ends the order.
     pub fn is_refusal(&self) -> bool {
         matches!(self, AcmeError::Refused { .. }) && !self.is(&["rateLimited", "serverInternal"])
     }
@@ -79,7 +79,7 @@ pub struct Acme {
     server: Server,
     account: Account,
     http: Http,
-    /// By address. Without them, each call would ask for a nonce first.
+    /// The open orders, by address. Without this cache, each call would first ask for a nonce.
     orders: BTreeMap<String, Order>,
     /// Addresses of orders whose challenges the server was told to look at.
     told: BTreeSet<String>,
@@ -96,7 +96,7 @@ impl Acme {
         let contact = [contact.as_str()];
         let account = NewAccount {
             contact: if server.email.is_empty() { &[] } else { &contact },
-            // Who sets skep.gateway.acme agrees to them; docs/gateway.md says so.
+            // Setting skep.gateway.acme means agreeing to the server's terms, as docs/gateway.md says.
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
@@ -136,7 +136,7 @@ impl Acme {
         failed(operation, &self.server, &self.http)
     }
 
-    /// Places an order; its address at the server. `replaces`: id of the certificate that it renews.
+    /// Places an order, and returns its address at the server. `replaces` is the id of the certificate that the order renews.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -254,7 +254,7 @@ impl Acme {
             let kind = kind(&authorization.challenges, by_tls);
             if let Some(mut challenge) = kind.and_then(|kind| authorization.challenge(kind)) {
                 let told = challenge.set_ready().await.map_err(&failed);
-                // It has begun already, for a leader before this one: the next look tells what came of it.
+                // The server may have begun the check for an earlier leader. The next look shows the result.
                 if let Err(error) = told
                     && !error.is(&["malformed"])
                 {
@@ -292,8 +292,8 @@ impl Acme {
         self.told.remove(url);
     }
 
-    /// When the server wants a certificate to be renewed: the window, and how many seconds that answer is good for. `None`: it does not
-    /// know ARI.
+    /// The window in which the server wants a certificate to be renewed, and for how many seconds that answer holds. `None`: the server
+    /// does not support ARI.
     ///
     /// # Errors
     /// If the server cannot be reached, or refuses.
@@ -315,7 +315,7 @@ impl Acme {
     }
 }
 
-/// The way to prove a name that was asked for, or the other one if the server does not offer it.
+/// The kind of challenge that `by_tls` asks for, or the other kind if the server does not offer it.
 fn kind(challenges: &[Challenge], by_tls: bool) -> Option<ChallengeType> {
     let mut kinds = [ChallengeType::Http01, ChallengeType::TlsAlpn01];
     if by_tls {

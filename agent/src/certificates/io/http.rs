@@ -9,28 +9,28 @@ use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Request, StatusCode};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use skep_control::clock::Clock;
+use skep_control::Clock;
 
 use crate::io::web::{Schemes, Web, WebError, retry_at};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// From something before the server, or from no ACME server.
+/// An error status without an ACME problem, from a proxy or from a server that does not speak ACME.
 #[derive(Debug, thiserror::Error)]
 #[error("the answer is {0}, without an explanation")]
 struct Unexplained(StatusCode);
 
-/// Clones are the same client.
+/// The HTTPS client. Clones share their state.
 #[derive(Clone)]
 pub struct Http {
     web: Web<BodyWrapper<Bytes>>,
     clock: Clock,
-    /// Unix seconds; 0: the last answer says nothing about it.
+    /// When the server wants the next try, in Unix seconds. 0 if the last answer named no time.
     retry_at: Arc<AtomicI64>,
 }
 
 impl Http {
-    /// `roots`: in PEM, in place of those of this host.
+    /// `roots` is in PEM, and replaces the host's root certificates.
     ///
     /// # Errors
     /// If there are no roots to check a server with.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::json;
-use skep_control::manager::{ControlError, Manager};
+use skep_control::{ControlError, Manager};
 use skep_swarm::core::gateway::{ACCOUNT, CERTIFICATE, CHALLENGE, ORDER};
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::id::object_id;
@@ -46,7 +46,8 @@ impl Shelf {
             },
         };
         match self.manager.propose(Change::CreatePayload(change)).await {
-            // Its name says what is in it: another leader was faster, or this one did not hear the answer.
+            // The name follows from the content, so the same object is stored already: by another leader, or by an attempt whose answer
+            // was lost.
             Err(ControlError::Refused(refused)) if refused.code() == Code::AlreadyExists => Ok(()),
             done => done.map(drop),
         }
@@ -68,7 +69,7 @@ impl Shelf {
             .map(drop)
     }
 
-    /// Stores an order that is to be placed. There is one at most for the same names.
+    /// Stores an order that is to be placed. The same names never have two orders.
     pub async fn begin(&self, names: &Names, key: String, progress: &Progress) -> Done {
         let title = title(names);
         let name = stored_as("gateway-order", &title, title.as_bytes());
@@ -80,10 +81,10 @@ impl Shelf {
         self.create(PayloadKind::Secret, name, key, labels).await
     }
 
-    /// Refused if another leader has noted something since.
+    /// Stores an order's progress. Refused if another leader has changed the order meanwhile.
     pub async fn note(&self, order: &Order, progress: &Progress) -> Done {
         let mut spec = order.spec.clone();
-        // It cannot change, and need not be in the log once more.
+        // The data cannot change, and need not be written to the log again.
         spec.data = Bytes::new();
         spec.labels.insert(PROGRESS.to_string(), text(progress));
         let change = UpdatePayload {

@@ -19,7 +19,7 @@ use skep_ingress::core::table::{Router, Table, Way};
 use skep_ingress::feed::Feed;
 use skep_swarm::core::gateway::STRICT;
 
-use super::{known, update};
+use super::service::{known, update};
 use crate::cli::ask::ask;
 use crate::cli::show::table;
 use crate::cli::{Format, Output};

@@ -8,13 +8,16 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use skep_share::accept;
+use skep_plumbing::accept;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+/// The two services that run this program.
+pub const PLAIN: &str = "skep-test-plain";
+pub const ENCRYPTED: &str = "skep-test-encrypted";
 pub const PORT: u16 = 80;
 /// So long the names of all containers are waited for.
 const NAMES: Duration = Duration::from_secs(15);

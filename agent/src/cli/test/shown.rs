@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use comfy_table::{Table, presets};
 
-use super::peer::Found;
-use super::{ENCRYPTED, PLAIN};
+use super::peer::{ENCRYPTED, Found, PLAIN};
 
 /// All that the test found. Nodes by host name.
 #[derive(Debug, Default)]

@@ -43,10 +43,7 @@ pub fn ordered(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
 pub fn text(findings: &[Finding]) -> String {
     let mut text = String::new();
     for finding in findings {
-        let severity = match finding.severity {
-            Severity::Error => "error",
-            Severity::Warning => "warning",
-        };
+        let severity = finding.severity.word();
         text.push_str(&format!("{severity} {}: {}\n", finding.id, finding.text));
         if !finding.remedy.is_empty() {
             text.push_str(&format!("    fix: {}\n", finding.remedy));

@@ -11,16 +11,16 @@ use std::time::Duration;
 use anyhow::Context;
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 use rtnetlink::LinkVxlan;
-use skep_control::ca::Identity;
-use skep_control::clock::Clock;
+use skep_control::{Clock, Identity};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::core::address::DEFAULT_PORT;
 use crate::core::room::Room;
 use crate::doctor::core::host::Facts;
-use crate::doctor::{Known, VXLAN_PORT};
+use crate::doctor::core::known::Known;
 use crate::io::system;
+use crate::network::core::fixed::VXLAN_PORT;
 use crate::network::io::links::Links;
 use crate::network::io::{namespace, nft, sysctl};
 
@@ -231,8 +231,8 @@ async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Add
 
 #[cfg(test)]
 mod tests {
-    use skep_control::ca::Authority;
-    use skep_control::ca::authority::{KeyRequest, NODE_LIFE, make_request};
+    use skep_control::Authority;
+    use skep_control::{KeyRequest, NODE_LIFE, make_request};
     use skep_swarm::model::Moment;
     use skep_swarm::model::Subject;
 

@@ -5,7 +5,9 @@ use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Where the container finds them.
 pub const PROGRAM: &str = "/program/skep";
@@ -65,7 +67,7 @@ impl GatewayFiles {
     /// # Errors
     /// [`GatewayFileError`].
     pub fn prepare(&self) -> Result<(), GatewayFileError> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         for (folder, mode) in [
             (&self.program, 0o755),
             (&self.private, 0o700),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ingress::feed::{Feed, Word};
+use skep_plumbing::next_connection;
 use skep_probe::io::clock::monotonic;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -63,21 +64,18 @@ async fn serve(
 ) -> Result<(), SocketError> {
     block_in_place(|| files.prepare())?;
     let path = files.socket();
-    let listener = block_in_place(|| listen(&path)).map_err(|source| SocketError::Listen {
-        path: path.clone(),
-        source,
-    })?;
+    let listener = block_in_place(|| listen(&path)).map_err(|source| SocketError::Listen { path, source })?;
     let mut clients = JoinSet::new();
     let news = told.clone();
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _)) if clients.len() < CLIENTS => {
+            stream = next_connection(&listener) => {
+                if clients.len() < CLIENTS {
                     clients.spawn(tell(stream, news.clone(), tally.clone()));
+                } else {
+                    tracing::warn!("too many processes ask what the gateway is told");
                 }
-                Ok(_) => tracing::warn!("too many processes ask what the gateway is told"),
-                Err(source) => return Err(SocketError::Listen { path, source }),
-            },
+            }
             Some(_) = clients.join_next() => {}
             gone = told.wait_for(Option::is_none) => {
                 // The node has no gateway any more, or its network ends.
@@ -114,7 +112,9 @@ async fn tell(stream: UnixStream, mut told: watch::Receiver<Option<Arc<Feed>>>, 
         };
         match timeout(DEADLINE, client.send(&feed)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => return tracing::debug!(%error, "a process of the gateway has gone"),
+            Ok(Err(error)) => {
+                return tracing::debug!(error = %chain(&error), "a process of the gateway has gone");
+            }
             Err(_) => return tracing::warn!("a process of the gateway does not answer"),
         }
         loop {

@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use crate::core::causes::chain;
 use crate::ingress::LocalIngress;
 use crate::ingress::core::carry::{Change, changes};
 use crate::ingress::core::home::Homes;
@@ -154,7 +155,7 @@ impl Care {
             if homes.get(index).is_none_or(|home| home.address != old.address)
                 && let Err(error) = self.liveness.forget(old.address)
             {
-                tracing::warn!(%error, address = %old.address, "holder not forgotten");
+                tracing::warn!(error = %chain(&error), address = %old.address, "holder not forgotten");
             }
         }
         let held = self.sources.held.borrow_and_update().clone();
@@ -198,7 +199,7 @@ impl Care {
 
     async fn carry(&self, homes: &Homes, own: &BTreeSet<u32>) {
         if let Err(error) = self.try_carry(homes, own).await {
-            tracing::warn!(%error, "ingress addresses on the interfaces");
+            tracing::warn!(error = %chain(&error), "ingress addresses on the interfaces");
         }
     }
 
@@ -230,7 +231,7 @@ impl Care {
             } else if rtt.contains_key(&node) {
                 self.stale.remove(&node);
                 if let Err(error) = self.liveness.mark(node, true) {
-                    tracing::warn!(node, %error, "an old mark stays");
+                    tracing::warn!(node, error = %chain(&error), "an old mark stays");
                 }
             }
         }
@@ -247,7 +248,7 @@ async fn run_hooks(hook: PathBuf, mut queue: mpsc::Receiver<TakeOver>, problems:
                 failed.remove(&address);
             }
             Err(error) => {
-                tracing::warn!(address, %error, "ingress hook");
+                tracing::warn!(address, error = %chain(&error), "ingress hook");
                 let problem = format!("ingress hook for {address}: {error}");
                 failed.insert(address, problem);
             }

@@ -17,10 +17,12 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use crate::core::causes::chain;
 use crate::ingress::core::foreign::{Foreign, PERIOD, packet, sender};
 use crate::ingress::core::shown::node_name;
 use crate::network::Feed;
 use crate::network::core::probe_keys::probe_keys;
+use crate::publish::publish;
 
 /// Before the sockets are opened again after an error.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -55,7 +57,7 @@ pub struct Setup {
 pub async fn run(mut setup: Setup) {
     loop {
         if let Err(error) = watch_and_send(&mut setup).await {
-            tracing::warn!(%error, "whether dsr would work is not known");
+            tracing::warn!(error = %chain(&error), "whether dsr would work is not known");
             sleep(PAUSE).await;
         }
     }
@@ -80,18 +82,14 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), ForeignError> {
         let answering = answering(setup);
         let (verdict, missing) = foreign.judge(&answering, now);
         let finding = finding(&items, verdict, &missing);
-        setup.finding.send_if_modified(|old| {
-            let is_new = *old != finding;
-            *old = finding;
-            is_new
-        });
+        publish(&setup.finding, finding);
         let Some(key) = keys.own() else { continue };
         for (to, address) in peers(&items).filter(|(node, _)| answering.contains(node)) {
             let source = disguise(&items, setup.self_index, to).unwrap_or(address);
             let packet = packet(key, (setup.self_index, source), (to, address), DEFAULT_PORT);
             let target = SocketAddr::from((address, 0));
             if let Err(error) = outgoing.send_to(&packet, &target.into()) {
-                tracing::debug!(%error, node = to, "send a packet with a foreign source");
+                tracing::debug!(error = %chain(&error), node = to, "send a packet with a foreign source");
             }
         }
     }

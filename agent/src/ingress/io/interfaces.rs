@@ -15,7 +15,7 @@ use netlink_packet_route::route::{
 use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
 
 use crate::ingress::core::carry::{Change, Standing};
-use crate::network::io::links::PROTOCOL;
+use crate::network::core::fixed::PROTOCOL;
 use crate::network::io::links::read::{is_of_the_swarm, read_subnet};
 
 /// An address nobody renews goes by itself.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use crate::core::causes::chain;
 use crate::ingress::LocalIngress;
 use crate::ingress::core::announce::{LENGTH, answerer, question};
 use crate::ingress::core::home::Interface;
@@ -39,7 +40,7 @@ pub async fn run(
             return;
         }
         if let Err(error) = ask(&mut local_ingress, &answers).await {
-            tracing::warn!(%error, "the router is not asked");
+            tracing::warn!(error = %chain(&error), "the router is not asked");
             sleep(PAUSE).await;
         }
     }
@@ -86,7 +87,7 @@ fn questions(socket: &RawSocket, local_ingress: &LocalIngress, known: &BTreeMap<
         let own = interface.own.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let frame = question(interface.mac, own, router, mac);
         if let Err(error) = socket.send(device, &frame) {
-            tracing::debug!(%error, %router, "the router is not asked");
+            tracing::debug!(error = %chain(&error), %router, "the router is not asked");
         }
     }
 }

@@ -4,21 +4,19 @@
 //! As in moby (daemon/cluster/executor/container/container.go).
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
 
 use bollard::models::*;
-use skep_swarm::core::sockets::Sockets;
 use skep_swarm::core::template::TemplateValues;
-use skep_swarm::core::template::spec::{ExpandError, expand_spec};
+use skep_swarm::core::template::spec::expand_spec;
 use skep_swarm::model::{
     AppArmorMode, ContainerSpec, GenericResource, NetworkAttachment, PortConfig, PublishMode, SeccompMode,
     TaskItem, Word, v4, v6,
 };
 
-use crate::io::task_files::Placed;
-
+mod context;
 mod mounts;
 
+pub use context::{CreationError, NodeContext};
 use mounts::mounts;
 
 /// Names of the labels that Swarm puts on every container of a task.
@@ -31,23 +29,6 @@ pub mod label {
     pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
 }
 
-/// What the node adds to a task.
-#[derive(Clone, Debug, Default)]
-pub struct NodeContext {
-    pub node_id: String,
-    pub os: String,
-    pub architecture: String,
-    /// The Engine speaks version 1.x of its API.
-    pub api_minor: usize,
-    pub sockets: Sockets,
-    /// Generated file to mount over /etc/resolv.conf.
-    pub resolv_conf: Option<PathBuf>,
-    /// The task's secrets and configs.
-    pub files: Vec<Placed>,
-    /// Engine network of each of the task's networks, in the task's order; none is the Engine's own bridge.
-    pub networks: Vec<(String, Option<NetworkAttachment>)>,
-}
-
 /// What the Engine is asked for.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Creation {
@@ -55,24 +36,6 @@ pub struct Creation {
     pub body: ContainerCreateBody,
     /// Networks after the first: Engine 20.10 takes one at create.
     pub connect: Vec<(String, NetworkConnectRequest)>,
-}
-
-/// Why no container can be made of it; the task is REJECTED with this text.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CreationError {
-    #[error(transparent)]
-    Template(#[from] ExpandError),
-    #[error("{0}")]
-    Mount(String),
-    /// An older Engine would leave it out without a word.
-    #[error("{option} needs version 1.{since} of the Docker Engine's API, this node has 1.{have}")]
-    Engine {
-        option: &'static str,
-        since: usize,
-        have: usize,
-    },
-    #[error("port {0} is published in host mode: name the host's port too (published=...)")]
-    HostPort(u32),
 }
 
 /// What can be told before the image is there and the task's networks are.

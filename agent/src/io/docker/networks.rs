@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use serde_json::json;
 use skep_swarm::model::{MTU_OPTION, NetworkItem};
 
-use super::{CHANGE, Engine, EngineError, READ, gone_is_fine, within};
+use super::{CHANGE, DRIVER, Engine, EngineError, READ, gone_is_fine, within};
 use crate::network::core::records::{TWIN_NETWORK, TWIN_VNI};
 use crate::network::core::wire;
 
@@ -20,8 +20,7 @@ pub const TWIN_LABEL: &str = "com.docker.skep.network";
 /// Label of a network that another driver has made for the swarm: its id there. One with a configuration network can have no
 /// labels.
 const LOCAL_LABEL: &str = "com.docker.skep.part";
-/// Name of our driver: that of its socket.
-pub const DRIVER: &str = "skep";
+
 #[derive(Debug, thiserror::Error)]
 pub enum TwinError {
     #[error(transparent)]

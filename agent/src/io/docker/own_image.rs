@@ -12,6 +12,7 @@ use skep_swarm::core::gateway;
 use super::create::Creation;
 use super::{CHANGE, Engine, EngineError, failed, within};
 use crate::gateway::GatewayFiles;
+use crate::io::blocking::in_place;
 use crate::logging;
 
 /// Of `skep test`.
@@ -86,7 +87,7 @@ pub fn mount(creation: &mut Creation, files: &GatewayFiles) -> anyhow::Result<()
     let host = creation.body.host_config.get_or_insert_default();
     let binds = host.binds.get_or_insert_default();
     if creation.body.image.as_deref() == Some(gateway::IMAGE) {
-        files.prepare()?;
+        in_place(|| files.prepare())?;
         binds.extend(files.binds());
         log_as_the_agent(creation.body.env.get_or_insert_default());
     } else {

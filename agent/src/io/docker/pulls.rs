@@ -2,14 +2,16 @@
 //! already), and how long that registry is skipped afterwards.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Engine, EngineError};
+use crate::core::causes::chain;
 
 /// Longest silence of a pull without which the task cannot run,
 const SILENCE: Duration = Duration::from_secs(60);
@@ -42,10 +44,6 @@ impl Default for Pulls {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Pulls {
     /// Joins the pull of this image that is under way, or begins one. It is given up with the last that waits for it.
     /// `present`: the node has an image of that name, only a newer one is looked for.
@@ -65,7 +63,7 @@ impl Pulls {
         }
         let key = (image.to_string(), auth.map(str::to_string), present);
         let pull = {
-            let mut under_way = lock(&self.under_way);
+            let mut under_way = self.under_way.lock();
             under_way.retain(|_, pull| pull.upgrade().is_some_and(|pull| pull.peek().is_none()));
             let joined = under_way.get(&key).and_then(WeakShared::upgrade);
             joined.unwrap_or_else(|| {
@@ -78,7 +76,7 @@ impl Pulls {
     }
 
     fn rests(&self, image: &str) -> bool {
-        let mut silent = lock(&self.silent);
+        let mut silent = self.silent.lock();
         silent.retain(|_, since| since.elapsed() < self.rest);
         silent.contains_key(image)
     }
@@ -90,10 +88,10 @@ impl Pulls {
             tracing::info!(%image, present, "pull");
             let pulled = engine.pull(&image, auth.as_deref(), patience).await;
             if let Err(error) = &pulled {
-                tracing::warn!(%image, present, error = error as &dyn std::error::Error, "pull");
+                tracing::warn!(%image, present, error = %chain(error), "pull");
             }
             if let Err(EngineError::Deadline { .. }) = pulled {
-                lock(&silent).insert(image, Instant::now());
+                silent.lock().insert(image, Instant::now());
             }
             pulled.map_err(Arc::new)
         }

@@ -3,13 +3,12 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use skep_control::rpc::channel::Credentials;
-use skep_control::run::{InitParams, JoinParams};
+use skep_control::{Clock, InitParams, JoinParams, Manager};
 use skep_swarm::core::level;
 use skep_swarm::core::trust::roster;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{
-    Availability, CaConfig, Change, ClusterSpec, CreateNetwork, NetworkSpec, NodeDescription,
+    Availability, CaConfig, Change, ClusterSpec, CreateNetwork, Managers, NetworkSpec, NodeDescription,
 };
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
@@ -29,37 +28,23 @@ struct Node {
 
 impl Node {
     fn new(directory: TempDir, running: RunningManager, managers: Vec<String>) -> Node {
-        let identity = watch::Sender::new(running.identity.clone());
         let manager = running.manager.clone();
         let managers = Managers {
             addresses: managers,
             roster: roster(&manager.state().borrow()),
         };
-        let managers = watch::Sender::new(managers).subscribe();
-        let clock = running.clock().clone();
-        let credentials = Credentials {
-            identity: identity.subscribe(),
-            managers: managers.clone(),
-            clock: clock.clone(),
-        };
+        let view = View::new(running.identity.clone(), managers, running.clock().clone());
+        view.manager.send_replace(Some(Arc::new(manager.clone())));
         Node {
-            manager: manager.clone(),
-            identity: identity.subscribe(),
+            manager,
+            identity: view.identity.subscribe(),
             _role: AbortOnDropHandle::new(tokio::spawn(run(Setup {
+                view,
                 state_dir: directory.path().to_path_buf(),
-                client: Arc::new(NodeClient::new(credentials)),
-                identity,
-                desired: watch::Sender::new(Desired::default()).subscribe(),
-                managers,
-                manager: watch::Sender::new(Some(Arc::new(manager))),
                 running: Arc::new(Mutex::new(Some(running))),
                 stored: None,
-                duty: watch::Sender::new(Duty::default()),
                 lock: None,
-                clock,
                 is_unsaved: false,
-                storage_problem: watch::Sender::new(String::new()).subscribe(),
-                shutdown: CancellationToken::new(),
             }))),
             directory,
         }
@@ -100,7 +85,7 @@ async fn first(directory: &Path, listen: SocketAddr) -> RunningManager {
         newest_level: level::NEWEST,
         clock: Clock::default(),
     };
-    let made = run::init(directory, listen, &listen.to_string(), params).await;
+    let made = skep_control::init(directory, listen, &listen.to_string(), params).await;
     made.unwrap().0
 }
 
@@ -116,7 +101,7 @@ async fn second(directory: &Path, listen: SocketAddr, first: &RunningManager) ->
     };
     let remotes = [first.advertise.clone()];
     let token = &cluster.manager_token;
-    let joined = run::join(directory, listen, &listen.to_string(), &remotes, token, params).await;
+    let joined = skep_control::join(directory, listen, &listen.to_string(), &remotes, token, params).await;
     joined.unwrap().running.unwrap()
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_control::api::service_status;
+use skep_swarm::core::overview::{self, Counted};
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{Service, TaskMeasure};
 
@@ -156,17 +156,17 @@ pub fn node(text: &mut Text, id: &str, hostname: &str) {
 
 /// From one manager only: these boards take sums.
 pub fn services(text: &mut Text, state: &ClusterState) {
-    let services: Vec<&Service> = state.services.values().map(|service| &**service).collect();
+    let services = overview::services(state);
     let mut wanted = text.gauge(
         "swarm_service_desired_replicas",
         "Tasks that the service shall have.",
     );
-    for service in &services {
-        wanted.add(&of(service), service_status(state, service).desired_tasks);
+    for one in &services {
+        wanted.add(&of(one.service), one.status.desired_tasks);
     }
     let mut running = text.gauge("swarm_service_running_replicas", "Tasks of the service that run.");
-    for service in &services {
-        running.add(&of(service), service_status(state, service).running_tasks);
+    for one in &services {
+        running.add(&of(one.service), one.status.running_tasks);
     }
     let mut tasks: BTreeMap<(&str, String), u64> = BTreeMap::new();
     for task in state.tasks.values() {
@@ -186,11 +186,10 @@ pub fn services(text: &mut Text, state: &ClusterState) {
     updates(text, &services);
 }
 
-fn updates(text: &mut Text, services: &[&Service]) {
+fn updates(text: &mut Text, services: &[Counted]) {
     let updated = || {
-        services
-            .iter()
-            .filter_map(|service| Some((of(service), service.update_status.as_ref()?)))
+        let services = services.iter().map(|one| one.service);
+        services.filter_map(|service| Some((of(service), service.update_status.as_ref()?)))
     };
     let mut family = text.gauge("swarm_service_update_state_info", "The state of the last update.");
     for ([stack, name, mode], update) in updated() {

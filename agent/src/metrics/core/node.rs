@@ -4,10 +4,16 @@
 use skep_ebpf_loader::FlowUsage;
 use skep_swarm::model::Measure;
 
-use super::swarm::Life;
 use super::text::{Text, seconds};
 use super::usage::Usage;
 use crate::measure::core::Passed;
+
+/// The life of a certificate, in Unix seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Life {
+    pub begin: i64,
+    pub end: i64,
+}
 
 /// What the agent itself uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

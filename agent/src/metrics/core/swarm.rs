@@ -4,15 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_control::api::{ServiceStatus, service_status};
-use skep_control::manager::LogFigures;
-use skep_swarm::core::cron::swarm_labels;
+use skep_control::LogFigures;
+use skep_swarm::core::faults::{self, Fault};
+use skep_swarm::core::overview::{self, Counted, members, quorum};
 use skep_swarm::core::state::{ClusterState, is_job, node_name};
 use skep_swarm::model::{Availability, Node, NodeState, Service, ServiceMode, TaskState};
 
 use super::readers::unique;
 use super::text::{Label, Text};
-use crate::core::faults::{self, is_down, troubled};
 
 /// Label of a service that `docker stack deploy` made.
 pub const STACK: &str = "com.docker.stack.namespace";
@@ -20,23 +19,21 @@ pub const STACK: &str = "com.docker.stack.namespace";
 /// What a manager knows beside the swarm's state.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// Raft ids of the managers that answer.
-    pub answering: BTreeSet<u64>,
+    pub known: faults::Facts,
+    pub faults: Vec<Fault>,
     pub is_leader: bool,
     /// It leads, or hears who does.
     pub has_leader: bool,
     /// It had a leader a moment ago: elections take a while.
     pub is_current: bool,
     pub log: LogFigures,
-    /// Those that the gateway uses, by their names.
-    pub certificates: BTreeMap<String, Life>,
 }
 
-/// Of a certificate, in Unix time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Life {
-    pub begin: i64,
-    pub end: i64,
+impl Facts {
+    /// Whether the rule `id` finds a fault in the object.
+    fn has(&self, id: &str, object: &str) -> bool {
+        self.faults.iter().any(|fault| fault.is(id, object))
+    }
 }
 
 /// Counts tasks that failed. The managers keep only the last tasks of each place, so it has to look now and then.
@@ -70,9 +67,13 @@ impl Failures {
 
 pub fn write(text: &mut Text, state: &ClusterState, facts: &Facts, failures: &Failures) {
     if facts.is_current {
-        nodes(text, state);
-        services(text, state, failures);
+        let names = unique(members(state).map(|node| (node.id.as_str(), node_name(node))));
+        let counted = overview::services(state);
+        nodes(text, state, &names, facts);
+        services(text, &counted, failures);
+        changes(text, &counted, facts);
         certificates(text, facts);
+        found(text, &facts.faults, &names);
     }
     managers(text, state, facts);
 }
@@ -80,109 +81,95 @@ pub fn write(text: &mut Text, state: &ClusterState, facts: &Facts, failures: &Fa
 fn certificates(text: &mut Text, facts: &Facts) {
     let help = "When the life of a certificate of the gateway began.";
     let mut begins = text.gauge("skep_gateway_certificate_start_timestamp_seconds", help);
-    for (names, life) in &facts.certificates {
+    for (names, life) in &facts.known.certificates {
         begins.add(&[("names", names)], life.begin);
     }
     let help = "When a certificate of the gateway ends. Those that Skep ordered are renewed before.";
     let mut ends = text.gauge("skep_gateway_certificate_expiry_timestamp_seconds", help);
-    for (names, life) in &facts.certificates {
+    for (names, life) in &facts.known.certificates {
         ends.add(&[("names", names)], life.end);
     }
 }
 
-fn nodes(text: &mut Text, state: &ClusterState) {
-    let nodes: Vec<&Node> = members(state).collect();
-    let names = unique(nodes.iter().map(|node| (node.id.as_str(), node_name(node))));
-    type Value = fn(&Node) -> bool;
-    let families: [(&str, &str, Value); 3] = [
-        (
-            "skep_node_ready",
-            "1: the node works. 0: it is down, or cannot run new tasks.",
-            |node| node.state() == NodeState::Ready,
-        ),
-        (
-            "skep_node_active",
-            "1: the node gets new tasks. 0: it is paused or drained.",
-            |node| node.spec.availability() == Availability::Active,
-        ),
-        (
-            "skep_node_troubled",
-            "1: something does not work on the node, which is not down. 'skep status' says what.",
-            |node| !is_down(node) && troubled(node).is_some(),
-        ),
-    ];
-    for (name, help, value) in families {
+/// A series for each fault. The fault's text is no label, because each change of the text would start a new series.
+fn found(text: &mut Text, faults: &[Fault], nodes: &BTreeMap<&str, String>) {
+    let mut family = text.gauge(
+        "skep_fault",
+        "1: 'skep status' shows this fault, with its remedy.",
+    );
+    let series = faults.iter().map(|fault| {
+        let object = nodes.get(fault.object.as_str()).unwrap_or(&fault.object);
+        (&fault.finding.id, object, fault.finding.severity.word())
+    });
+    for (id, object, severity) in series.collect::<BTreeSet<_>>() {
+        family.add(&[("check", id), ("object", object), ("severity", severity)], 1);
+    }
+}
+
+fn nodes(text: &mut Text, state: &ClusterState, names: &BTreeMap<&str, String>, facts: &Facts) {
+    let mut gauge = |name: &str, help: &str, value: &dyn Fn(&Node) -> bool| {
         let mut family = text.gauge(name, help);
-        for node in &nodes {
+        for node in members(state) {
             let role = if node.raft_id == 0 { "worker" } else { "manager" };
             let labels = [("node", names[node.id.as_str()].as_str()), ("role", role)];
             family.add(&labels, u8::from(value(node)));
         }
-    }
+    };
+    let help = "1: the node works. 0: it is down, or cannot run new tasks.";
+    gauge("skep_node_ready", help, &|node| node.state() == NodeState::Ready);
+    let help = "1: the node gets new tasks. 0: it is paused or drained.";
+    let is_active = |node: &Node| node.spec.availability() == Availability::Active;
+    gauge("skep_node_active", help, &is_active);
+    let help = "1: something does not work on the node, which is not down. 'skep status' says what.";
+    gauge("skep_node_troubled", help, &|node| facts.has("node", &node.id));
 }
 
-/// Nodes that left stay in the state until somebody removes them.
-fn members(state: &ClusterState) -> impl Iterator<Item = &Node> {
-    let nodes = state.nodes.values().map(|node| &**node);
-    nodes.filter(|node| !node.has_left)
-}
-
-fn services(text: &mut Text, state: &ClusterState, failures: &Failures) {
-    let services: Vec<(&Service, ServiceStatus)> = state
-        .services
-        .values()
-        .map(|service| (&**service, service_status(state, service)))
-        .collect();
+fn services(text: &mut Text, services: &[Counted], failures: &Failures) {
     let help = "Tasks that the service shall have. Jobs and schedules (mode) end theirs.";
     let mut wanted = text.gauge("skep_service_tasks_wanted", help);
-    for (service, status) in &services {
+    for Counted { service, status, .. } in services {
         wanted.add(&labels(service), status.desired_tasks);
     }
     let mut running = text.gauge("skep_service_tasks_running", "Tasks of the service that run.");
-    for (service, status) in &services {
+    for Counted { service, status, .. } in services {
         running.add(&labels(service), status.running_tasks);
     }
     let help = "Tasks of the service that failed, since somebody reads this.";
     let mut failed = text.counter("skep_service_tasks_failed_total", help);
-    for (service, _) in &services {
+    for Counted { service, .. } in services {
         let count = failures.counts.get(&service.id).copied().unwrap_or(0);
         failed.add(&labels(service), count);
     }
     let help = "1: the state of the service's last update, such as updating, paused or completed.";
     let mut updates = text.gauge("skep_service_update_state", help);
-    for (service, _) in &services {
+    for Counted { service, .. } in services {
         if let Some(update) = &service.update_status {
             let [service, stack, _] = labels(service);
             updates.add(&[service, stack, ("state", &update.state)], 1);
         }
     }
-    changes(text, state, &services);
 }
 
 /// How updates and schedules fare.
-fn changes(text: &mut Text, state: &ClusterState, services: &[(&Service, ServiceStatus)]) {
+fn changes(text: &mut Text, services: &[Counted], facts: &Facts) {
     let help = "Tasks that the running update has replaced. Meanwhile the service may lack tasks.";
     let mut replaced = text.gauge("skep_service_update_tasks_replaced", help);
-    for (service, _) in services {
-        if let Some(count) = faults::replaced(state, service) {
-            let [service, stack, _] = labels(service);
-            replaced.add(&[service, stack], count);
+    for counted in services {
+        if let Some(count) = counted.replaced() {
+            replaced.add(&labels(counted.service)[..2], count);
         }
     }
     let help = "1: the last update did not succeed. It is paused, or was rolled back by itself.";
     let mut failed = text.gauge("skep_service_update_failed", help);
-    for (service, _) in services {
-        let is_failed = faults::update(state, service).is_some();
-        let [service, stack, _] = labels(service);
-        failed.add(&[service, stack], u8::from(is_failed));
+    for Counted { service, .. } in services {
+        let is_failed = facts.has("update", &service.spec.name);
+        failed.add(&labels(service)[..2], u8::from(is_failed));
     }
     let help = "1: the last run of the service's schedule failed or was missed.";
     let mut failed = text.gauge("skep_service_run_failed", help);
-    let swarm = swarm_labels(state);
-    for (service, _) in services.iter().filter(|(service, _)| service.cron.is_some()) {
-        let is_failed = faults::run(&swarm, service).is_some();
-        let [service, stack, _] = labels(service);
-        failed.add(&[service, stack], u8::from(is_failed));
+    for Counted { service, .. } in services.iter().filter(|one| one.service.cron.is_some()) {
+        let is_failed = facts.has("cron", &service.spec.name);
+        failed.add(&labels(service)[..2], u8::from(is_failed));
     }
 }
 
@@ -206,18 +193,13 @@ pub fn mode(service: &Service) -> &'static str {
 }
 
 fn managers(text: &mut Text, state: &ClusterState, facts: &Facts) {
-    let managers = members(state).filter(|node| node.raft_id != 0 && !node.manager_address.is_empty());
-    let managers: Vec<&Node> = managers.collect();
-    let answering = managers
-        .iter()
-        .filter(|node| facts.answering.contains(&node.raft_id));
-    let (all, answering) = (managers.len(), answering.count());
+    let (managers, needed) = quorum(state, &facts.known.answering);
+    let (all, answering) = (managers.all, managers.good);
     text.gauge("skep_managers", "Managers of the swarm.")
         .add(&[], all);
     text.gauge("skep_managers_answering", "Managers that answer.")
         .add(&[], answering);
     let help = "How many more managers may fail before the swarm takes no changes.";
-    let needed = all / 2 + 1;
     text.gauge("skep_managers_spare", help)
         .add(&[], answering.saturating_sub(needed));
     let log = facts.log;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::Value;
+use skep_swarm::core::faults::{CERTIFICATE_PART, CERTIFICATE_S, DISK_BYTES, DISK_PART};
 
 /// Prometheus adds them to everything it reads; `of` comes from `/targets`.
 const TARGET: [&str; 3] = ["instance", "job", "of"];
@@ -152,5 +153,20 @@ fn alerts_ask_for_what_there_is() {
             .min();
         let wrong = wrong(&known, &query[..end.unwrap()], &shown(alert, "$labels."));
         assert!(wrong.is_empty(), "{alert}: {wrong:?}");
+    }
+}
+
+/// These two alerts compute their condition in Prometheus, because their text shows the value.
+#[test]
+fn alerts_have_the_thresholds_of_the_rules() {
+    let rules = packaging("prometheus/skep.rules.yml");
+    for threshold in [
+        format!("_size_bytes / {DISK_PART}, {} * 1024 ^ 3)", DISK_BYTES >> 30),
+        format!(
+            "_seconds) / {CERTIFICATE_PART}, {} * 86400)",
+            CERTIFICATE_S / 86400
+        ),
+    ] {
+        assert!(rules.contains(&threshold), "no alert has {threshold}");
     }
 }

@@ -35,7 +35,7 @@ pub struct FirewallInputs<'a> {
     pub limits: String,
 }
 
-/// A port that answers only on one ingress address, and the address that stands for that one in the node's own traffic.
+/// A port that answers only on one ingress address, with the address that stands for that ingress address in the node's own traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dedicated {
     pub address: Ipv4Addr,

@@ -12,3 +12,8 @@ pub const MESH_VNI: u32 = 1;
 pub const MESH_VNI_FORWARDED: u32 = 2;
 /// File in the run directory: the namespace of encrypted networks.
 pub const NAMESPACE: &str = "tunnel.net";
+/// UDP port of VXLAN, unless the swarm has another one.
+pub const VXLAN_PORT: u16 = 4789;
+/// Marks our routes (`RTPROT` numbers above 4 are free for administrators), and addresses of the swarm that this node
+/// holds for the moment (`IFA_PROTO`).
+pub const PROTOCOL: u8 = 0x53;

@@ -16,9 +16,9 @@ const FIRST_PORT: u16 = 1024;
 
 /// The set and the chains for the node's table; empty if no port is published.
 ///
-/// Connections from Docker's bridges and from overlay networks are known to be masqueraded. Of another interface, such as a VPN's,
-/// the rules learn it from the first packet that would leave with a published port. That packet is dropped, and the sender's next
-/// one gets another port.
+/// Connections from Docker's bridges and from overlay networks are known to be masqueraded. For other interfaces, such as a VPN's, the
+/// rules learn that from the first packet that would leave with a published port. That packet is dropped, and the sender's next packet
+/// gets another port.
 pub fn chains(tables: &Tables) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
@@ -96,7 +96,7 @@ fn taken(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
     entries.map(|entry| entry.published_port).collect()
 }
 
-/// The first and the last port of the longest range in which none is taken. `None`: none is taken, or all are.
+/// The first and last port of the longest range without a taken port. `None` if no port is taken, or all ports are.
 fn widest_gap(taken: &BTreeSet<u16>) -> Option<(u16, u16)> {
     if taken.is_empty() {
         return None;

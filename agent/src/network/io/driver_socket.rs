@@ -17,6 +17,7 @@ use axum::http::Uri;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 
+use crate::core::causes::chain;
 use crate::network::driver::Driver;
 
 /// The file name of the socket. The Engine finds the driver by this name.
@@ -47,7 +48,7 @@ pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), SocketError> {
     let router = Router::new().fallback(answer).with_state(driver);
     tokio::spawn(async move {
         if let Err(error) = axum::serve(listener, router).await {
-            tracing::error!(%error, "the driver's socket has failed");
+            tracing::error!(error = %chain(&error), "the driver's socket has failed");
         }
     });
     Ok(())
@@ -83,7 +84,7 @@ async fn answer(State(driver): State<Driver>, uri: Uri, body: Bytes) -> Json<Val
             Json(value)
         }
         Err(error) => {
-            tracing::warn!(operation, %error, "driver call refused");
+            tracing::warn!(operation, error = %chain(&error), "driver call refused");
             Json(json!({ "Err": error.to_string() }))
         }
     }

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use crate::io::blocking::in_place;
 use crate::network::core::tunnel::Keys;
 
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +35,7 @@ impl KeyFile {
     /// # Errors
     /// When the file is there and cannot be read.
     pub fn load(&self) -> Result<Option<Keys>, KeyFileError> {
-        match fs::read(&self.path) {
+        match in_place(|| fs::read(&self.path)) {
             Ok(bytes) => Ok(serde_json::from_slice(&bytes)
                 .ok()
                 .filter(|keys: &Keys| !keys.pairs.is_empty())),
@@ -63,7 +64,7 @@ impl KeyFile {
             fs::rename(&temporary, &self.path)?;
             File::open(folder)?.sync_all()
         };
-        write().map_err(|source| self.error("write", source))
+        in_place(write).map_err(|source| self.error("write", source))
     }
 
     /// Removes the keys when the node leaves its swarm.

@@ -23,6 +23,8 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
 use self::read::{is_of_the_swarm, read_hops, read_link, read_subnet};
+use crate::core::causes::chain;
+use crate::network::core::fixed::PROTOCOL;
 use crate::network::core::links::{
     ENDPOINT_GROUP, HOST_NAME, HOST_PEER_NAME, Link, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
 };
@@ -30,9 +32,6 @@ use crate::network::core::records::mac;
 use crate::network::io::namespace::{Namespace, NamespaceError};
 use crate::network::io::sysctl::{self, SysctlError};
 
-/// Marks our routes (`RTPROT` numbers above 4 are free for administrators), and addresses of the swarm that this node
-/// holds for the moment (`IFA_PROTO`).
-pub const PROTOCOL: u8 = 0x53;
 /// The pause before the stream of changes is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// The VNI of the VXLAN device itself. It is unused: with `external`, each packet names its own VNI.
@@ -124,7 +123,9 @@ impl Links {
                         sleep(REOPEN_PAUSE).await;
                         match subscribe() {
                             Ok(again) => messages = again,
-                            Err(error) => tracing::warn!(%error, "changes of interfaces go unseen"),
+                            Err(error) => {
+                                tracing::warn!(error = %chain(&error), "changes of interfaces go unseen")
+                            }
                         }
                         changes.send_modify(|count| *count += 1);
                     }

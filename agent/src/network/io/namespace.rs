@@ -10,8 +10,9 @@ use std::thread;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::block_in_place;
+use tokio::runtime::Handle;
+
+use crate::io::blocking::in_place;
 
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} the network namespace {path}: {source}")]
@@ -157,10 +158,6 @@ fn make(path: &Path) -> io::Result<()> {
 /// Runs `work` on a thread of its own, so that no thread of the runtime changes its namespace. The runtime's other tasks go on
 /// meanwhile.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    let run = || thread::scope(|scope| scope.spawn(work).join());
-    let ended = match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => block_in_place(run),
-        _ => run(),
-    };
+    let ended = in_place(|| thread::scope(|scope| scope.spawn(work).join()));
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::core::causes::chain;
 use crate::io::checked::{self, Content};
 use crate::network::core::records::DriverRecords;
 
@@ -76,7 +77,10 @@ impl RecordsFile {
         if let Err(error) = &written
             && !self.is_behind
         {
-            tracing::warn!(path = %self.disk.display(), %error, "the network driver's records are in memory only");
+            tracing::warn!(
+                path = %self.disk.display(), error = %chain(error),
+                "the network driver's records are in memory only"
+            );
         }
         self.is_behind = written.is_err();
         Ok(())

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use crate::core::causes::chain;
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::sandbox::{names_table, no_names_table};
 use crate::network::io::namespace::{self, NamespaceError};
@@ -32,7 +33,7 @@ pub fn is_there(namespace: &Path) -> bool {
     match namespace::is_there(namespace) {
         Ok(there) => there,
         Err(error) => {
-            tracing::debug!(%error, namespace = %namespace.display(), "look at a container's namespace");
+            tracing::debug!(error = %chain(&error), namespace = %namespace.display(), "look at a container's namespace");
             false
         }
     }
@@ -57,7 +58,7 @@ pub async fn lead_names(namespace: PathBuf) -> Result<(), SandboxError> {
         if timeout(MADE_WITHIN, made).await.is_ok()
             && let Err(error) = lead(&namespace).await
         {
-            tracing::warn!(%error, "a container does not resolve names of the swarm");
+            tracing::warn!(error = %chain(&error), "a container does not resolve names of the swarm");
         }
     });
     Ok(())

@@ -1,16 +1,20 @@
 //! The kernel settings that Skep changes under `/proc/sys/net`: `rp_filter`, `send_redirects`, `forwarding`, `disable_ipv6` and
-//! `route_localnet` of its interfaces, and `ip_forward` of the node.
+//! `route_localnet` of its interfaces, `ip_forward` of the node, and the size of the kernel's tables of neighbours.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+
+/// The least limits of a table of neighbours: where the kernel begins to evict entries, and where it refuses new ones. The kernel's
+/// defaults are 512 and 1,024.
+const NEIGHBOURS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_thresh2", 16_384)];
 
 #[derive(Debug, thiserror::Error)]
 pub enum SysctlError {
     #[error("write {value} to {path}: {source}")]
     Write {
         path: PathBuf,
-        value: &'static str,
+        value: String,
         source: io::Error,
     },
     #[error("read {path}: {source}")]
@@ -78,6 +82,30 @@ pub fn forward() -> Result<(), SysctlError> {
     write(PathBuf::from("/proc/sys/net/ipv4/ip_forward"), "1")
 }
 
+/// Raises the limits of the kernel's tables of neighbours (ARP, and its IPv6 counterpart). Higher limits stay. The host and all its
+/// containers share these tables, so 35 containers that talk to each other fill a table of the default size.
+///
+/// # Errors
+/// When a limit cannot be read or written.
+pub fn enlarge_neighbour_tables() -> Result<(), SysctlError> {
+    let mut families = ["ipv4", "ipv6"].into_iter();
+    families.try_for_each(|family| raise_limits(Path::new(&format!("/proc/sys/net/{family}/neigh/default"))))
+}
+
+fn raise_limits(folder: &Path) -> Result<(), SysctlError> {
+    for (name, least) in NEIGHBOURS {
+        let path = folder.join(name);
+        match fs::read_to_string(&path) {
+            Ok(limit) if limit.trim().parse().is_ok_and(|limit: u64| limit >= least) => {}
+            Ok(_) => write(path, &least.to_string())?,
+            // Only the host's first network namespace has these files, and a kernel may have no IPv6.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(source) => return Err(SysctlError::Read { path, source }),
+        }
+    }
+    Ok(())
+}
+
 fn write_ipv4(interface: &str, name: &str, value: &'static str) -> Result<(), SysctlError> {
     write(
         Path::new("/proc/sys/net/ipv4/conf").join(interface).join(name),
@@ -85,6 +113,28 @@ fn write_ipv4(interface: &str, name: &str, value: &'static str) -> Result<(), Sy
     )
 }
 
-fn write(path: PathBuf, value: &'static str) -> Result<(), SysctlError> {
-    fs::write(&path, value).map_err(|source| SysctlError::Write { path, value, source })
+fn write(path: PathBuf, value: &str) -> Result<(), SysctlError> {
+    fs::write(&path, value).map_err(|source| SysctlError::Write {
+        path,
+        value: value.to_string(),
+        source,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_of_neighbours_are_raised_and_never_lowered() {
+        let folder = tempfile::tempdir().unwrap();
+        raise_limits(folder.path()).unwrap();
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        let [soft, hard] = ["gc_thresh2", "gc_thresh3"].map(|name| folder.path().join(name));
+        fs::write(&soft, "512\n").unwrap();
+        fs::write(&hard, "262144\n").unwrap();
+        raise_limits(folder.path()).unwrap();
+        let limits = [soft, hard].map(|path| fs::read_to_string(path).unwrap());
+        assert_eq!(limits, ["16384", "262144\n"]);
+    }
 }

@@ -4,6 +4,7 @@
 //! Both kinds of device are in a namespace that has nothing else. Their encrypted packets leave through the node's namespace.
 
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
@@ -15,15 +16,43 @@ use tokio::process::Command;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::{Setup, TunnelError};
 use crate::logging;
+use crate::network::io::key_file::KeyFileError;
 use crate::network::io::links::{LinkError, Links};
+use crate::network::io::namespace::{Namespace, NamespaceError};
 
 /// How long a new device may take until it answers, or until its name is free.
 const START: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
 /// A process that does not answer for this long is replaced.
 const SILENCE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+pub enum TunnelError {
+    #[error("make a TUN device: {0}")]
+    Tun(#[source] std::io::Error),
+    #[error("start skep tunnel: {0}")]
+    Start(#[source] std::io::Error),
+    #[error("ask skep tunnel: {0}")]
+    Ask(#[source] std::io::Error),
+    #[error("the kernel's WireGuard: {0}")]
+    Kernel(#[source] std::io::Error),
+    #[error(transparent)]
+    Namespace(#[from] NamespaceError),
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Keys(#[from] KeyFileError),
+}
+
+/// Where the devices are.
+pub struct Site {
+    pub namespace: Arc<Namespace>,
+    /// Folder of the sockets.
+    pub run_dir: PathBuf,
+    /// This node's address for packets between nodes.
+    pub address: IpAddr,
+}
 
 pub struct Devices {
     /// The links of the devices' namespace.
@@ -46,8 +75,8 @@ enum Way {
 impl Devices {
     /// # Errors
     /// When the namespace cannot be entered, or the check for the kernel's WireGuard fails.
-    pub fn open(setup: &Setup) -> Result<Self, TunnelError> {
-        let (inside, in_kernel) = setup.namespace.run(|| (Links::open(), kernel::is_there()))?;
+    pub fn open(site: &Site) -> Result<Self, TunnelError> {
+        let (inside, in_kernel) = site.namespace.run(|| (Links::open(), kernel::is_there()))?;
         let way = if in_kernel.map_err(TunnelError::Kernel)? {
             Way::Kernel { node: Links::open()? }
         } else {
@@ -81,13 +110,13 @@ impl Devices {
     ///
     /// # Errors
     /// When the device does not answer.
-    pub async fn get(&mut self, setup: &Setup, slot: u32) -> Result<Option<Seen>, TunnelError> {
+    pub async fn get(&mut self, site: &Site, slot: u32) -> Result<Option<Seen>, TunnelError> {
         match &mut self.way {
-            Way::Kernel { .. } => match setup.namespace.run(|| kernel::get(&name(slot)))? {
+            Way::Kernel { .. } => match site.namespace.run(|| kernel::get(&name(slot)))? {
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
                 seen => seen.map(Some).map_err(TunnelError::Kernel),
             },
-            Way::Processes { heard, .. } => match control::get(&socket(&setup.run_dir, slot)).await {
+            Way::Processes { heard, .. } => match control::get(&socket(&site.run_dir, slot)).await {
                 Ok(seen) => {
                     *heard = Instant::now();
                     Ok(Some(seen))
@@ -100,14 +129,14 @@ impl Devices {
 
     /// # Errors
     /// When the device cannot be reached, or refuses the change.
-    pub async fn set(&self, setup: &Setup, slot: u32, change: &Change) -> Result<(), TunnelError> {
+    pub async fn set(&self, site: &Site, slot: u32, change: &Change) -> Result<(), TunnelError> {
         match &self.way {
             Way::Kernel { .. } => {
-                let told = setup.namespace.run(|| kernel::set(&name(slot), change))?;
+                let told = site.namespace.run(|| kernel::set(&name(slot), change))?;
                 told.map_err(TunnelError::Kernel)
             }
             Way::Processes { .. } => {
-                let told = control::set(&socket(&setup.run_dir, slot), change).await;
+                let told = control::set(&socket(&site.run_dir, slot), change).await;
                 told.map_err(TunnelError::Ask)
             }
         }
@@ -117,19 +146,19 @@ impl Devices {
     ///
     /// # Errors
     /// When the kernel refuses, or the process does not start.
-    pub async fn make(&mut self, setup: &Setup, slot: u32) -> Result<Seen, TunnelError> {
-        end(&setup.run_dir, slot).await?;
+    pub async fn make(&mut self, site: &Site, slot: u32) -> Result<Seen, TunnelError> {
+        end(&site.run_dir, slot).await?;
         let deadline = Instant::now() + START;
         match &mut self.way {
             Way::Kernel { node } => {
-                while let Err(error) = node.make_wireguard(&name(slot), &setup.namespace).await {
+                while let Err(error) = node.make_wireguard(&name(slot), &site.namespace).await {
                     wait_for_name(error, LinkError::is_taken, deadline).await?;
                 }
-                let seen = setup.namespace.run(|| kernel::get(&name(slot)))?;
+                let seen = site.namespace.run(|| kernel::get(&name(slot)))?;
                 seen.map_err(TunnelError::Kernel)
             }
             Way::Processes { heard, died } => {
-                let seen = start(setup, slot, deadline, died.clone()).await?;
+                let seen = start(site, slot, deadline, died.clone()).await?;
                 *heard = Instant::now();
                 Ok(seen)
             }
@@ -140,10 +169,10 @@ impl Devices {
     ///
     /// # Errors
     /// When the device cannot be ended.
-    pub async fn end(&self, setup: &Setup, slot: u32) -> Result<(), TunnelError> {
+    pub async fn end(&self, site: &Site, slot: u32) -> Result<(), TunnelError> {
         match &self.way {
             Way::Kernel { .. } => Ok(self.inside.remove(&name(slot)).await?),
-            Way::Processes { .. } => end(&setup.run_dir, slot).await,
+            Way::Processes { .. } => end(&site.run_dir, slot).await,
         }
     }
 }
@@ -158,10 +187,10 @@ async fn wait_for_name<E>(error: E, is_taken: impl Fn(&E) -> bool, deadline: Ins
     Ok(())
 }
 
-async fn start(setup: &Setup, slot: u32, deadline: Instant, died: Arc<Notify>) -> Result<Seen, TunnelError> {
-    let (name, socket) = (name(slot), socket(&setup.run_dir, slot));
+async fn start(site: &Site, slot: u32, deadline: Instant, died: Arc<Notify>) -> Result<Seen, TunnelError> {
+    let (name, socket) = (name(slot), socket(&site.run_dir, slot));
     let device = loop {
-        match setup.namespace.run(|| tun::make(&name))? {
+        match site.namespace.run(|| tun::make(&name))? {
             Ok(device) => break device,
             Err(error) => {
                 let is_taken = |error: &io::Error| error.kind() == ErrorKind::ResourceBusy;
@@ -174,7 +203,7 @@ async fn start(setup: &Setup, slot: u32, deadline: Instant, died: Arc<Notify>) -
     let mut command = Command::new("/proc/self/exe");
     command
         .arg("tunnel")
-        .args(["--address", &setup.address.to_string()])
+        .args(["--address", &site.address.to_string()])
         .arg("--control")
         .arg(&socket)
         .envs(logging::variable())

@@ -2,15 +2,16 @@
 //! name if the client names none. Otherwise it is the node's own certificate, which a client can check against the swarm's authority
 //! (`docker swarm ca`).
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use skep_control::ca::Identity;
+use skep_control::Identity;
 use skep_dns::zones::SERVER;
 use skep_swarm::model::{CertificateItem, Items};
 
@@ -36,7 +37,7 @@ struct Known {
 impl Certificates {
     /// Reads the certificates that have changed. Returns a text if the node's own certificate cannot be used.
     pub fn follow(&self, identity: &Identity, items: &Items) -> Option<String> {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.write();
         let known = &mut *known;
         let zones = items.zones.keys();
         known.usual = zones
@@ -83,7 +84,7 @@ impl Certificates {
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.read();
         known.choose(hello.server_name())
     }
 }
@@ -142,7 +143,7 @@ mod tests {
         let certificates = Certificates::default();
         let chosen = |items: &Items, asked| {
             assert_eq!(certificates.follow(&identity, items), None);
-            let known = certificates.0.read().unwrap();
+            let known = certificates.0.read();
             known.choose(asked).unwrap().cert[0].clone()
         };
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();

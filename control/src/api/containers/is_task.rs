@@ -5,7 +5,7 @@ use http_body_util::BodyExt;
 use hyper::StatusCode;
 use serde_json::Value;
 
-use super::list;
+use super::show::list;
 use crate::api::Api;
 use crate::api::answer::{Answer, Body, fail, json};
 use crate::api::core::filter::Filters;

@@ -10,12 +10,12 @@ use skep_swarm::core::dirty::is_up_to_date;
 use skep_swarm::core::encryption::is_encrypted;
 use skep_swarm::core::gateway::{is_exposed, is_strict};
 use skep_swarm::core::ingress::bare_text;
+use skep_swarm::core::overview::{self, Counted};
 use skep_swarm::core::state::{ClusterState, Place, has_ended, is_wanted, node_name, place_of};
 use skep_swarm::model::*;
 
 use super::objects::{self, Objects, kept, member, objects};
 use super::shape::node::message;
-use super::shape::service::status_of;
 
 #[cfg(test)]
 mod tests;
@@ -113,7 +113,6 @@ fn is_in<T>(objects: Option<&BTreeMap<String, Arc<T>>>, id: &str, object: &Arc<T
 }
 
 fn swarm(state: &ClusterState, leader: Option<&str>, around: &Around) -> Value {
-    let managers = state.nodes.values().filter(|node| node.raft_id != 0);
     let findings = around.findings.as_array().into_iter().flatten().map(
         |finding| json!({"level": finding["severity"], "text": finding["text"], "remedy": finding["remedy"]}),
     );
@@ -125,7 +124,7 @@ fn swarm(state: &ClusterState, leader: Option<&str>, around: &Around) -> Value {
             _ => "degraded",
         },
         "findings": findings.collect::<Vec<_>>(),
-        "managers": managers.count(),
+        "managers": overview::managers(state).count(),
         "leader": leader,
         "version": env!("CARGO_PKG_VERSION"),
     })
@@ -150,21 +149,18 @@ fn node(state: &ClusterState, node: &Node, leader: Option<&str>) -> Value {
 }
 
 fn services(state: &ClusterState) -> impl Iterator<Item = (&str, Value)> {
-    let mut tasks: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
-    for task in state.tasks.values() {
-        tasks.entry(&task.service_id).or_default().push(task);
-    }
     let is_strict = is_strict(state);
-    let services = state.services.values();
-    services.map(move |one| {
-        let own = tasks.get(one.id.as_str()).map_or(&[][..], Vec::as_slice);
-        (one.id.as_str(), service(state, one, own, is_strict))
-    })
+    let services = overview::services(state).into_iter();
+    services.map(move |one| (one.service.id.as_str(), service(state, &one, is_strict)))
 }
 
-fn service(state: &ClusterState, service: &Service, tasks: &[&Task], is_strict: bool) -> Value {
+fn service(state: &ClusterState, counted: &Counted, is_strict: bool) -> Value {
+    let Counted {
+        service,
+        tasks,
+        status,
+    } = counted;
     let spec = &service.spec;
-    let status = status_of(service, tasks.iter().copied());
     let ports = service.ports.iter().map(|port| {
         json!({
             "published": port.published_port,

@@ -6,24 +6,24 @@
 //! Engine is noticed at once.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::SendRequest;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncWrite};
+use skep_plumbing::http::speak;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout};
 
-use crate::api::answer::{Body, BoxError, empty_body, full_body};
+use crate::api::answer::{Body, BoxError, empty_body, fail, full_body};
 use crate::api::core::query::encode_name;
 use crate::api::core::version::ApiVersion;
+use crate::daemon::ApiError;
 
 /// How long the Engine may take to accept a connection.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
@@ -172,11 +172,11 @@ impl Engine {
     }
 
     fn known(&self) -> Known {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.known.lock()
     }
 
     fn set(&self, change: impl FnOnce(&mut Known)) {
-        change(&mut self.known.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.known.lock());
     }
 
     /// The versions that the Engine speaks. Only an Engine that has never answered is waited for. An old answer is renewed in the
@@ -215,28 +215,6 @@ impl Engine {
     }
 }
 
-/// Sends the only request of a connection and answers the head; the body streams.
-pub async fn speak<S>(stream: S, request: Request<Body>) -> Result<Response<Incoming>, hyper::Error>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    open(stream).await?.send_request(request).await
-}
-
-/// Begins to speak HTTP. The connection ends when the sender is dropped and the last answer was read.
-pub async fn open<S>(stream: S) -> Result<SendRequest<Body>, hyper::Error>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "a connection to another server ended");
-        }
-    });
-    Ok(sender)
-}
-
 /// What the Engine answers when it has no such object.
 fn unknown(message: String) -> (StatusCode, Value) {
     (StatusCode::NOT_FOUND, json!({"message": message}))
@@ -252,6 +230,12 @@ pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
             source,
         })?;
     Ok(collected.to_bytes())
+}
+
+impl From<EngineError> for ApiError {
+    fn from(error: EngineError) -> ApiError {
+        fail(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+    }
 }
 
 #[cfg(test)]

@@ -1,17 +1,19 @@
-//! `docker service logs --follow` for one task. Decides how long to wait before a log that broke off is read again, when the
+//! `docker service logs --follow`. Decides how long to wait before a log that broke off is read again, when the
 //! client is told that lines are missing, and when a log is at its end.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_swarm::core::state::{ClusterState, has_ended};
 use skep_swarm::model::{Task, TaskState, Timestamp};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::gather::Gather;
+use super::gather::{Gather, Selector};
 use crate::api::core::log::Rewriter;
 use crate::api::core::query::Query;
-use crate::manager::LogError;
+use crate::rpc::orders::LogError;
 
 /// Before a log that ended or broke off is read again. It doubles while nothing comes of it.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -45,7 +47,7 @@ fn next(state: &ClusterState, task: &Task) -> Next {
 }
 
 /// Follows one task's log for a client.
-pub struct Follower {
+struct Follower {
     gather: Arc<Gather>,
     task_id: String,
     query: Query,
@@ -60,7 +62,7 @@ pub struct Follower {
 
 impl Follower {
     /// `is_old`: the task ran before the client came. Of others it gets all lines, however few of the past it wants.
-    pub fn new(gather: Arc<Gather>, task_id: String, is_old: bool) -> Follower {
+    fn new(gather: Arc<Gather>, task_id: String, is_old: bool) -> Follower {
         let mut query = gather.query.clone();
         query.set("timestamps", "1".to_string());
         if !is_old {
@@ -78,7 +80,7 @@ impl Follower {
     }
 
     /// Until the log was read to its end after the task had ended.
-    pub async fn run(mut self) {
+    async fn run(mut self) {
         let mut pause = PAUSE;
         while let Some(task) = self.task_to_read().await {
             let read = self.read(&task).await;
@@ -174,6 +176,37 @@ fn will_pass(error: &LogError) -> bool {
 fn now() -> Timestamp {
     let now = jiff::Timestamp::now().as_nanosecond();
     Timestamp::try_from(now).unwrap_or(Timestamp::MAX)
+}
+
+/// This manager ends before the logs do.
+pub(super) struct Stopped;
+
+/// Follows the logs of all selected tasks, and of tasks that start later.
+pub async fn follow_all(gather: &Arc<Gather>) -> Result<(), Stopped> {
+    let mut states = gather.manager.state();
+    let mut known: BTreeSet<String> = BTreeSet::new();
+    let mut is_first = true;
+    let mut logs = JoinSet::new();
+    loop {
+        let state = states.borrow_and_update().clone();
+        known.retain(|id| state.tasks.contains_key(id));
+        for task in gather.selector.tasks(&state) {
+            if known.insert(task.id.clone()) {
+                let is_old = is_first && task.status.state() >= TaskState::Running;
+                logs.spawn(Follower::new(Arc::clone(gather), task.id.clone(), is_old).run());
+            }
+        }
+        is_first = false;
+        let more_may_come = match &gather.selector {
+            Selector::Service(id) => state.services.contains_key(id),
+            Selector::Task(_) => false,
+        };
+        tokio::select! {
+            Some(_) = logs.join_next() => {}
+            changed = states.changed(), if more_may_come => changed.map_err(|_| Stopped)?,
+            else => return Ok(()),
+        }
+    }
 }
 
 #[cfg(test)]

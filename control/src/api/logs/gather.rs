@@ -1,5 +1,5 @@
-//! Selects the tasks whose logs `docker service logs` shows, and puts the logs together. While the client follows, new tasks
-//! are added. Writes the warning "incomplete log stream".
+//! Selects the tasks whose logs `docker service logs` shows, and puts the logs together.
+//! Writes the warning "incomplete log stream".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use skep_swarm::model::{Task, TaskState};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::follow::Follower;
 use super::source::Source;
 use crate::api::Api;
 use crate::api::answer::BoxError;
 use crate::api::core::log::{Rewriter, STDERR, SYSTEM_ERROR, Style, details};
 use crate::api::core::query::Query;
-use crate::manager::{ControlError, LogError, Manager};
+use crate::manager::Manager;
+use crate::rpc::orders::LogError;
 
 /// Whose logs.
 pub enum Selector {
@@ -25,7 +25,7 @@ pub enum Selector {
 }
 
 impl Selector {
-    fn tasks(&self, state: &ClusterState) -> Vec<Arc<Task>> {
+    pub(super) fn tasks(&self, state: &ClusterState) -> Vec<Arc<Task>> {
         match self {
             Selector::Service(id) => {
                 let tasks = state.tasks.values().filter(|task| task.service_id == *id);
@@ -51,62 +51,9 @@ pub struct Gather {
     pub sender: mpsc::Sender<Result<Bytes, BoxError>>,
 }
 
-/// This manager ends before the logs do.
-struct Stopped;
-
 impl Gather {
-    /// Until all logs have ended, the client has gone, or this node's manager or API stops, which the client is told.
-    pub async fn run(self) {
-        let gather = Arc::new(self);
-        let reading = async {
-            if gather.follow {
-                gather.follow_all().await
-            } else {
-                gather.read_all().await;
-                Ok(())
-            }
-        };
-        let ended = tokio::select! {
-            ended = reading => ended,
-            () = gather.sender.closed() => return,
-            () = gather.api.shutdown.cancelled() => Err(Stopped),
-        };
-        if let Err(Stopped) = ended {
-            gather
-                .say_incomplete(vec![ControlError::Stopped.to_string()])
-                .await;
-        }
-    }
-
-    async fn follow_all(self: &Arc<Self>) -> Result<(), Stopped> {
-        let mut states = self.manager.state();
-        let mut known: BTreeSet<String> = BTreeSet::new();
-        let mut is_first = true;
-        let mut logs = JoinSet::new();
-        loop {
-            let state = states.borrow_and_update().clone();
-            known.retain(|id| state.tasks.contains_key(id));
-            for task in self.selector.tasks(&state) {
-                if known.insert(task.id.clone()) {
-                    let is_old = is_first && task.status.state() >= TaskState::Running;
-                    logs.spawn(Follower::new(Arc::clone(self), task.id.clone(), is_old).run());
-                }
-            }
-            is_first = false;
-            let more_may_come = match &self.selector {
-                Selector::Service(id) => state.services.contains_key(id),
-                Selector::Task(_) => false,
-            };
-            tokio::select! {
-                Some(_) = logs.join_next() => {}
-                changed = states.changed(), if more_may_come => changed.map_err(|_| Stopped)?,
-                else => return Ok(()),
-            }
-        }
-    }
-
     /// What there is now. A log that cannot be read is named at the end.
-    async fn read_all(self: &Arc<Self>) {
+    pub(super) async fn read_all(self: &Arc<Self>) {
         let state = self.manager.state().borrow().clone();
         let is_one = matches!(self.selector, Selector::Task(_));
         let mut failures = BTreeSet::new();
@@ -179,7 +126,7 @@ impl Gather {
 
     /// As Swarm ends a stream that lacks something (swarmkit manager/logbroker/subscription.go Err, moby
     /// daemon/server/httputils/logstream). The CLI prints what came before and fails with this.
-    async fn say_incomplete(&self, reasons: Vec<String>) {
+    pub(super) async fn say_incomplete(&self, reasons: Vec<String>) {
         let text = format!(
             "Error grabbing logs: rpc error: code = Unknown desc = {}\n",
             incomplete(&reasons)

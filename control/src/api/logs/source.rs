@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use crate::api::answer::empty_body;
 use crate::api::core::query::encode;
 use crate::api::io::engine::{Engine, read};
-use crate::manager::LogError;
+use crate::rpc::orders::LogError;
 
 /// A log being read.
 pub enum Source {

@@ -5,10 +5,10 @@ use hyper::body::Incoming;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{surely, take_body, twins};
+use super::overlays::{surely, twins};
 use crate::api::answer::{Answer, bad_request, fail, json as json_answer, parse_json};
 use crate::api::core::container::{self, NewAttachment};
-use crate::api::pass::{Call, pass_with, stream};
+use crate::api::pass::{Call, pass_with, stream, take_body};
 use crate::api::{Api, containers};
 use crate::daemon::ApiError;
 

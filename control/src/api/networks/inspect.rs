@@ -3,9 +3,10 @@
 
 use hyper::StatusCode;
 use serde_json::Value;
+use skep_plumbing::chain;
 use skep_swarm::model::{NetworkItem, predefined};
 
-use super::{by_prefix, surely, twins};
+use super::overlays::{by_prefix, surely, twins};
 use crate::api::Api;
 use crate::api::answer::{Answer, bool_value, fail, ok};
 use crate::api::core::query::Query;
@@ -89,7 +90,7 @@ async fn with_containers(api: &Api, twins: &Twins, overlay: &NetworkItem) -> Res
         Ok((StatusCode::OK, twin)) => Ok(describe(overlay, Some(&twin["Containers"]))),
         Ok(_) => Ok(describe(overlay, None)),
         Err(error) => {
-            tracing::debug!(%error, "inspecting a twin network");
+            tracing::debug!(error = %chain(&error), "inspecting a twin network");
             Ok(describe(overlay, None))
         }
     }

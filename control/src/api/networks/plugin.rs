@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_swarm::model::{Code, NetworkSpec, OVERLAY};
 
-use super::{NO_SWARM, json_of, manager_for_scope};
+use super::overlays::{NO_SWARM, json_of, manager_for_scope};
 use crate::api::Api;
 use crate::api::answer::{Answer, json as json_answer, not_built, rpc_error};
 use crate::api::core::json::with_member;

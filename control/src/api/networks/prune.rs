@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
+use skep_plumbing::chain;
 use skep_swarm::core::duration;
 use skep_swarm::model::{Change, RemoveNetwork, Timestamp};
 
-use super::{json_of, twins, used_networks};
+use super::overlays::{json_of, twins, used_networks};
 use crate::api::Api;
 use crate::api::answer::{Answer, bad_request, filters, ok};
 use crate::api::core::filter::Filters;
@@ -51,7 +52,7 @@ pub async fn prune(api: &Api, call: Call, query: &Query) -> Answer {
             let id = overlay.network_id.clone();
             match manager.propose(Change::RemoveNetwork(RemoveNetwork { id })).await {
                 Ok(_) => deleted.push(Value::String(overlay.name.clone())),
-                Err(error) => tracing::debug!(%error, network = overlay.name, "not pruned"),
+                Err(error) => tracing::debug!(error = %chain(&error), network = overlay.name, "not pruned"),
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
@@ -11,6 +11,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
@@ -53,14 +54,11 @@ impl EngineStub {
     }
 
     pub fn answer_with(&self, what: &str, status: u16, answer: Value) {
-        self.answers
-            .lock()
-            .unwrap()
-            .push((what.to_string(), status, answer));
+        self.answers.lock().push((what.to_string(), status, answer));
     }
 
     pub fn asked(&self) -> Vec<String> {
-        self.asked.lock().unwrap().clone()
+        self.asked.lock().clone()
     }
 
     /// The last body that was sent to a path ending so.
@@ -81,7 +79,7 @@ impl EngineStub {
                 .await
                 .unwrap();
             sender.closed().await;
-            asked.lock().unwrap().push("the reader left".to_string());
+            asked.lock().push("the reader left".to_string());
         });
         Response::new(StreamBody::new(ReceiverStream::new(receiver)).boxed_unsync())
     }
@@ -89,7 +87,7 @@ impl EngineStub {
     fn timed_log(&self, target: &str) -> Response<Body> {
         let query = Query::parse(target.split('?').nth(1).unwrap());
         let since = seconds(query.get("since")).unwrap_or(0) / 1_000_000_000;
-        let log = self.log.lock().unwrap();
+        let log = self.log.lock();
         let mut stream = Vec::new();
         for (second, text) in log.iter().filter(|(second, _)| *second >= since) {
             let time = jiff::Timestamp::from_second(*second).unwrap();
@@ -109,10 +107,7 @@ impl EngineStub {
         let method = request.method().clone();
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let text = String::from_utf8_lossy(&body).into_owned();
-        self.asked
-            .lock()
-            .unwrap()
-            .push(format!("{method} {target} {text}"));
+        self.asked.lock().push(format!("{method} {target} {text}"));
         let path = target.split('?').next().unwrap().to_string();
         let bare = match path.strip_prefix("/v1.41/") {
             Some(rest) => format!("/{rest}"),
@@ -122,7 +117,6 @@ impl EngineStub {
         let given = self
             .answers
             .lock()
-            .unwrap()
             .iter()
             .find(|(what, ..)| key.ends_with(what.as_str()))
             .cloned();
@@ -201,7 +195,7 @@ async fn echo(upgrade: hyper::upgrade::OnUpgrade, asked: Arc<Mutex<Vec<String>>>
     let mut stream = TokioIo::new(upgrade.await.unwrap());
     let mut text = String::new();
     stream.read_to_string(&mut text).await.unwrap();
-    asked.lock().unwrap().push(format!("hijacked {text}"));
+    asked.lock().push(format!("hijacked {text}"));
     stream.write_all(text.to_uppercase().as_bytes()).await.unwrap();
     stream.shutdown().await.unwrap();
 }

@@ -212,14 +212,7 @@ async fn a_change_runs_to_its_end_when_its_client_goes_away() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let has_begun = || {
-        served
-            .daemon
-            .calls
-            .lock()
-            .unwrap()
-            .contains(&"leave true".to_string())
-    };
+    let has_begun = || served.daemon.calls.lock().contains(&"leave true".to_string());
     until("the leave begins", &has_begun).await;
     drop(client);
     let has_left = || matches!(served.daemon.membership(), Membership::Inactive);
@@ -250,7 +243,7 @@ async fn join_leave_and_init() {
     assert_eq!((status, answer), (200, json!("node1aaaaaaaaaaaaaaaaaaaa")));
     assert_eq!(served.call("POST", "/swarm/leave?force=1", None).await.0, 200);
     assert_eq!(
-        *served.daemon.calls.lock().unwrap(),
+        *served.daemon.calls.lock(),
         [
             "join 192.0.2.1:2377 SWMTKN-1-a-b",
             "leave false",

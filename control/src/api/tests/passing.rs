@@ -413,7 +413,7 @@ async fn a_followed_log_that_ends_before_its_task_goes_on() {
         .unwrap();
     let mut followed = served.client.send(request).await.unwrap().into_body();
     for (second, text) in [(7, "one"), (7, "two"), (8, "three")] {
-        served.engine.log.lock().unwrap().push((second, text));
+        served.engine.log.lock().push((second, text));
         let frame = timeout(SOON, followed.frame()).await.unwrap().unwrap().unwrap();
         let line = frame.into_data().unwrap();
         assert_eq!(line[8..], *format!("{text}\n").as_bytes());

@@ -2,10 +2,12 @@
 //! every task that is assigned runs.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
 use skep_swarm::core::check;
 use skep_swarm::core::failures::FailureMemory;
 use skep_swarm::core::plan::{Rest, plan};
@@ -13,14 +15,19 @@ use skep_swarm::core::sockets::Sockets;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::id::{RaftId, object_id};
 use skep_swarm::model::*;
-use tokio::sync::{mpsc, watch};
+use tokio::net::TcpStream;
+use tokio::sync::{broadcast, mpsc, watch};
 
 use crate::ca::UnlockKey;
 use crate::daemon::{
     Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member, Membership, NodeDaemon,
+    ReconnectRequest, RestoreRequest,
 };
-use crate::manager::{ControlError, Leader, LogError, Manager, Propose};
+use crate::manager::{Manage, Manager};
+use crate::raft::group::{Leader, LogFigures};
+use crate::raft::propose::ControlError;
 use crate::rpc::line::Line;
+use crate::rpc::orders::LogError;
 
 /// 2026-11-24T08:00:00Z and a bit; each entry is a millisecond later.
 const START: Timestamp = 1_795_507_200_000_500_000;
@@ -136,7 +143,7 @@ impl SwarmStub {
     }
 
     pub fn commit(&self, change: Change) -> Applied {
-        let mut inner = self.inner.lock().unwrap();
+        let mut inner = self.inner.lock();
         let applied = inner.apply(change);
         inner.settle();
         self.sender.send_replace(Arc::new(inner.state.clone()));
@@ -195,7 +202,15 @@ fn first_command() -> InitCluster {
 }
 
 #[async_trait]
-impl Propose for SwarmStub {
+impl Manage for SwarmStub {
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.sender.subscribe()
+    }
+
+    fn leader(&self) -> watch::Receiver<Option<Leader>> {
+        self.leader.subscribe()
+    }
+
     async fn propose(&self, change: Change) -> Result<Applied, ControlError> {
         if self.no_quorum.load(Ordering::Relaxed) {
             return Err(ControlError::NoLeader);
@@ -240,6 +255,44 @@ impl Propose for SwarmStub {
     fn reachable(&self, raft_id: RaftId) -> bool {
         raft_id == 1
     }
+
+    fn tables(&self) -> BTreeMap<String, u64> {
+        BTreeMap::new()
+    }
+
+    fn has_peers(&self) -> bool {
+        false
+    }
+
+    fn joining(&self, _raft_id: RaftId) -> Option<u32> {
+        None
+    }
+
+    async fn check_removal(&self, _raft_id: RaftId) -> Result<(), ControlError> {
+        Ok(())
+    }
+
+    fn log_figures(&self) -> LogFigures {
+        LogFigures::default()
+    }
+
+    fn notice(&self) -> Option<String> {
+        None
+    }
+
+    async fn led_elsewhere(&self) -> Option<String> {
+        None
+    }
+
+    fn look_at(&self, _address: &str) {}
+
+    fn is_stranded(&self) -> bool {
+        false
+    }
+
+    fn is_settling(&self) -> bool {
+        false
+    }
 }
 
 pub struct DaemonStub {
@@ -268,17 +321,16 @@ impl DaemonStub {
     }
 
     pub fn become_manager(&self, swarm: &Arc<SwarmStub>) {
-        let proposer: Arc<dyn Propose> = swarm.clone();
-        let manager = Manager::new(proposer, swarm.sender.subscribe(), swarm.leader.subscribe());
+        let manager: Manager = swarm.clone();
         self.set(Membership::Manager(Self::member(), Arc::new(manager)));
     }
 
     pub fn set(&self, membership: Membership) {
-        *self.membership.lock().unwrap() = membership;
+        *self.membership.lock() = membership;
     }
 
     fn called(&self, call: String) {
-        self.calls.lock().unwrap().push(call);
+        self.calls.lock().push(call);
     }
 }
 
@@ -290,7 +342,7 @@ pub fn engine_id(network_id: &str) -> String {
 #[async_trait]
 impl NodeDaemon for DaemonStub {
     fn membership(&self) -> Membership {
-        self.membership.lock().unwrap().clone()
+        self.membership.lock().clone()
     }
 
     async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
@@ -363,7 +415,7 @@ impl NodeDaemon for DaemonStub {
         names: Vec<String>,
         wished: &Addresses,
     ) -> Result<GrantedAttachment, ApiError> {
-        let id = format!("attachment{}", self.calls.lock().unwrap().len());
+        let id = format!("attachment{}", self.calls.lock().len());
         self.called(format!(
             "attach {} [{}] {}",
             network.len(),
@@ -427,5 +479,53 @@ impl NodeDaemon for DaemonStub {
             skep: "/run/skep/docker.sock".to_string(),
             engine: "/var/run/docker.sock".to_string(),
         }
+    }
+
+    async fn started(&self) {}
+
+    async fn settled(&self) {}
+
+    fn has_kept_store(&self) -> bool {
+        false
+    }
+
+    async fn restore(&self, _request: RestoreRequest, _backup: Bytes) -> Result<String, ApiError> {
+        Err(ApiError {
+            status: 501,
+            message: "this node restores no backups".to_string(),
+        })
+    }
+
+    async fn reconnect(&self, _request: ReconnectRequest) -> Result<String, ApiError> {
+        Err(ApiError {
+            status: 501,
+            message: "this node does not look for managers".to_string(),
+        })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn dial(&self, _container_id: &str, port: u16) -> Result<TcpStream, ApiError> {
+        Err(ApiError {
+            status: 501,
+            message: format!("this node does not forward port {port}"),
+        })
+    }
+
+    async fn page(&self, _path: &str) -> Option<serde_json::Value> {
+        None
+    }
+
+    async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
+        Err(ApiError {
+            status: 404,
+            message: "page not found".to_string(),
+        })
+    }
+
+    async fn order(&self, _path: &str) -> Option<Result<serde_json::Value, ApiError>> {
+        None
     }
 }

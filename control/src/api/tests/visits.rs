@@ -2,10 +2,11 @@
 
 use hyper::Request;
 use serde_json::{Value, json};
+use skep_plumbing::http::speak;
 
 use super::super::Visit;
 use super::super::answer::empty_body;
-use super::super::io::engine::{read, speak};
+use super::super::io::engine::read;
 use super::{Served, manager};
 use crate::rpc::wire::VisitOrder;
 

@@ -2,9 +2,13 @@
 //! its terminal and asks for its exit code.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use super::Remote;
+use hyper::StatusCode;
+use parking_lot::Mutex;
+
+use crate::api::answer::fail;
+use crate::daemon::ApiError;
 
 /// Commands remembered. After so many newer ones, a client no longer learns the exit code of its own.
 const COMMANDS: usize = 5_000;
@@ -14,7 +18,7 @@ pub struct Execs(Mutex<VecDeque<(String, Arc<Remote>)>>);
 
 impl Execs {
     pub fn add(&self, id: &str, remote: &Arc<Remote>) {
-        let mut commands = self.lock();
+        let mut commands = self.0.lock();
         if commands.len() == COMMANDS {
             commands.pop_front();
         }
@@ -22,12 +26,24 @@ impl Execs {
     }
 
     pub fn get(&self, id: &str) -> Option<Arc<Remote>> {
-        let commands = self.lock();
+        let commands = self.0.lock();
         let found = commands.iter().rev().find(|(known, _)| known == id);
         found.map(|(_, remote)| Arc::clone(remote))
     }
+}
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(String, Arc<Remote>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+/// A task's container on another node.
+pub struct Remote {
+    pub(super) node_id: String,
+    pub(super) node: String,
+    pub(super) container_id: String,
+    /// The task's name.
+    pub(super) name: String,
+}
+
+impl Remote {
+    pub(super) fn broken(&self, reason: &str) -> ApiError {
+        let text = format!("{} on node {}: {reason}", self.name, self.node);
+        fail(StatusCode::BAD_GATEWAY, text)
     }
 }

@@ -27,9 +27,7 @@ const AT_ONCE: usize = 64;
 
 /// `uid`: the user who asks, if known.
 pub async fn answer(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (_, state) = api.fresh_state().await?;
     let asked = Asked { api, state: &state };
     match (method.as_str(), rest) {
         ("GET", []) => asked.list().await,

@@ -2,8 +2,15 @@
 //! Otherwise, a manager that was the leader starts as a follower. The other steps of `--force-new-cluster`:
 //! `run/alone.rs`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft::{CommittedLeaderId, EntryPayload};
+
+use super::disk::{Shared, VOTE, database};
 use super::writer::{append, put_meta};
-use super::*;
+use super::{LogError, LogStore};
+use crate::raft::record::*;
+use crate::raft::types::*;
 
 impl LogStore {
     /// Appends a membership of this member alone, in a term of its own. What the log holds counts as committed from then
@@ -26,7 +33,7 @@ impl LogStore {
             payload: EntryPayload::Membership(membership),
         };
         write_now(&self.shared, &Vote::new(term, raft_id), Some(entry))?;
-        *lock(&self.shared.tip) = Some(log_id);
+        *self.shared.tip.lock() = Some(log_id);
         Ok(())
     }
 

@@ -1,9 +1,12 @@
 //! Reads the Raft log while the manager runs, for checks that openraft does not make (`raft/admit.rs`,
 //! `raft/recall.rs`). It does not keep the store open, so that a stopped manager can start again.
 
-use std::sync::Weak;
+use std::ops::Bound;
+use std::sync::{Arc, Weak};
 
-use super::*;
+use super::LogError;
+use super::disk::Shared;
+use crate::raft::types::*;
 
 /// Sees nothing once the store is closed.
 #[derive(Clone)]
@@ -14,15 +17,21 @@ impl Peek {
         Peek(Arc::downgrade(shared))
     }
 
+    /// For tests: every write takes so much longer from now on.
+    #[cfg(test)]
+    pub fn slow_down(&self, delay: std::time::Duration) {
+        self.0.upgrade().expect("the store is open").delay.set(delay);
+    }
+
     /// The last entry that was appended.
     pub fn tip(&self) -> Option<LogId> {
-        *lock(&self.0.upgrade()?.tip)
+        *self.0.upgrade()?.tip.lock()
     }
 
     /// Whether all entries up to that index are on disk. A store closes when everything is.
     pub fn is_on_disk(&self, index: u64) -> bool {
         self.0.upgrade().is_none_or(|shared| {
-            let pending = read(&shared.pending);
+            let pending = shared.pending.read();
             pending.keys().next().is_none_or(|first| *first > index)
         })
     }
@@ -31,12 +40,12 @@ impl Peek {
     pub fn bytes_from(&self, index: u64) -> u64 {
         self.0
             .upgrade()
-            .map_or(0, |shared| lock(&shared.sizes).bytes_from(index))
+            .map_or(0, |shared| shared.sizes.lock().bytes_from(index))
     }
 
     /// The last entry that has to go, so that the entries up to `end` have no more than `limit` bytes. `None`: they fit.
     pub fn excess(&self, end: u64, limit: u64) -> Option<u64> {
-        lock(&self.0.upgrade()?.sizes).excess(end, limit)
+        self.0.upgrade()?.sizes.lock().excess(end, limit)
     }
 
     /// The entries of a range that are there still. Blocking.

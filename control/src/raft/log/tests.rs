@@ -3,7 +3,7 @@
 use openraft::entry::FromAppData;
 use openraft::storage::RaftLogStorageExt;
 use openraft::testing::{StoreBuilder, Suite};
-use openraft::{CommittedLeaderId, RaftLogId};
+use openraft::{CommittedLeaderId, EntryPayload, RaftLogId};
 use proptest::prelude::*;
 use skep_swarm::core::level::NEWEST;
 use tempfile::TempDir;
@@ -183,7 +183,10 @@ async fn an_append_reads_what_fits_and_one_entry_at_least() {
         log.blocking_append([sized(index, part)]).await.unwrap();
     }
     // These entries are not on the disk yet.
-    write(&log.shared.pending).extend((6..12).map(|index| (index, sized(index, part))));
+    log.shared
+        .pending
+        .write()
+        .extend((6..12).map(|index| (index, sized(index, part))));
     for (start, end, expected) in [
         (0, 12, 0..1),
         (1, 12, 1..4),

@@ -3,16 +3,20 @@
 //!
 //! One thread writes, in the order of submission.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::storage::LogFlushed;
+use parking_lot::Mutex;
 use prost::Message;
 use redb::WriteTransaction;
 use tokio::sync::oneshot;
 
-use super::*;
+use super::LogError;
+use super::disk::{COMMITTED, LOG, LOG_NAME, META, PURGED, Shared, VOTE, database};
+use crate::raft::record::*;
+use crate::raft::types::*;
 
 /// Operations waiting at most; a full queue makes the Raft core wait, which is what a slow disk should do to it.
 const QUEUE: usize = 4096;
@@ -65,7 +69,7 @@ impl Writer {
 impl Drop for Writer {
     fn drop(&mut self) {
         self.queue = None;
-        if let Some(thread) = lock(&self.thread).take()
+        if let Some(thread) = self.thread.lock().take()
             && thread.join().is_err()
         {
             tracing::error!("the writer of the Raft log panicked");
@@ -74,7 +78,7 @@ impl Drop for Writer {
 }
 
 fn run(shared: &Shared, operations: &Receiver<Op>) {
-    let mut written_commit = *lock(&shared.committed);
+    let mut written_commit = *shared.committed.lock();
     loop {
         let (mut batch, ended) = match operations.recv_timeout(IDLE) {
             Ok(op) => (vec![op], false),
@@ -87,7 +91,7 @@ fn run(shared: &Shared, operations: &Receiver<Op>) {
                 Err(_) => break,
             }
         }
-        let committed = *lock(&shared.committed);
+        let committed = *shared.committed.lock();
         let commit_moved = committed != written_commit;
         if !batch.is_empty() || commit_moved {
             #[cfg(test)]
@@ -175,7 +179,7 @@ fn acknowledge(shared: &Shared, batch: Vec<Op>) {
         match op {
             Op::Append { entries, callback } => {
                 {
-                    let mut pending = write(&shared.pending);
+                    let mut pending = shared.pending.write();
                     for entry in &entries {
                         pending.remove(&entry.log_id.index);
                     }

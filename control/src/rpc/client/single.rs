@@ -10,12 +10,11 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use crate::ca::Identity;
 use crate::ca::authority::{AuthorityError, make_request};
 use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described, within};
-use crate::rpc::gate::Gate;
 use crate::rpc::line::{End, Line, PIECES, line};
 use crate::rpc::wire::service::ca_client::CaClient;
 use crate::rpc::wire::service::control_client::ControlClient;
@@ -58,9 +57,8 @@ pub struct NodeClient {
 
 impl NodeClient {
     pub fn new(credentials: Credentials) -> NodeClient {
-        let gate = Arc::new(Gate::default());
         NodeClient {
-            dialer: Dialer::new(Trust::Member(credentials.clone()), gate),
+            dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
             credentials,
             opening: Semaphore::new(OPENING),
         }
@@ -68,10 +66,11 @@ impl NodeClient {
 
     /// Calls the managers in random order until one serves. One that does not know this node yet, does not lead or is
     /// not there is passed over (`None` or such a status); other failures end the search, for the call may have worked.
-    async fn call<T, F>(
+    async fn call<Q: Clone, T, F>(
         &self,
         deadline: Duration,
-        call: impl Fn(Channel, Duration) -> F,
+        request: Q,
+        call: impl Fn(Channel, Request<Q>) -> F,
     ) -> Result<T, ClientError>
     where
         F: Future<Output = Result<Option<T>, Status>>,
@@ -93,7 +92,7 @@ impl NodeClient {
                         continue;
                     }
                 };
-                match tokio::time::timeout(left, call(channel, left)).await {
+                match tokio::time::timeout(left, call(channel, within(request.clone(), left))).await {
                     Ok(Ok(Some(answer))) => return Ok(answer),
                     Ok(Ok(None)) => last = format!("{address} does not lead"),
                     Ok(Err(status))
@@ -117,30 +116,18 @@ impl NodeClient {
 
     /// Reserves an address for a plain container; `node_id` is replaced by the certificate's.
     pub async fn create_attachment(&self, request: CreateAttachment) -> Result<Applied, ClientError> {
-        let applied = self.call(CALL_TIMEOUT, |channel, left| {
-            let request = within(request.clone(), left);
-            async move {
-                Ok(ControlClient::new(channel)
-                    .create_attachment(request)
-                    .await?
-                    .into_inner()
-                    .applied)
-            }
+        let applied = self.call(CALL_TIMEOUT, request, |channel, request| async {
+            let reply = ControlClient::new(channel).create_attachment(request).await?;
+            Ok(reply.into_inner().applied)
         });
         accepted(applied.await?)
     }
 
     /// Tells what became of a reservation, or gives it back.
     pub async fn update_attachment(&self, request: UpdateAttachment) -> Result<Applied, ClientError> {
-        let applied = self.call(CALL_TIMEOUT, |channel, left| {
-            let request = within(request.clone(), left);
-            async move {
-                Ok(ControlClient::new(channel)
-                    .update_attachment(request)
-                    .await?
-                    .into_inner()
-                    .applied)
-            }
+        let applied = self.call(CALL_TIMEOUT, request, |channel, request| async {
+            let reply = ControlClient::new(channel).update_attachment(request).await?;
+            Ok(reply.into_inner().applied)
         });
         accepted(applied.await?)
     }
@@ -150,12 +137,10 @@ impl NodeClient {
     pub async fn renew(&self) -> Result<Identity, ClientError> {
         let (key_pem, csr_pem) = make_request()?;
         let request = RenewRequest { csr_pem };
-        let reply = self
-            .call(CALL_TIMEOUT, |channel, left| {
-                let request = within(request.clone(), left);
-                async move { Ok(Some(CaClient::new(channel).renew(request).await?.into_inner())) }
-            })
-            .await?;
+        let reply = self.call(CALL_TIMEOUT, request, |channel, request| async {
+            Ok(Some(CaClient::new(channel).renew(request).await?.into_inner()))
+        });
+        let reply = reply.await?;
         let identity =
             Identity::from_pem(reply.cert_pem, key_pem, reply.root_pem).ok_or(ClientError::Certificate)?;
         if identity.node_id != self.credentials.identity.borrow().node_id {
@@ -171,9 +156,8 @@ impl NodeClient {
             ..self.credentials.clone()
         };
         let proving = NodeClient::new(credentials);
-        let proven = proving.call(CALL_TIMEOUT, |channel, left| {
-            let request = within(Nothing {}, left);
-            async move { Ok(Some(CaClient::new(channel).prove(request).await?)) }
+        let proven = proving.call(CALL_TIMEOUT, Nothing {}, |channel, request| async {
+            Ok(Some(CaClient::new(channel).prove(request).await?))
         });
         proven.await.map(|_| ())
     }
@@ -247,9 +231,8 @@ impl NodeClient {
 
     /// As [`Self::leave`], and waits that long for a leader.
     pub async fn leave_within(&self, patience: Duration) -> Result<(), ClientError> {
-        let reply = self.call(patience, |channel, left| {
-            let request = within(LeaveRequest {}, left);
-            async move { of_leader(MembershipClient::new(channel).leave(request).await) }
+        let reply = self.call(patience, LeaveRequest {}, |channel, request| async {
+            of_leader(MembershipClient::new(channel).leave(request).await)
         });
         granted(reply.await?)
     }
@@ -258,10 +241,10 @@ impl NodeClient {
     /// `promoted_at`: the address of a manager that was a worker before, else empty.
     pub(crate) async fn join(&self, promoted_at: &str) -> Result<(), ClientError> {
         loop {
-            let reply = self.call(MEMBERSHIP_TIMEOUT, |channel, left| {
-                let manager_address = promoted_at.to_string();
-                let request = within(JoinRequest { manager_address }, left);
-                async move { of_leader(MembershipClient::new(channel).join(request).await) }
+            let manager_address = promoted_at.to_string();
+            let request = JoinRequest { manager_address };
+            let reply = self.call(MEMBERSHIP_TIMEOUT, request, |channel, request| async {
+                of_leader(MembershipClient::new(channel).join(request).await)
             });
             let reply = reply.await?;
             if reply.done {

@@ -14,7 +14,7 @@ use super::{Desk, joining};
 use crate::ca::authority::{AuthorityError, KeyRequest, certify};
 use crate::ca::invitation::Invitation;
 use crate::ca::token;
-use crate::manager::{ControlError, Propose};
+use crate::raft::propose::ControlError;
 use crate::rpc::wire::service::ca_server::Ca;
 use crate::rpc::wire::*;
 
@@ -95,7 +95,7 @@ impl Ca for Desk {
             return Err(invalid());
         }
         // A rotated token must not be taken by a manager that lags behind.
-        self.group.barrier().await.map_err(proposing)?;
+        self.proposer.barrier().await.map_err(proposing)?;
         let cluster = self.cluster()?;
         let key_request = KeyRequest::read(&request.csr_pem).map_err(signing)?;
         let node_id = joining::node_id(&request.csr_pem);
@@ -128,7 +128,7 @@ impl Ca for Desk {
             ..Default::default()
         };
         let applied = self
-            .group
+            .proposer
             .propose(Change::CreateNode(CreateNode { node }))
             .await
             .map_err(proposing)?;
@@ -140,7 +140,7 @@ impl Ca for Desk {
         let Caller(names) = caller.ok_or_else(|| Status::unauthenticated("nobody asks for a certificate"))?;
         let key_request = KeyRequest::read(&request.get_ref().csr_pem).map_err(signing)?;
         // The role must not be one that the node had a while ago.
-        self.group.barrier().await.map_err(proposing)?;
+        self.proposer.barrier().await.map_err(proposing)?;
         let state = self.group.state().borrow().clone();
         let cluster = state.cluster.as_ref().ok_or_else(unknown_swarm)?;
         let root_pem = root::trusted(cluster);
@@ -156,7 +156,7 @@ impl Ca for Desk {
             issuer_digest: Some(root::digest(root::signing(cluster))),
             ..Default::default()
         };
-        self.group
+        self.proposer
             .propose(Change::ReportNode(report))
             .await
             .map_err(proposing)?;

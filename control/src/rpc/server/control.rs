@@ -8,7 +8,8 @@ use tonic::{Request, Response, Status};
 
 use super::Desk;
 use super::guard::caller;
-use crate::manager::{ControlError, Propose};
+use crate::raft::catch_up::copied;
+use crate::raft::propose::ControlError;
 use crate::rpc::wire::service::control_server::Control;
 use crate::rpc::wire::*;
 
@@ -37,7 +38,7 @@ fn unknown(command: &[u8]) -> Option<Applied> {
 impl Desk {
     /// Commits a node's own change; a refusal of apply is an answer.
     pub(super) async fn propose_for(&self, change: Change) -> Result<Response<ProposeReply>, Status> {
-        let applied = match self.group.propose(change).await {
+        let applied = match self.proposer.propose(change).await {
             Ok(applied) => applied,
             Err(ControlError::Refused(refused)) => Applied {
                 refused: Some(refused),
@@ -57,7 +58,7 @@ impl Control for Desk {
         let command = request.into_inner().command;
         let applied = match unknown(&command) {
             Some(applied) => Some(applied),
-            None => self.group.write_here(command).await.map_err(status)?,
+            None => self.proposer.write_here(command).await.map_err(status)?,
         };
         Ok(Response::new(ProposeReply { applied }))
     }
@@ -66,7 +67,7 @@ impl Control for Desk {
         &self,
         _request: Request<ReadIndexRequest>,
     ) -> Result<Response<ReadIndexReply>, Status> {
-        let index = self.group.read_index_here().await.map_err(status)?;
+        let index = self.proposer.read_index_here().await.map_err(status)?;
         Ok(Response::new(ReadIndexReply { index }))
     }
 
@@ -74,12 +75,12 @@ impl Control for Desk {
         let mut reply = HealthReply::default();
         if self.group.leads() {
             let reachable = match request.into_inner().leaving {
-                Some(leaving) => self.group.present_for(leaving).await,
+                Some(leaving) => self.pulses.present_for(leaving).await,
                 None => self.group.answering(),
             };
             reply.leads = self.group.leads();
             reply.reachable = reachable.into_iter().collect();
-            reply.copied = self.group.copied();
+            reply.copied = copied(&self.group);
         }
         reply.now = self.group.clock().own().now();
         Ok(Response::new(reply))
@@ -89,7 +90,7 @@ impl Control for Desk {
         let raft_id = caller(&request)?.raft_id;
         let hashes = request.into_inner().hashes;
         let differs_at = if self.group.leads() {
-            self.lead.audit(raft_id, hashes).await
+            self.lead.audit.hear(raft_id, hashes)
         } else {
             None
         };

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_swarm::core::state::ClusterState;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
@@ -48,14 +49,10 @@ impl Default for Door {
 }
 
 impl Door {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A new connection, which lives as long as the token. Others may be closed for it, or it for others.
     pub fn enter(self: &Arc<Self>, address: IpAddr, token: &CancellationToken) -> Guest {
         let source = Source::from(address);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let is_node = inner.nodes.contains(&source) || inner.seen.values().any(|seen| *seen == source);
         let (number, closed) = inner.strangers.enter(source, is_node, token.clone());
         drop(inner);
@@ -71,7 +68,7 @@ impl Door {
 
     /// The connection turned out to be that node's: it is no stranger any more.
     pub fn recognize(&self, guest: &Guest, node_id: &str) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.seen.insert(node_id.to_string(), guest.0.source);
         inner.strangers.leave(guest.0.number);
     }
@@ -79,7 +76,7 @@ impl Door {
     /// Takes over where the swarm's nodes are.
     pub fn learn(&self, state: &ClusterState) {
         let nodes = node_sources(state);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.nodes = nodes;
         inner.seen.retain(|node_id, _| state.nodes.contains_key(node_id));
     }
@@ -90,7 +87,7 @@ impl Door {
     /// Too many have joined lately: the time to wait.
     pub fn join(&self, caller: &Extensions, token: &str) -> Result<(), Duration> {
         let guest = caller.get::<Guest>();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner
             .joins
             .count(guest.map(|guest| guest.0.source), token, self.began.elapsed())?;
@@ -113,7 +110,7 @@ struct GuestConnection {
 
 impl Drop for GuestConnection {
     fn drop(&mut self) {
-        self.door.lock().strangers.leave(self.number);
+        self.door.inner.lock().strangers.leave(self.number);
     }
 }
 

@@ -5,20 +5,21 @@
 //! any of the call's content is read.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, Ready, ready};
+use parking_lot::Mutex;
 use skep_swarm::core::trust::{Access, Denied, View};
-use skep_swarm::model::{CertNames, Subject};
+use skep_swarm::model::{CertNames, Roster, Subject};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Request, Status};
 use tower::{Layer, Service};
 
-use super::Desk;
+use crate::raft::group::Group;
 use crate::rpc::gate::Peer;
 
 include!(concat!(env!("OUT_DIR"), "/access.rs"));
@@ -82,17 +83,30 @@ struct Connection {
     token: CancellationToken,
 }
 
-/// Open connections of nodes.
-#[derive(Default)]
-pub(super) struct Connections(Mutex<Vec<Connection>>);
-
-impl Connections {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Connection>> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
+/// Decides who is served.
+pub struct Guard {
+    group: Arc<Group>,
+    cluster_id: String,
+    /// The managers as this node was told when it became one.
+    told: Roster,
+    /// Open connections of nodes.
+    connections: Mutex<Vec<Connection>>,
 }
 
-impl Desk {
+impl Guard {
+    pub fn new(group: Arc<Group>, cluster_id: &str, told: Roster) -> Guard {
+        Guard {
+            group,
+            cluster_id: cluster_id.to_string(),
+            told,
+            connections: Mutex::default(),
+        }
+    }
+
+    pub(super) fn is_of_this_swarm(&self, names: &CertNames) -> bool {
+        names.subject.cluster_id == self.cluster_id
+    }
+
     fn view<T>(&self, names: &CertNames, judge: impl FnOnce(&View<'_>) -> T) -> T {
         let Subject { node_id, raft_id, .. } = &names.subject;
         let state = self.group.state().borrow().clone();
@@ -112,14 +126,14 @@ impl Desk {
 
     /// Whether the holder of a certificate is served now.
     pub(super) fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
-        if names.subject.cluster_id != self.cluster_id {
+        if !self.is_of_this_swarm(names) {
             return Err(Denied::Removed);
         }
         self.view(names, |view| view.admit(names, access))
     }
 
     fn level(&self, names: &CertNames) -> Option<Access> {
-        if names.subject.cluster_id != self.cluster_id {
+        if !self.is_of_this_swarm(names) {
             return None;
         }
         self.view(names, |view| view.level(names))
@@ -199,20 +213,20 @@ impl Desk {
 
 /// Puts [`Guarded`] in front of all services.
 #[derive(Clone)]
-pub(super) struct Guard(pub Arc<Desk>);
+pub(super) struct GuardLayer(pub Arc<Guard>);
 
 #[derive(Clone)]
 pub(super) struct Guarded<S> {
-    desk: Arc<Desk>,
+    guard: Arc<Guard>,
     inner: S,
 }
 
-impl<S> Layer<S> for Guard {
+impl<S> Layer<S> for GuardLayer {
     type Service = Guarded<S>;
 
     fn layer(&self, inner: S) -> Guarded<S> {
         Guarded {
-            desk: self.0.clone(),
+            guard: self.0.clone(),
             inner,
         }
     }
@@ -234,7 +248,7 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let peer = request.extensions().get::<Peer>();
-        match self.desk.let_in(request.uri().path(), peer) {
+        match self.guard.let_in(request.uri().path(), peer) {
             Ok(caller) => {
                 if let Some(caller) = caller {
                     request.extensions_mut().insert(caller);

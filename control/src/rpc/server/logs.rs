@@ -4,20 +4,18 @@
 //! The node sends the log straight to the manager whose client reads it.
 
 use std::pin::Pin;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Desk;
 use super::guard::caller;
-use crate::manager::LogError;
+use super::{Desk, first_message};
+use crate::rpc::orders::LogError;
 use crate::rpc::wire::service::logs_server::Logs;
 use crate::rpc::wire::*;
 
-const FIRST_PIECE: Duration = Duration::from_secs(5);
 /// Pieces that wait for a slow reader; the node's stream waits when it is full.
 const PIECES: usize = 8;
 
@@ -25,14 +23,12 @@ const PIECES: usize = 8;
 impl Logs for Desk {
     async fn order(&self, request: Request<OrderLog>) -> Result<Response<Ordered>, Status> {
         let OrderLog { node_id, order } = request.into_inner();
-        let leads = self.lead.dispatcher().since().is_some();
-        let told = leads
-            && self
-                .lead
-                .dispatcher()
-                .order(&node_id, ManagerWord::Log(order))
-                .await;
-        Ok(Response::new(Ordered { leads, told }))
+        Ok(Response::new(
+            self.lead
+                .dispatcher
+                .pass_on(&node_id, ManagerWord::Log(order))
+                .await,
+        ))
     }
 
     type PublishStream = Pin<Box<dyn Stream<Item = Result<Nothing, Status>> + Send>>;
@@ -43,12 +39,9 @@ impl Logs for Desk {
     ) -> Result<Response<Self::PublishStream>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut pieces = request.into_inner();
-        let first = tokio::time::timeout(FIRST_PIECE, pieces.message())
-            .await
-            .map_err(|_| Status::deadline_exceeded("a log begins with its order"))??
-            .ok_or_else(|| Status::invalid_argument("a log begins with its order"))?;
+        let first = first_message(&mut pieces, "a log begins with its order").await?;
         let nobody = || Status::not_found("nobody waits for this log");
-        let waiting = self.group.logs().take(&first.id, &node_id).ok_or_else(nobody)?;
+        let waiting = self.orders.logs.take(&first.id, &node_id).ok_or_else(nobody)?;
         let (reader, log) = mpsc::channel(PIECES);
         waiting.send(log).map_err(|_| nobody())?;
         let (open, answer) = mpsc::channel(1);

@@ -40,7 +40,7 @@ impl Membership for Desk {
         let node_id = caller(&request)?.node_id;
         let address = request.into_inner().manager_address;
         let address = Some(address.as_str()).filter(|address| !address.is_empty());
-        let joining = self.lead.join(&node_id, address).await;
+        let joining = self.lead.joins.join(&node_id, address).await;
         reply(joining.map(|joining| MembershipReply {
             done: joining == Joining::Voter,
             refused: None,
@@ -51,9 +51,9 @@ impl Membership for Desk {
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<MembershipReply>, Status> {
         let (node_id, source) = (caller(&request)?.node_id, source(&request));
         // Who cleans a copied disk does not mean the node that it was copied from.
-        if let Err(copied) = self.lead.dispatcher().check_source(&node_id, source) {
+        if let Err(copied) = self.lead.dispatcher.check_source(&node_id, source) {
             return Err(Status::already_exists(copied.to_string()));
         }
-        reply(self.lead.leave(&node_id).await.map(|()| done()))
+        reply(self.lead.members.leave(&node_id).await.map(|()| done()))
     }
 }

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::{chain, next_connection};
 use skep_swarm::model::MAX_MESSAGE;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -25,16 +26,12 @@ use tonic::transport::Server;
 
 use super::Desk;
 use super::door::{Guest, Limited, MAX_SENT};
-use super::guard::Guard;
-use super::pulses;
+use super::guard::GuardLayer;
 use crate::ca::Identity;
 use crate::rpc::gate::{Closable, Peer};
-use crate::rpc::tls::{self, TlsError};
-use crate::rpc::wire::service::{
-    ca_server::CaServer, control_server::ControlServer, dispatcher_server::DispatcherServer,
-    logs_server::LogsServer, membership_server::MembershipServer, raft_server::RaftServer,
-    visits_server::VisitsServer,
-};
+use crate::rpc::tls::{self, PULSES, TlsError};
+use crate::rpc::wire::service::ca_server::CaServer;
+use crate::rpc::wire::service::routes;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -79,7 +76,7 @@ struct Servers {
 impl Servers {
     /// False: the server has stopped.
     async fn take(&self, stream: Stream, is_manager: bool) -> bool {
-        if !pulses::is_for_pulses(&stream) {
+        if !is_for_pulses(&stream) {
             return self.nodes.send(Ok(stream)).await.is_ok();
         }
         // Nobody else may keep that thread busy.
@@ -114,7 +111,7 @@ pub async fn serve(
         result = serve_strangers(desk, from_strangers) => result,
     };
     if let Err(error) = result {
-        tracing::error!(error = &error as &dyn std::error::Error, "node RPC ended");
+        tracing::error!(error = %chain(&error), "node RPC ended");
     }
 }
 
@@ -122,24 +119,11 @@ async fn serve_nodes(
     desk: Arc<Desk>,
     incoming: mpsc::Receiver<io::Result<Stream>>,
 ) -> Result<(), tonic::transport::Error> {
-    macro_rules! sized {
-        ($server:ident) => {
-            $server::from_arc(desk.clone())
-                .max_decoding_message_size(MAX_MESSAGE)
-                .max_encoding_message_size(MAX_MESSAGE)
-        };
-    }
     Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .layer(Guard(desk.clone()))
-        .add_service(sized!(RaftServer))
-        .add_service(sized!(ControlServer))
-        .add_service(sized!(CaServer))
-        .add_service(sized!(MembershipServer))
-        .add_service(sized!(DispatcherServer))
-        .add_service(sized!(LogsServer))
-        .add_service(sized!(VisitsServer))
+        .layer(GuardLayer(desk.guard.clone()))
+        .add_routes(routes(&desk, MAX_MESSAGE))
         .serve_with_incoming(ReceiverStream::new(incoming))
         .await
 }
@@ -148,13 +132,13 @@ async fn serve_strangers(
     desk: Arc<Desk>,
     incoming: mpsc::Receiver<io::Result<Limited<Stream>>>,
 ) -> Result<(), tonic::transport::Error> {
-    let guard = Guard(desk.clone());
+    let guard = GuardLayer(desk.guard.clone());
     let authority = CaServer::from_arc(desk).max_decoding_message_size(STRANGER_MESSAGE);
     let refuse = || async {
         let status = Status::unauthenticated("this call needs a node certificate");
         status.into_http::<Body>()
     };
-    let routes = Routes::new(authority).into_axum_router().fallback(refuse);
+    let only_authority = Routes::new(authority).into_axum_router().fallback(refuse);
     Server::builder()
         .initial_stream_window_size(STRANGER_MESSAGE as u32)
         .initial_connection_window_size(MAX_SENT as u32)
@@ -165,7 +149,7 @@ async fn serve_strangers(
         .max_connection_age(STRANGER_LIFE)
         .max_connection_age_grace(Duration::ZERO)
         .layer(guard)
-        .add_routes(Routes::from(routes))
+        .add_routes(Routes::from(only_authority))
         .serve_with_incoming(ReceiverStream::new(incoming))
         .await
 }
@@ -182,18 +166,7 @@ async fn accept(
     let mut learned: Option<Instant> = None;
     let mut acceptor = None;
     loop {
-        let (stream, address) = match listener.accept().await {
-            Ok(connection) => connection,
-            Err(error) => {
-                // Out of file descriptors, mostly: the next one may work.
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "accept on the node RPC port"
-                );
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
+        let (stream, address) = next_connection(&listener).await;
         if learned.is_none_or(|at| at.elapsed() >= LEARN) && state.has_changed().unwrap_or(false) {
             learned = Some(Instant::now());
             let state = state.borrow_and_update().clone();
@@ -213,7 +186,7 @@ async fn accept(
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, token.run_until_cancelled(greeting)).await {
                 Ok(Some(Ok(()))) => {}
                 Ok(Some(Err(error))) => {
-                    tracing::debug!(%address, error = &error as &dyn std::error::Error, "TLS handshake failed");
+                    tracing::debug!(%address, error = %chain(&error), "TLS handshake failed");
                 }
                 Ok(None) => tracing::debug!(%address, "a connection made room for another one"),
                 Err(_) => tracing::debug!(%address, "TLS handshake took too long"),
@@ -227,10 +200,7 @@ fn acceptor_for(identity: &Identity) -> Option<TlsAcceptor> {
     match config {
         Ok(config) => Some(TlsAcceptor::from(Arc::new(config))),
         Err(error) => {
-            tracing::error!(
-                error = &error as &dyn std::error::Error,
-                "the node's certificate is of no use"
-            );
+            tracing::error!(error = %chain(&error), "the node's certificate is of no use");
             None
         }
     }
@@ -265,12 +235,12 @@ async fn greet(
             .is_ok(),
         Some(names) => {
             let node_id = &names.subject.node_id;
-            if !desk.connected(&names, token) {
+            if !desk.guard.connected(&names, token) {
                 tracing::info!(
                     node_id,
                     "refused a connection of a node that is none of the swarm"
                 );
-                if names.subject.cluster_id != desk.cluster_id {
+                if !desk.guard.is_of_this_swarm(&names) {
                     return Ok(());
                 }
                 // Whatever it calls, the answer says why. Meanwhile it takes a stranger's place.
@@ -293,4 +263,9 @@ async fn greet(
         tracing::debug!("a connection came while the server stopped");
     }
     Ok(())
+}
+
+/// Whether the client asked for the thread of the pulses.
+fn is_for_pulses(stream: &Stream) -> bool {
+    stream.get_ref().get_ref().1.alpn_protocol() == Some(PULSES)
 }

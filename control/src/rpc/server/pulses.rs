@@ -7,6 +7,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use skep_plumbing::chain;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -14,15 +15,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 
 use super::Desk;
-use super::guard::Guard;
+use super::guard::GuardLayer;
 use super::port::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Stream};
-use crate::rpc::tls::PULSES;
 use crate::rpc::wire::service::raft_server::RaftServer;
-
-/// Whether the client asked for that thread.
-pub(super) fn is_for_pulses(stream: &Stream) -> bool {
-    stream.get_ref().get_ref().1.alpn_protocol() == Some(PULSES)
-}
 
 /// Serves until no more connections can come. To be called on that thread.
 pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {
@@ -30,11 +25,11 @@ pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {
     let serving = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .layer(Guard(desk.clone()))
+        .layer(GuardLayer(desk.guard.clone()))
         .add_service(RaftServer::from_arc(desk))
         .serve_with_incoming(incoming);
     if let Err(error) = serving.await {
-        tracing::error!(error = &error as &dyn std::error::Error, "pulses are not served");
+        tracing::error!(error = %chain(&error), "pulses are not served");
     }
 }
 

@@ -2,20 +2,18 @@
 //! of Skep is too old for the swarm. Heartbeats, and what the node is sent: `leader/dispatcher.rs`.
 
 use std::pin::Pin;
-use std::time::Duration;
 
 use skep_swarm::core::level;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Desk;
 use super::guard::{caller, source};
+use super::{Desk, first_message};
+use crate::raft::recall::hear_node;
 use crate::rpc::contents;
 use crate::rpc::wire::service::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
-
-const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn say(word: ManagerWord) -> ManagerToNode {
     ManagerToNode { word: Some(word) }
@@ -31,19 +29,17 @@ impl Dispatcher for Desk {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (node_id, source) = (caller(&request)?.node_id, source(&request));
         let mut words = request.into_inner();
-        let first = tokio::time::timeout(HELLO_TIMEOUT, words.message())
-            .await
-            .map_err(|_| Status::deadline_exceeded("a session begins with Hello"))??;
-        let Some(NodeWord::Hello(mut hello)) = first.and_then(|message| message.word) else {
+        let first = first_message(&mut words, "a session begins with Hello").await?;
+        let Some(NodeWord::Hello(mut hello)) = first.word else {
             return Err(Status::invalid_argument("a session begins with Hello"));
         };
         level::admits(&self.group.state().borrow(), hello.newest_level)
             .map_err(|refused| Status::failed_precondition(refused.message))?;
         if let Some(seen) = &hello.seen {
-            self.group.hear_node(&node_id, seen).await;
+            hear_node(&self.proposer, &node_id, seen).await;
         }
         let held = hello.held.take();
-        let opened = self.lead.dispatcher().open(&node_id, source, hello);
+        let opened = self.lead.dispatcher.open(&node_id, source, hello);
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
         let Some(mut session) = opened else {
             let leader = self.group.leader().borrow().clone();
@@ -62,13 +58,13 @@ impl Dispatcher for Desk {
                 tokio::select! {
                     () = session.ended.cancelled() => break,
                     word = words.message() => match word {
-                        Ok(Some(NodeToManager { word: Some(word) })) => lead.dispatcher().hear(&node_id, id, word).await,
+                        Ok(Some(NodeToManager { word: Some(word) })) => lead.dispatcher.hear(&node_id, id, word).await,
                         Ok(Some(NodeToManager { word: None })) => {}
                         Ok(None) | Err(_) => break,
                     },
                 }
             }
-            lead.dispatcher().close(&node_id, id);
+            lead.dispatcher.close(&node_id, id);
         });
         // The welcome must come first.
         let welcome = tokio_stream::iter(session.words.recv().await);

@@ -3,33 +3,28 @@
 //! `api/visits.rs`.
 
 use std::pin::Pin;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Desk;
 use super::guard::caller;
+use super::{Desk, first_message};
 use crate::rpc::line::{End, PIECES, line};
 use crate::rpc::wire::service::visits_server::Visits;
 use crate::rpc::wire::*;
-
-const FIRST_PIECE: Duration = Duration::from_secs(5);
 
 #[tonic::async_trait]
 impl Visits for Desk {
     async fn order(&self, request: Request<OrderVisit>) -> Result<Response<Ordered>, Status> {
         let OrderVisit { node_id, order } = request.into_inner();
-        let leads = self.lead.dispatcher().since().is_some();
-        let told = leads
-            && self
-                .lead
-                .dispatcher()
-                .order(&node_id, ManagerWord::Visit(order))
-                .await;
-        Ok(Response::new(Ordered { leads, told }))
+        Ok(Response::new(
+            self.lead
+                .dispatcher
+                .pass_on(&node_id, ManagerWord::Visit(order))
+                .await,
+        ))
     }
 
     type OpenStream = Pin<Box<dyn Stream<Item = Result<VisitPiece, Status>> + Send>>;
@@ -40,12 +35,9 @@ impl Visits for Desk {
     ) -> Result<Response<Self::OpenStream>, Status> {
         let node_id = caller(&request)?.node_id;
         let mut pieces = request.into_inner();
-        let first = tokio::time::timeout(FIRST_PIECE, pieces.message())
-            .await
-            .map_err(|_| Status::deadline_exceeded("a connection begins with its order"))??
-            .ok_or_else(|| Status::invalid_argument("a connection begins with its order"))?;
+        let first = first_message(&mut pieces, "a connection begins with its order").await?;
         let nobody = || Status::not_found("nobody waits for this connection");
-        let waiting = self.group.visits().take(&first.id, &node_id).ok_or_else(nobody)?;
+        let waiting = self.orders.visits.take(&first.id, &node_id).ok_or_else(nobody)?;
         let (sender, answers) = mpsc::channel(PIECES);
         waiting
             .send(line(End::Called, pieces, sender))

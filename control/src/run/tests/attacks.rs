@@ -13,7 +13,7 @@ const EVIL: &str = "evil";
 
 /// Sends an entry of a higher term, as if the caller led, and says that it is committed.
 async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendReply, tonic::Status> {
-    let metrics = to.running.group().raft().metrics().borrow().clone();
+    let metrics = to.running.group().core().metrics().borrow().clone();
     let term = metrics.current_term + 1000;
     let last = to.running.group().last_log_id().unwrap();
     let command = Command {

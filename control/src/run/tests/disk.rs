@@ -113,7 +113,7 @@ async fn a_restored_database_makes_no_leader_of_one_that_has_less() {
     let (two, three) = (two.start().await, three.start().await);
     let error = two.running.manager.barrier().await.unwrap_err();
     assert!(matches!(error, ControlError::NoLeader), "{error}");
-    let noted = *two.running.group().guard().past.setback().borrow();
+    let noted = *two.running.group().past().setback().borrow();
     assert!(noted.is_some_and(|setback| setback.had >= setback.has + 30));
     let one = one.start().await;
     let nodes = [one, two, three];
@@ -129,7 +129,7 @@ async fn a_restored_database_makes_no_leader_of_one_that_has_less() {
 async fn leads_after(one: &Node, two: &Node) {
     let leads = async {
         while !one.leads() {
-            two.running.group().hand_over().await;
+            two.running.proposer.hand_over().await;
             sleep(Duration::from_millis(50)).await;
         }
     };
@@ -148,7 +148,7 @@ async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_
     let two = two.start().await;
     one.write("after").await.unwrap();
     until("it has all again", || two.count("late") == 40 && two.has("after")).await;
-    assert!(two.running.group().guard().past.setback().borrow().is_some());
+    assert!(two.running.group().past().setback().borrow().is_some());
     let three = three.start().await;
     until("the third follows", || three.count("late") == 40).await;
     one.running.cut_off(true);
@@ -193,14 +193,14 @@ async fn a_manager_that_goes_back_behind_the_others_log_gets_a_snapshot() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     let (one, three) = (one.start().await, three.start().await);
     until("they lead", || one.leads() || three.leads()).await;
-    let raft = one.running.group().raft().clone();
+    let raft = one.running.group().core().clone();
     raft.trigger().snapshot().await.unwrap();
     until("the snapshot is built", || {
         raft.metrics().borrow().snapshot.is_some()
     })
     .await;
     let upto = raft.metrics().borrow().snapshot.unwrap().index;
-    let other = three.running.group().raft().clone();
+    let other = three.running.group().core().clone();
     other.trigger().snapshot().await.unwrap();
     until("the snapshot is built", || {
         other.metrics().borrow().snapshot.is_some()
@@ -325,7 +325,7 @@ async fn the_odd_one_out_is_no_voter_any_more() {
     let [one, two, three] = three().await;
     one.write("app").await.unwrap();
     until("all have it", || three.has("app")).await;
-    let raft = three.running.group().raft().clone();
+    let raft = three.running.group().core().clone();
     raft.trigger().snapshot().await.unwrap();
     until("the snapshot is built", || {
         raft.metrics().borrow().snapshot.is_some()
@@ -344,7 +344,7 @@ async fn the_odd_one_out_is_no_voter_any_more() {
         change: Some(network("later")),
         ticket: None,
     };
-    let written = one.running.group().write_here(command.encode_to_vec()).await;
+    let written = one.running.proposer.write_here(command.encode_to_vec()).await;
     assert!(written.unwrap().is_some());
     until("it stops", || three.reason().is_some()).await;
     assert!(
@@ -406,7 +406,7 @@ async fn managers_that_lack_changes_say_so_and_ask_for_no_more_managers() {
     let two = one.join_manager().await;
     one.halt().await;
     // As a node says it that has seen more.
-    two.running.group().guard().past.hear_index(1_000_000);
+    two.running.group().past().hear_index(1_000_000);
     until("it says what is missing", || {
         two.running.manager.notice().is_some()
     })

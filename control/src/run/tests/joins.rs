@@ -51,7 +51,7 @@ async fn a_newcomer_votes_only_when_it_has_caught_up() {
     // The newcomer crashes, and the leader cleans up.
     entering.abort();
     until("it is taken out", || {
-        one.running.lead.age_joins();
+        one.running.lead.joins.age_joins();
         one.members() == (vec![1], vec![]) && one.record(&two_id).manager_address.is_empty()
     })
     .await;

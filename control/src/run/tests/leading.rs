@@ -177,7 +177,7 @@ async fn a_member_that_joins_late_gets_a_snapshot() {
         .propose(Change::UpdateCluster(update))
         .await
         .unwrap();
-    let raft = one.running.group().raft();
+    let raft = one.running.group().core();
     until("the snapshot is built", || {
         raft.metrics().borrow().snapshot.is_some()
     })
@@ -312,4 +312,32 @@ async fn writes_through_leader_and_follower() {
     }
     until("all have all", || nodes[2].has("w2-49")).await;
     stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_greeting_that_changes_while_the_session_opens_reaches_the_leader() {
+    let one = first().await;
+    let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
+    let joined = joined.unwrap();
+    // No session opens before the node knows a manager.
+    let (managers, known) = watch::channel(Managers::default());
+    let handle = session(SessionConfig {
+        credentials: Credentials {
+            managers: known,
+            ..credentials(&joined.identity, Vec::new())
+        },
+        hello: hello(),
+    });
+    let changed = Hello {
+        message: "the disk is full".to_string(),
+        ..hello()
+    };
+    handle.sender.send(NodeMessage::Hello(changed)).await.unwrap();
+    managers.send_replace(joined.managers.clone());
+    until("the leader has the new greeting", || {
+        let state = one.running.manager.state().borrow().clone();
+        state.nodes[&joined.node_id].message == "the disk is full"
+    })
+    .await;
+    stop_all([one]).await;
 }

@@ -79,7 +79,7 @@ async fn large_configs_cost_no_leader() {
         .await;
     }
     // A new leader does not send the configs again: over a slow link it would commit nothing for long.
-    nodes[0].running.group().hand_over().await;
+    nodes[0].running.proposer.hand_over().await;
     nodes[1].write("after").await.unwrap();
     for node in [&nodes[1], &nodes[2], &late] {
         until("all have the write", || node.has("after")).await;
@@ -135,7 +135,7 @@ async fn a_log_of_few_large_entries_is_shortened() {
         .await
         .unwrap();
     until("the log is purged", || {
-        group.raft().metrics().borrow().purged.is_some()
+        group.core().metrics().borrow().purged.is_some()
     })
     .await;
     let late = one.join_manager().await;

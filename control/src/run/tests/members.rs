@@ -141,7 +141,7 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
     two.write("after").await.unwrap();
 
     // As if the third manager had died between the question and the change.
-    let raft = one.running.group().raft().clone();
+    let raft = one.running.group().core().clone();
     let out = openraft::ChangeMembers::RemoveVoters([2].into());
     let stuck = tokio::spawn(async move { raft.change_membership(out, false).await });
     until("the follower knows that its leader cannot commit", || {
@@ -163,16 +163,16 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
 async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
     let one = first().await;
     let two = one.join_manager().await;
-    let group = one.running.group();
+    let proposer = &one.running.proposer;
     // The successor's vote waits for its disk, so the hand-over is still under way when it is dropped.
     two.running.group().slow_disk(Duration::from_millis(500));
     let yielding = async {
-        while !group.is_yielding() {
+        while !proposer.is_yielding() {
             sleep(Duration::from_millis(1)).await;
         }
     };
     let handing_over = async {
-        while !group.hand_over().await {
+        while !proposer.hand_over().await {
             sleep(Duration::from_millis(20)).await;
         }
     };
@@ -186,7 +186,7 @@ async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
     let end = Instant::now() + PATIENCE;
     while !one.leads() {
         assert!(Instant::now() < end, "the first manager leads again");
-        two.running.group().hand_over().await;
+        two.running.proposer.hand_over().await;
         sleep(Duration::from_millis(20)).await;
     }
     one.running.manager.barrier().await.unwrap();

@@ -2,7 +2,8 @@
 
 use super::disk::{Stopped, copy_all};
 use super::*;
-use crate::run::whole::{Step, begin, unfinished};
+use crate::run::step::Step;
+use crate::run::whole::{begin, unfinished};
 
 fn refusal(directory: &std::path::Path) -> String {
     stored(directory, None).err().unwrap().to_string()
@@ -63,7 +64,7 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
 async fn a_snapshot_that_the_log_needs_is_missed() {
     let node = first().await;
     node.write_many("n", 20).await;
-    let raft = node.running.group().raft().clone();
+    let raft = node.running.group().core().clone();
     raft.trigger().snapshot().await.unwrap();
     until("the snapshot is built", || {
         raft.metrics().borrow().snapshot.is_some()

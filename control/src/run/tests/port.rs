@@ -13,9 +13,9 @@ use tower::Service;
 use super::*;
 use crate::ca::invitation::token_digest;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust};
-use crate::rpc::join::issue;
 use crate::rpc::tls;
 use crate::rpc::wire::IssueRequest;
+use crate::run::first_calls::issue;
 
 const WORKER: i32 = Role::Worker as i32;
 
@@ -158,7 +158,7 @@ async fn issue_at(
     node: &Node,
     root_pem: &str,
     request: IssueRequest,
-) -> Result<crate::rpc::wire::IssueReply, crate::rpc::join::JoinCallError> {
+) -> Result<crate::rpc::wire::IssueReply, JoinError> {
     issue(&node.listen.to_string(), root_pem, request, &Clock::default()).await
 }
 

@@ -37,7 +37,7 @@ async fn restore_at(
         description: NodeDescription::default(),
         newest_level: level::NEWEST,
     };
-    super::super::restore(directory, backup, listen, &host, clock.clone()).await
+    crate::restore(directory, backup, listen, &host, clock.clone()).await
 }
 
 fn credentials_of(identity: &Identity, roster: Roster, clock: &Clock) -> Credentials {
@@ -123,7 +123,7 @@ async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
     // A crash before the last file.
     restore(free_address()).await.unwrap().0.stop().await;
     std::fs::remove_file(path.join(files::FACTS)).unwrap();
-    whole::begin(path, whole::Step::Restore).unwrap();
+    whole::begin(path, crate::Step::Restore).unwrap();
     let said = stored(path, None).unwrap_err().to_string();
     assert!(
         said.contains("`skep restore` of this node was cut short"),

@@ -107,7 +107,7 @@ async fn two_versions_work_in_one_swarm() {
     agree(&[&one, &two, &three]).await;
 
     // The first manager is upgraded behind a snapshot, the second replays its whole log.
-    one.running.group().raft().trigger().snapshot().await.unwrap();
+    one.running.group().core().trigger().snapshot().await.unwrap();
     let one = restarted(one, LATER).await;
     report_version(&one, LATER).await;
     raise(&three, LATER).await.unwrap();

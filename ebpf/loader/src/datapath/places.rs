@@ -9,6 +9,8 @@
 
 use std::collections::BTreeSet;
 
+use skep_plumbing::chain;
+
 use super::before::Before;
 use super::{Datapath, DatapathError};
 use crate::io::attach;
@@ -119,20 +121,20 @@ impl Datapath {
         if let Some(before) = &self.before
             && let Err(error) = self.take_flows(before)
         {
-            tracing::warn!(%error, "flows of another layout are not copied; their tables stay");
+            tracing::warn!(error = %chain(&error), "flows of another layout are not copied; their tables stay");
             return;
         }
         self.older.retain(|pins| {
             let errors = attach::sweep(pins);
             for error in &errors {
-                tracing::warn!(%error, "pins of another version stay");
+                tracing::warn!(error = %chain(error), "pins of another version stay");
             }
             !errors.is_empty()
         });
         if self.before.take().is_some()
             && let Err(error) = self.load_again()
         {
-            tracing::warn!(%error, "programs go on with a look at tables that are empty");
+            tracing::warn!(error = %chain(&error), "programs go on with a look at tables that are empty");
         }
     }
 

@@ -7,11 +7,12 @@ use std::sync::{Arc, Weak};
 use aya::Ebpf;
 use aya::maps::{Array, Map, MapData, MapError, ProgramArray, RingBuf};
 use skep_ebpf_common::{Address, DropReason, Sample, WATCH_V4, WATCH_V6};
+use skep_plumbing::chain;
 
 use super::{Datapath, DatapathError};
+use crate::io::object;
 use crate::io::raw_map::from_bytes;
 use crate::io::table::{MapsError, is_absent};
-use crate::io::{object, whole};
 
 const PLACES: &str = "WATCH";
 const SAMPLES: &str = "SAMPLES";
@@ -131,7 +132,7 @@ impl Drop for Watch {
             match self.places.clear_index(&place) {
                 Ok(()) => {}
                 Err(error) if is_absent(&error) => {}
-                Err(error) => tracing::warn!(error = whole(&error), "the programs go on telling of packets"),
+                Err(error) => tracing::warn!(error = %chain(&error), "the programs go on telling of packets"),
             }
         }
     }

@@ -11,10 +11,10 @@ use aya::Ebpf;
 use aya::pin::PinError;
 use aya::programs::links::{FdLink, LinkError};
 use aya::programs::{CgroupAttachMode, CgroupSockAddr, ProgramError};
+use skep_plumbing::chain;
 
 use crate::io::bpffs::{self, BpffsError};
 use crate::io::link::{self, UpdateError};
-use crate::io::whole;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
@@ -30,23 +30,23 @@ pub enum CgroupError {
     Open { path: PathBuf, source: io::Error },
     #[error("the eBPF object has no {0}")]
     Missing(&'static str),
-    #[error("load program {program}: {}", whole(source))]
+    #[error("load program {program}: {}", chain(source))]
     Load {
         program: &'static str,
         source: ProgramError,
     },
-    #[error("attach {program} to cgroup {path}: {}", whole(source))]
+    #[error("attach {program} to cgroup {path}: {}", chain(source))]
     Attach {
         program: &'static str,
         path: PathBuf,
         source: ProgramError,
     },
-    #[error("keep the link of {program}: {}", whole(source))]
+    #[error("keep the link of {program}: {}", chain(source))]
     Keep {
         program: &'static str,
         source: LinkError,
     },
-    #[error("pin {path}: {}", whole(source))]
+    #[error("pin {path}: {}", chain(source))]
     Pin { path: PathBuf, source: PinError },
 }
 

@@ -8,11 +8,11 @@ use aya::maps::{MapData, MapError, ProgramArray};
 use aya::programs::{ProgramError, SchedClassifier};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
+use skep_plumbing::chain;
 
 use crate::core::sizes::{half_open_flows, samples};
 use crate::io::flows::HALF_OPEN;
 use crate::io::netns::{self, CookieError};
-use crate::io::whole;
 
 /// What `cargo xtask build-ebpf` made.
 pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT"));
@@ -24,15 +24,15 @@ const HALF_OPEN_BEFORE: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFO
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
-    #[error("load the eBPF object: {}", whole(_0))]
+    #[error("load the eBPF object: {}", chain(_0))]
     Load(#[source] EbpfError),
     #[error(transparent)]
     Cookie(#[from] CookieError),
     #[error("the eBPF object has no {0}")]
     Missing(&'static str),
-    #[error("have others go on in program {program}: {}", whole(source))]
+    #[error("have others go on in program {program}: {}", chain(source))]
     Continue { program: &'static str, source: MapError },
-    #[error("load program {program}: {}", whole(source))]
+    #[error("load program {program}: {}", chain(source))]
     Program {
         program: &'static str,
         source: ProgramError,

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use aya::pin::PinError;
 use aya::programs::ProgramError;
 use aya::programs::links::LinkError;
+use skep_plumbing::chain;
 
 use crate::io::bpffs::BpffsError;
 use crate::io::device::DeviceError;
 use crate::io::object::{ObjectError, Program};
-use crate::io::whole;
 
 /// How programs get onto interfaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,27 +77,27 @@ pub enum AttachError {
     Object(#[from] ObjectError),
     #[error(transparent)]
     Bpffs(#[from] BpffsError),
-    #[error("open pinned link {path}: {}", whole(source))]
+    #[error("open pinned link {path}: {}", chain(source))]
     Open { path: PathBuf, source: LinkError },
-    #[error("attach {program} to interface {interface}: {}", whole(source))]
+    #[error("attach {program} to interface {interface}: {}", chain(source))]
     Attach {
         program: &'static str,
         interface: Box<str>,
         source: ProgramError,
     },
-    #[error("keep the link of {program} on interface {ifindex}: {}", whole(source))]
+    #[error("keep the link of {program} on interface {ifindex}: {}", chain(source))]
     Keep {
         program: &'static str,
         ifindex: u32,
         source: LinkError,
     },
-    #[error("detach {program} from interface {interface}: {}", whole(source))]
+    #[error("detach {program} from interface {interface}: {}", chain(source))]
     Detach {
         program: &'static str,
         interface: Box<str>,
         source: ProgramError,
     },
-    #[error("pin {path}: {}", whole(source))]
+    #[error("pin {path}: {}", chain(source))]
     Pin { path: PathBuf, source: PinError },
 }
 

@@ -10,8 +10,7 @@ use std::path::{Path, PathBuf};
 
 use aya::Pod;
 use aya::maps::{MapData, MapError, MapInfo};
-
-use crate::io::whole;
+use skep_plumbing::chain;
 
 /// Commands of bpf(2) (linux/bpf.h).
 const LOOKUP: c_int = 1;
@@ -26,7 +25,7 @@ const LARGEST_CHUNK: u32 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RawMapError {
-    #[error("open map {path}: {}", whole(source))]
+    #[error("open map {path}: {}", chain(source))]
     Open { path: PathBuf, source: MapError },
     #[error("map {path} has keys of {} and values of {} bytes, not {} and {}", found.0, found.1, needed.0, needed.1)]
     Size {

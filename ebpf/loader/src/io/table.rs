@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use aya::maps::{HashMap, Map, MapData, MapError};
 use aya::{Ebpf, Pod};
+use skep_plumbing::chain;
 
 use crate::core::diff::diff;
-use crate::io::whole;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MapsError {
@@ -26,13 +26,13 @@ pub enum MapsError {
     },
     #[error("give {path} a second name: {source}")]
     Share { path: PathBuf, source: io::Error },
-    #[error("open map {map}: {}", whole(source))]
+    #[error("open map {map}: {}", chain(source))]
     Open { map: &'static str, source: MapError },
-    #[error("read map {map}: {}", whole(source))]
+    #[error("read map {map}: {}", chain(source))]
     Read { map: &'static str, source: MapError },
-    #[error("write map {map}: {}", whole(source))]
+    #[error("write map {map}: {}", chain(source))]
     Write { map: &'static str, source: MapError },
-    #[error("remove from map {map}: {}", whole(source))]
+    #[error("remove from map {map}: {}", chain(source))]
     Remove { map: &'static str, source: MapError },
 }
 

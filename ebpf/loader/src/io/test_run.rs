@@ -6,9 +6,9 @@ use std::time::Duration;
 use aya::Ebpf;
 use aya::programs::{ProgramError, TestRun, TestRunOptions};
 use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT};
+use skep_plumbing::chain;
 
 use crate::io::object::{self, ObjectError, Program};
-use crate::io::whole;
 
 /// Offsets in `struct __sk_buff` (linux/bpf.h).
 const IFINDEX: usize = 40;
@@ -22,7 +22,7 @@ const GROWTH: usize = 512;
 pub enum TestRunError {
     #[error(transparent)]
     Object(#[from] ObjectError),
-    #[error("run {program} on a test packet: {}", whole(source))]
+    #[error("run {program} on a test packet: {}", chain(source))]
     Run {
         program: &'static str,
         source: ProgramError,

@@ -132,7 +132,11 @@ impl Ip for Address {
         packet
             .load_long_address(L3 + Self::DESTINATION, &mut headers.destination_be)
             .ok()?;
-        walk(packet, headers)
+        walk(packet, headers)?;
+        // The receiver cuts off the bytes of a frame that lie behind the packet's end. It would then take other ports than those that
+        // were checked and translated here, from the next fragment (RFC 7112).
+        let has_ports = usize::from(headers.l4) + 8 <= L3 + usize::from(headers.length);
+        (has_ports || headers.form != FORM_FIRST_FRAGMENT).then_some(())
     }
 
     #[inline(always)]
@@ -269,6 +273,19 @@ mod tests {
         assert_eq!(form(UDP, 8), FORM_LATER_FRAGMENT);
         assert_eq!(form(TCP, 8), FORM_OVERLAPPING);
         assert_eq!(form(TCP, 24), FORM_LATER_FRAGMENT);
+    }
+
+    #[test]
+    fn ports_behind_the_end_of_a_first_fragment_do_not_count() {
+        let fragment = [DESTINATION_OPTIONS, 0, 0, 1, 1, 2, 3, 4];
+        let options = |next| [next, 0, 0, 0, 0, 0, 0, 0];
+        let udp = [0, 7, 0, 9, 0, 8, 0, 0];
+        let rest = chain(&[&fragment, &options(DESTINATION_OPTIONS), &options(UDP), &udp]);
+        for (length, is_read) in [(16, false), (24, false), (32, true)] {
+            let mut frame = frame(FRAGMENT, &rest);
+            frame.0[19] = length;
+            assert_eq!(parse::ip::<Address, _>(&frame).is_some(), is_read, "{length}");
+        }
     }
 
     #[test]

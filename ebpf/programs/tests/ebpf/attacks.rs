@@ -193,6 +193,23 @@ fn fragments_that_change_the_header_of_the_first_one() {
     counted(&mut lab, Program::Container, &bytes, DropReason::Malformed, what);
 }
 
+/// A sender uses each of its 65,536 numbers for datagrams again and again.
+#[test]
+fn fragments_for_the_node_do_not_follow_an_earlier_datagram_with_their_number() {
+    let mut lab = lab();
+    let published = from_client(CLIENT);
+    let first = run(&mut lab, Program::Uplink, &fragment(&published, 0, true));
+    assert!(matches!(first, Verdict::Redirect { .. }), "{first:?}");
+    let for_the_node = Frame {
+        destination_port: 2049,
+        ..published
+    };
+    for (offset, more) in [(0, true), (88, false)] {
+        let verdict = run(&mut lab, Program::Uplink, &fragment(&for_the_node, offset, more));
+        assert_eq!(verdict, Verdict::Pass, "offset {offset}");
+    }
+}
+
 #[test]
 fn sources_of_others() {
     let mut lab = lab();

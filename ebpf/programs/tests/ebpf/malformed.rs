@@ -5,7 +5,6 @@
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
-use std::sync::PoisonError;
 
 use skep_ebpf_common::hash::mix;
 use skep_ebpf_loader::*;
@@ -152,7 +151,7 @@ fn number(name: &str) -> Option<u64> {
 
 #[test]
 fn packets_of_all_shapes_are_decided_as_the_reference_says() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     let seed = number("SKEP_PACKET_SEED").unwrap_or_else(|| {
         let clock = Datapath::now().expect("a clock");
         mix(clock.as_nanos() as u64)

@@ -60,6 +60,23 @@ fn a_published_port_answers_on_every_node_with_the_client_kept() {
     }
 }
 
+/// For example an office behind a router that has the same 10.0.1.0/24 as a network of the swarm.
+#[test]
+fn clients_with_an_address_of_the_tasks_subnets_are_answered() {
+    let lab = mesh();
+    for source in [app(77), ingress(77)] {
+        lab.client.ip(&format!("address add {source}/32 dev lo"));
+        for node in &lab.nodes {
+            let to = node.address;
+            node.space.ip(&format!("route add {source}/32 via {CLIENT}"));
+            lab.client
+                .ip(&format!("route replace {to}/32 dev eth0 src {source}"));
+            let said = ask(&lab.client, to, 8080).expect("published");
+            assert!(said.ends_with(&format!(" {source}")), "{said}");
+        }
+    }
+}
+
 #[test]
 fn the_nodes_own_sockets_reach_published_ports() {
     let lab = mesh();

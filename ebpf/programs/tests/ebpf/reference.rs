@@ -295,7 +295,8 @@ impl Reference {
                     .iter()
                     .any(|n| n.vni == vni && v4(n.gateway) == target)
         });
-        if arp[7] != 1 || target == sender || !is_there {
+        let is_for_client = self.tables.networks.iter().any(|n| n.vni == network && n.ingress);
+        if arp[7] != 1 || target == sender || !(is_there || is_for_client) {
             return drop(DropReason::ArpUnknown);
         }
         vec![redirect(PEER, ifindex)]

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 use std::thread::sleep;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node, node_address};
@@ -93,7 +93,7 @@ fn start_all(lab: &mut Lab) {
 
 /// Runs the same traffic without and with `change`. Where nothing is lost without, nothing may be lost with it.
 fn compare(what: &str, lab: &mut Lab, change: impl Fn(&mut Lab)) {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     let mut rate = capacity(&routes(lab)) / 2 / routes(lab).len() as u64;
     for _ in 0..4 {
         let load = Load::start(&routes(lab), rate);

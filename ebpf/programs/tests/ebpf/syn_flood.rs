@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use std::io::IoSlice;
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -136,7 +135,7 @@ fn accept_all(listener: &TcpListener, clients: Vec<TcpStream>) -> Vec<Pair> {
 
 #[test]
 fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     let (mut lab, listener, mut pairs) = lab_in_use();
     // As on any network: else the node looks for each of them on the wire itself.
     lab.nodes[0].space.ip(&format!("route add default via {CLIENT}"));

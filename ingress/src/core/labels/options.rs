@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Values by what follows the name in their label, in lower case: `basicauth.users`.
+/// The values of labels. The key is the part of the label after the user's name, in lower case: `basicauth.users`.
 pub type Fields = BTreeMap<String, String>;
 
-/// Reads the values, and remembers which ones were read: an option of a middleware that nobody reads must not be left out silently.
+/// Reads values and remembers which were read, so that no option of a middleware is ignored silently.
 #[derive(Debug)]
 pub struct Options<'a> {
     fields: &'a Fields,
-    /// Before each name, such as `basicauth.`.
+    /// The prefix of each option's name, such as `basicauth.`.
     prefix: &'a str,
     read: RefCell<BTreeSet<String>>,
 }
@@ -33,6 +33,11 @@ impl<'a> Options<'a> {
         value
     }
 
+    /// As [`Options::text`], but an empty value counts as absent.
+    pub fn filled(&self, name: &str) -> Option<&'a str> {
+        self.text(name).filter(|text| !text.is_empty())
+    }
+
     /// The value of the label that ends before the options, such as `compress=true`.
     pub fn itself(&self) -> Option<&'a str> {
         self.fields
@@ -43,11 +48,11 @@ impl<'a> Options<'a> {
     /// # Errors
     /// The option is missing or empty.
     pub fn required(&self, name: &str) -> Result<&'a str, String> {
-        let text = self.text(name).filter(|text| !text.is_empty());
-        text.ok_or_else(|| format!("`{}{name}` is missing", self.prefix))
+        self.filled(name)
+            .ok_or_else(|| format!("`{}{name}` is missing", self.prefix))
     }
 
-    /// Without the option: false.
+    /// A boolean option; false if absent.
     pub fn flag(&self, name: &str) -> Result<bool, String> {
         let value = self.text(name).map(flag).transpose();
         Ok(value
@@ -64,9 +69,14 @@ impl<'a> Options<'a> {
         value.transpose().map_err(|error| self.named(name, &error))
     }
 
-    /// Separated by commas. Without the option: empty.
+    /// The comma-separated values of an option; empty if absent.
     pub fn list(&self, name: &str) -> Vec<&'a str> {
         self.text(name).map(list).unwrap_or_default()
+    }
+
+    /// As [`Options::list`], with owned values.
+    pub fn strings(&self, name: &str) -> Vec<String> {
+        self.list(name).into_iter().map(str::to_string).collect()
     }
 
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, String> {
@@ -118,7 +128,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// What Go's `strconv.ParseBool` takes.
+/// Accepts the same words as Go's `strconv.ParseBool`.
 pub fn flag(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -134,7 +144,7 @@ pub fn list(text: &str) -> Vec<&str> {
         .collect()
 }
 
-/// `90`, in seconds, or Go's `1m30s`.
+/// Reads a number of seconds such as `90`, or a Go duration such as `1m30s`.
 fn duration(text: &str) -> Result<Duration, String> {
     let error = || format!("`{text}` is no duration such as 30s or 1m30s");
     if let Ok(seconds) = text.parse() {

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::names::plain;
 use super::options::{self, Options};
 use super::sort::Named;
 use super::targets::TargetSpec;
@@ -12,35 +13,35 @@ use crate::core::rule::{Rule, Syntax};
 #[derive(Debug)]
 pub struct RouterSpec {
     pub name: String,
-    /// As it is written, or as it is made of the service's name.
+    /// The rule as written, or the default rule for the service's name.
     pub text: String,
-    /// Or what is wrong with it.
+    /// The compiled rule, or the error in `text`.
     pub rule: Result<Rule, String>,
-    /// The highest gets a request.
+    /// Of the matching routers, the router with the highest priority gets the request.
     pub priority: i64,
     pub entry_points: Vec<String>,
     pub middlewares: Vec<String>,
     pub service: Link,
     pub tls: Option<TlsSpec>,
-    /// Why it cannot do what its labels ask for.
+    /// Why the router cannot do what its labels ask for.
     pub refused: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Link {
     To(String),
-    /// There are several, and the router names none.
+    /// The service has several targets, and the router names none.
     Unclear,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSpec {
-    /// Of `tls.domains`: the names that a certificate is wanted for. Empty: those of the rule.
+    /// The names in `tls.domains`, which need a certificate. If empty, the names in the rule count.
     pub domains: Vec<String>,
 }
 
 impl RouterSpec {
-    /// Whether the other one does the same, as when two services have the same labels.
+    /// Whether both routers behave alike, as when two services have the same labels.
     pub fn is_like(&self, other: &RouterSpec) -> bool {
         self.text == other.text
             && self.priority == other.priority
@@ -80,7 +81,7 @@ pub fn read(
 
 fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>) -> RouterSpec {
     let options = Options::new(&named.fields, "");
-    let text = options.text("rule").filter(|text| !text.is_empty());
+    let text = options.filled("rule");
     let text = text.map_or_else(|| format!("Host(`{service}`)"), str::to_string);
     let is_v2 = options
         .text("rulesyntax")
@@ -102,7 +103,6 @@ fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>
         problems.push(Problem::new(Grade::Error, label("priority"), error));
         None
     });
-    let owned = |list: Vec<&str>| list.into_iter().map(str::to_string).collect();
     RouterSpec {
         name: named.name.clone(),
         priority: priority
@@ -110,8 +110,8 @@ fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>
             .unwrap_or(text.len() as i64),
         text,
         rule,
-        entry_points: owned(options.list("entrypoints")),
-        middlewares: owned(options.list("middlewares")),
+        entry_points: options.strings("entrypoints"),
+        middlewares: options.strings("middlewares"),
         service: match options.text("service") {
             Some(name) if !name.is_empty() => Link::To(name.to_string()),
             _ => link.clone(),
@@ -121,11 +121,12 @@ fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>
     }
 }
 
-/// Options of TLS are defined in Traefik's files. They can ask for client certificates, which is a kind of authentication.
+/// Refuses TLS options other than `default`. They are defined in Traefik's files and may demand client certificates, so ignoring them
+/// could open a service.
 fn tls_options(options: &Options<'_>) -> Option<String> {
     let name = options
         .text("tls.options")
-        .filter(|name| !matches!(super::plain(name).as_str(), "" | "default"))?;
+        .filter(|name| !matches!(plain(name).as_str(), "" | "default"))?;
     Some(format!(
         "`tls.options={name}` could ask for client certificates, which are not supported; remove it if it does not"
     ))

@@ -11,7 +11,7 @@ use crate::feed::Labels;
 
 #[derive(Debug, Default)]
 pub struct Sorted {
-    /// By the key without `traefik.`.
+    /// Labels that belong to no router, service or middleware, by key without `traefik.`.
     pub general: Fields,
     pub routers: Vec<Named>,
     pub services: Vec<Named>,
@@ -21,15 +21,15 @@ pub struct Sorted {
     pub problems: Vec<Problem>,
 }
 
-/// The labels with one name.
+/// The labels of one router, service or middleware.
 #[derive(Clone, Debug, Default)]
 pub struct Named {
-    /// As in the first of its labels.
+    /// The name as the first label spells it.
     pub name: String,
-    /// What its labels begin with, such as `traefik.http.routers.web`.
+    /// The common prefix of the labels, such as `traefik.http.routers.web`.
     pub label: String,
     pub fields: Fields,
-    /// Why it cannot do what its labels ask for: one of them is not supported.
+    /// The error if one of the labels is unknown or not supported.
     pub refused: Option<String>,
 }
 
@@ -39,7 +39,7 @@ pub type MiddlewareSpec = Named;
 pub fn sort(labels: &Labels) -> Sorted {
     let mut sorted = Sorted::default();
     let mut groups: [BTreeMap<String, Named>; 3] = Default::default();
-    // `skep.` comes before `traefik.`, so it is there when the other one is read.
+    // `skep.` sorts before `traefik.`, so a `skep.` label is read first and wins.
     for (label, value) in labels {
         let key = label.to_lowercase();
         if !key.starts_with("traefik.") && !key.starts_with("skep.http.") {
@@ -68,7 +68,7 @@ pub fn sort(labels: &Labels) -> Sorted {
         let named = groups[group].entry(found.name.to_string()).or_default();
         if named.name.is_empty() {
             let end = key.len() - found.field.len() - 1;
-            // The same place in `label`, unless its lower case has another length.
+            // The prefix has the same length in `label`, unless lower case changed the length.
             named.label = label.get(..end).unwrap_or(&key[..end]).to_string();
             named.name = named.label.rsplit('.').next().unwrap_or_default().to_string();
         }
@@ -96,7 +96,8 @@ pub fn sort(labels: &Labels) -> Sorted {
     }
 }
 
-/// Whatever has an unknown label stays closed: it could be a misspelt `middlewares`, and the route would open without its password.
+/// Closes a router, service or middleware with an unknown label. The label could be a misspelt `middlewares`, and the route would open
+/// without its password.
 fn refuse(groups: &mut [BTreeMap<String, Named>; 3], key: &str) {
     let (section, name, field) = supported::parts(key);
     let group = match section {
@@ -135,7 +136,7 @@ fn remark(label: &str, known: &supported::Label) -> Option<Problem> {
         Support::Partly => (Grade::Note, known.remark.to_string()),
         Support::No if known.remark.is_empty() => (Grade::Error, "is not supported".to_string()),
         Support::No => (Grade::Error, format!("is not supported. {}", known.remark)),
-        // `v1.rs` has more to say.
+        // `v1.rs` reports the labels of Traefik v1.
         Support::Yes | Support::V1 => return None,
     };
     Some(Problem::new(grade, label, text))

@@ -5,20 +5,36 @@ use sha1::{Digest, Sha1};
 use super::options::Options;
 use super::sort::Named;
 use crate::core::problem::{Grade, Problem};
-use crate::core::table::{Scheme, Sticky};
 
 /// A service as routers name it. A service of the swarm can have several, with different ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetSpec {
     pub name: String,
-    /// Or why there is none.
+    /// The tasks' port, or why the target has no port.
     pub port: Result<u16, String>,
     pub scheme: Scheme,
     pub passes_host: bool,
     pub sticky: Option<Sticky>,
 }
 
-/// `name` is that of the service of the swarm; `port` is from `skep.http.port`, for where no other one is given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheme {
+    Http,
+    /// The task's certificate is not checked, because the gateway cannot know it.
+    Https,
+    /// HTTP/2 without TLS.
+    H2c,
+}
+
+/// A cookie that leads a client to the same task again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sticky {
+    pub name: String,
+    /// What follows `NAME=VALUE` in `Set-Cookie`, such as `; Path=/; HttpOnly`.
+    pub attributes: String,
+}
+
+/// `name` is the name of the swarm's service. `port` is the value of `skep.http.port`, the default for all targets.
 pub fn read(
     name: &str,
     mut services: Vec<Named>,
@@ -59,7 +75,7 @@ fn target(service: &Named, options: &Options<'_>, port: Option<&str>) -> Result<
         return Err(reason.clone());
     }
     let Some(port) = options.text("server.port").or(port) else {
-        // The state of each router to it says so.
+        // This is no problem by itself: each router that uses the target shows the reason in its state.
         let reason = format!(
             "its service has no port: write `{}.loadbalancer.server.port=80`, or whichever it is",
             service.label
@@ -137,7 +153,7 @@ fn sticky(service: &str, options: &Options<'_>) -> Result<Option<Sticky>, String
         }
     });
     let name = match text("name")? {
-        // Made of the service's name, so that services behind one host do not share it.
+        // The default name is a hash of the service's name, so that services behind one host have different cookies.
         "" => {
             let hash = Sha1::digest(service.as_bytes());
             format!("_{:02x}{:02x}{:02x}", hash[0], hash[1], hash[2])

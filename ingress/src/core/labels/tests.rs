@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::core::supported::{self, Support};
-use crate::core::table::{Scheme, Sticky};
 use crate::core::trial::labels;
 
 fn read_lines(lines: &[&str]) -> Asked {

@@ -8,10 +8,10 @@ use crate::core::problem::{Grade, Problem};
 use crate::core::supported::{self, Support};
 use crate::feed::Labels;
 
-/// Of one route: `traefik.frontend.rule` without `traefik.`, or `traefik.NAME.frontend.rule` without `traefik.NAME.`.
+/// The labels of one route, by key without `traefik.` or `traefik.NAME.`, such as `frontend.rule`.
 type Segment<'a> = BTreeMap<String, &'a str>;
 
-/// `service` is its normalized name. `None`: there is no such label.
+/// The problem that shows the modern labels. `service` is the normalized name. `None`: the service has no label of Traefik v1.
 pub fn translate(service: &str, labels: &Labels, has_routers: bool) -> Option<Problem> {
     let mut segments: BTreeMap<String, Segment<'_>> = BTreeMap::new();
     let mut first = None;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use http::StatusCode;
 use ipnet::IpNet;
 
+use super::pass::{Flow, Middleware, Pass};
 use super::source::Strategy;
-use super::{Flow, Middleware, Pass};
 use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::rule::network;

@@ -11,13 +11,13 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
 
-use super::{Flow, Middleware, Pass, header_name, header_value};
+use super::pass::{Flow, Middleware, Pass};
 use crate::core::labels::Options;
-use crate::core::request::{HeaderEdit, Reply, Request};
+use crate::core::request::{HeaderEdit, Reply, Request, header_name, header_value};
 use crate::core::settings::Settings;
 use hash::Hash;
 
-/// Of a password, in bytes. Hashing a longer one would only cost time.
+/// The longest password, in bytes. Hashing a longer password would only cost time.
 const LENGTH_LIMIT: usize = 1024;
 
 #[derive(Debug)]
@@ -25,19 +25,19 @@ struct BasicAuth {
     users: BTreeMap<String, User>,
     challenge: HeaderValue,
     removes_header: bool,
-    /// The service gets the user's name in it.
+    /// The header in which the service gets the user's name.
     name_header: Option<HeaderName>,
-    /// Keys of the marks by which right passwords are remembered. They are those that std gives its hash maps.
+    /// Random keys for the marks by which right passwords are remembered.
     keys: [RandomState; 2],
 }
 
 struct User {
     hash: Hash,
-    /// Of the right password, once it was seen: checking a hash takes milliseconds, and browsers send the password each time.
+    /// The mark of the right password, once seen. Checking a hash takes milliseconds, and browsers send the password with each request.
     mark: OnceLock<[u64; 2]>,
 }
 
-/// Hashes are in no log.
+/// Leaves out the hash, because debug output ends up in logs.
 impl std::fmt::Debug for User {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("User").finish_non_exhaustive()
@@ -62,19 +62,12 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
     if users.is_empty() {
         return Err("`basicauth.users` is missing".to_string());
     }
-    let realm = options
-        .text("realm")
-        .filter(|realm| !realm.is_empty())
-        .unwrap_or("traefik");
+    let realm = options.filled("realm").unwrap_or("traefik");
     Ok(Arc::new(BasicAuth {
         users,
         challenge: header_value(&format!("Basic realm=\"{}\"", realm.replace(['"', '\\'], "")))?,
         removes_header: options.flag("removeheader")?,
-        name_header: options
-            .text("headerfield")
-            .filter(|name| !name.is_empty())
-            .map(header_name)
-            .transpose()?,
+        name_header: options.filled("headerfield").map(header_name).transpose()?,
         keys: Default::default(),
     }))
 }
@@ -87,7 +80,7 @@ impl Middleware for BasicAuth {
             return Flow::Reply(reply.with_header(WWW_AUTHENTICATE, self.challenge.clone()));
         };
         if let Some(header) = &self.name_header {
-            // A name that is in the labels can be in a header, or else the client's own header must go.
+            // If the name is not a valid header value, an empty value still replaces the client's own header.
             let value = HeaderValue::from_str(&name).unwrap_or(HeaderValue::from_static(""));
             pass.distrust(|name| name == header.as_str().replace('_', "-"));
             pass.edit(HeaderEdit::Set(header.clone(), value));
@@ -117,7 +110,7 @@ impl BasicAuth {
             return true;
         }
         let Some(user) = self.users.get(name) else {
-            // Takes as long as for a user that exists, so that nobody can find out names.
+            // Check some hash anyway, so that the time does not reveal which names exist.
             if let Some(other) = self.users.values().next() {
                 std::hint::black_box(other.hash.is_of(password));
             }
@@ -125,7 +118,7 @@ impl BasicAuth {
         };
         let is_right = user.hash.is_of(password);
         if is_right {
-            // Another request may have been faster: it was the same password.
+            // Another request may have stored the same mark already.
             user.mark.get_or_init(|| self.mark(name, password));
         }
         is_right
@@ -139,7 +132,7 @@ impl BasicAuth {
         })
     }
 
-    /// 128 bits that nobody can foretell without the keys.
+    /// A hash of 128 bits that nobody can predict without the keys.
     fn mark(&self, name: &str, password: &[u8]) -> [u64; 2] {
         self.keys.each_ref().map(|key| key.hash_one((name, password)))
     }

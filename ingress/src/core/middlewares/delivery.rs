@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Flow, Middleware, Pass};
+use super::pass::{Flow, Middleware, Pass};
 use crate::core::labels::Options;
 use crate::core::settings::Settings;
 
@@ -14,13 +14,13 @@ enum Delivery {
         request: Option<u64>,
         answer: Option<u64>,
     },
-    /// How often again.
+    /// The number of retries.
     Retry(u32),
     /// For settings that need nothing to be done.
     Plain,
 }
 
-/// As in Traefik, `compress=false` switches it off with all its options.
+/// As in Traefik, `compress=false` turns compression off, whatever its options say.
 pub fn compress(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
     let is_off = options
         .itself()

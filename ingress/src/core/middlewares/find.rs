@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::Middleware;
+use super::pass::Middleware;
 use super::shelf::{Kind, Owner, Shelf};
 use crate::core::labels::plain;
 
@@ -17,7 +17,7 @@ const LIMIT: usize = 100;
 /// Positions of middlewares on the shelf, none of them a chain; or what is wrong, for users.
 type Found = Result<Vec<usize>, String>;
 
-/// Remembers what it has found, because thousands of routers may name the same middleware.
+/// Finds middlewares and caches the results, because thousands of routers may name the same middleware.
 #[derive(Debug)]
 pub struct Finder<'a> {
     shelf: &'a Shelf,
@@ -132,7 +132,7 @@ impl<'a> Finder<'a> {
         found
     }
 
-    /// What all these definitions of one name stand for. There is at least one.
+    /// The middlewares that all definitions of one name agree on. `positions` is not empty.
     fn agreed(&mut self, reference: &str, positions: &[usize]) -> Found {
         let shelf = self.shelf;
         let found = self.expand(reference, positions[0])?;

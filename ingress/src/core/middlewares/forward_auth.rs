@@ -7,14 +7,14 @@ use http::header::{self, CONNECTION, HOST, HeaderName, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use regex::Regex;
 
-use super::{Bound, Flow, Middleware, Pass, Passed, Scope, header_name, header_value};
+use super::pass::{Bound, Flow, Middleware, Pass, Passed, Scope};
 use crate::core::labels::Options;
 use crate::core::pattern;
-use crate::core::request::{Answer, HeaderEdit, Question, Reply};
+use crate::core::request::{Answer, HeaderEdit, Question, Reply, edited, header_name, header_value};
 use crate::core::settings::Settings;
 use crate::feed::Host;
 
-/// Of one connection or one body only, so the service gets none of them, and the client none from its answer.
+/// Headers that concern only one connection or one body. They are neither sent to the authentication service nor copied from its answer.
 const HOP: [HeaderName; 9] = [
     CONNECTION,
     header::CONTENT_LENGTH,
@@ -32,16 +32,16 @@ struct ForwardAuth {
     address: Uri,
     /// See [`Question::host`].
     host: Option<Arc<Host>>,
-    /// That the service gets. Empty: all.
+    /// The request's headers that the authentication service gets. If empty, it gets all.
     request_headers: Vec<HeaderName>,
-    /// Of its answer, for the router's own service.
+    /// The headers that are copied from the authentication service's answer to the request.
     response_headers: Vec<HeaderName>,
     response_pattern: Option<Regex>,
-    /// Of its answer, for the client.
+    /// The cookies that are copied from the authentication service's answer to the client's answer.
     cookies: Vec<String>,
     keeps_location: bool,
     keeps_method: bool,
-    /// Where clients are sent that it does not know.
+    /// Where clients are redirected if the authentication service answers 401.
     sign_in: Option<HeaderValue>,
 }
 
@@ -63,10 +63,8 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
             .map(header_name)
             .collect::<Result<Vec<_>, _>>()
     };
-    let sign_in = options.text("authsigninurl").filter(|url| !url.is_empty());
-    let response_pattern = options
-        .text("authresponseheadersregex")
-        .filter(|text| !text.is_empty());
+    let sign_in = options.filled("authsigninurl");
+    let response_pattern = options.filled("authresponseheadersregex");
     Ok(Arc::new(ForwardAuth {
         address,
         host: None,
@@ -76,11 +74,7 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         response_pattern: response_pattern
             .map(|text| pattern::compile(text, true))
             .transpose()?,
-        cookies: options
-            .list("addauthcookiestoresponse")
-            .into_iter()
-            .map(str::to_string)
-            .collect(),
+        cookies: options.strings("addauthcookiestoresponse"),
         keeps_location: options.flag("preservelocationheader")?,
         keeps_method: options.flag("preserverequestmethod")?,
         sign_in: sign_in.map(header_value).transpose()?,
@@ -117,7 +111,7 @@ impl Middleware for ForwardAuth {
                 .unwrap_or_default();
             self.cookies.iter().any(|ours| ours.as_bytes() == name)
         };
-        let own = super::edited(passed.headers, &passed.changes.headers, &SET_COOKIE);
+        let own = edited(passed.headers, &passed.changes.headers, &SET_COOKIE);
         let kept = own.into_iter().filter(|cookie| !is_ours(cookie));
         let added = passed.notes.cookies.iter().filter(|cookie| is_ours(cookie));
         let cookies: Vec<HeaderEdit> = kept
@@ -212,7 +206,7 @@ impl ForwardAuth {
         }
     }
 
-    /// A trusted proxy in front knows the client.
+    /// The value of `X-Forwarded-For`. A trusted proxy's value is kept, because that proxy knows the client.
     fn forwarded_for(&self, pass: &Pass<'_>) -> String {
         let client = pass.request.client.to_canonical();
         let before = pass
@@ -298,8 +292,8 @@ impl ForwardAuth {
     }
 }
 
-/// Headers by which proxies tell what a client asked for. From a client, they would be lies: Authelia, for one, judges by
-/// `X-Original-URL` if there is one.
+/// Whether proxies use this header to describe the client's request. A client could lie in such a header: Authelia, for example, trusts
+/// `X-Original-URL`.
 fn is_forwarding(name: &HeaderName) -> bool {
     let name = name.as_str().replace('_', "-");
     name.starts_with("x-forwarded-")

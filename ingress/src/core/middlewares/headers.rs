@@ -8,9 +8,9 @@ use std::sync::Arc;
 use http::header::{self, HeaderName, ORIGIN};
 use http::{HeaderValue, StatusCode};
 
-use super::{Flow, Middleware, Pass, Passed, header_name, header_value};
+use super::pass::{Flow, Middleware, Pass, Passed};
 use crate::core::labels::Options;
-use crate::core::request::{HeaderEdit, Reply};
+use crate::core::request::{HeaderEdit, Reply, header_name, header_value};
 use crate::core::settings::Settings;
 use cors::Cors;
 
@@ -20,9 +20,9 @@ struct Headers {
     response: Vec<HeaderEdit>,
     /// `Strict-Transport-Security`, for answers over HTTPS.
     hsts: Option<HeaderValue>,
-    /// Also over HTTP, where browsers ignore it.
+    /// Sends `hsts` over HTTP too, where browsers ignore it.
     forces_hsts: bool,
-    /// Empty: all.
+    /// The allowed hosts. If empty, all hosts are allowed.
     hosts: Vec<String>,
     cors: Option<Cors>,
 }
@@ -86,7 +86,7 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
         .map(str::to_lowercase)
         .collect();
     let mut response = security(options)?;
-    // These come last, so that they can change the others.
+    // Custom headers come last, so that they can override the security headers.
     response.extend(edits(options, "customresponseheaders")?);
     Ok(Arc::new(Headers {
         request: edits(options, "customrequestheaders")?,
@@ -99,11 +99,11 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 }
 
 fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, String> {
-    let text = |option: &str| options.text(option).filter(|value| !value.is_empty());
     let mut edits = Vec::new();
     for (option, name) in VALUES {
         edits.extend(
-            text(option)
+            options
+                .filled(option)
                 .map(header_value)
                 .transpose()?
                 .map(|value| HeaderEdit::Set(name, value)),
@@ -111,7 +111,11 @@ fn security(options: &Options<'_>) -> Result<Vec<HeaderEdit>, String> {
     }
     for (option, other, name, value) in SWITCHES {
         let is_on = options.flag(option)?;
-        let own = if other.is_empty() { None } else { text(other) };
+        let own = if other.is_empty() {
+            None
+        } else {
+            options.filled(other)
+        };
         match own {
             Some(value) => edits.push(HeaderEdit::Set(name, header_value(value)?)),
             None if is_on => edits.push(HeaderEdit::Set(name, HeaderValue::from_static(value))),
@@ -134,7 +138,7 @@ fn edits(options: &Options<'_>, option: &str) -> Result<Vec<HeaderEdit>, String>
 
 impl Middleware for Headers {
     fn request(&self, pass: &mut Pass<'_>) -> Flow {
-        // Before a header is changed: a service may get another host than the client asked for.
+        // Check the host before any header changes, because `Host` may be rewritten for the service.
         if !self.hosts.is_empty() && !self.hosts.iter().any(|host| host == pass.request.host) {
             return Flow::Reply(Reply::with_text(StatusCode::INTERNAL_SERVER_ERROR, "Bad Host"));
         }

@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::hash::RandomState;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use http::StatusCode;
+use parking_lot::Mutex;
 
+use super::pass::{Flow, Middleware, Pass};
 use super::source::Source;
-use super::{Flow, Middleware, Pass};
 use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::settings::Settings;
@@ -20,12 +21,12 @@ struct InFlight {
     counts: Arc<Counts>,
 }
 
-/// By source. Only those with requests are there.
+/// The number of open requests, by source. Sources without requests are absent.
 type Counts = Mutex<HashMap<u64, u64>>;
 
-/// The place of one request. It is free again when this is dropped.
+/// Counts one open request until it is dropped.
 #[derive(Debug)]
-pub struct Slot {
+struct Slot {
     key: u64,
     counts: Arc<Counts>,
 }
@@ -44,24 +45,24 @@ pub fn build(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>,
 impl Middleware for InFlight {
     fn request(&self, pass: &mut Pass<'_>) -> Flow {
         let key = self.source.key(pass, &self.keys);
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         let count = counts.get(&key).copied().unwrap_or_default();
         if count >= self.amount {
             return Flow::Reply(Reply::new(StatusCode::TOO_MANY_REQUESTS));
         }
         counts.insert(key, count + 1);
         drop(counts);
-        pass.notes.slots.push(Slot {
+        pass.notes.held.push(Box::new(Slot {
             key,
             counts: Arc::clone(&self.counts),
-        });
+        }));
         Flow::Next
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         match counts.get_mut(&self.key) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(counts.remove(&self.key)),

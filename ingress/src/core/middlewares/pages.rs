@@ -3,16 +3,16 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use super::{Bound, Flow, Middleware, Pass, Passed, Scope};
-use crate::core::chain::Page;
+use super::pass::{Bound, Flow, Middleware, Pass, Passed, Scope};
 use crate::core::labels::{Options, plain};
+use crate::core::request::Page;
 use crate::core::settings::Settings;
 
 #[derive(Clone, Debug)]
 struct Pages {
     statuses: Vec<RangeInclusive<u16>>,
     service: String,
-    /// With `{status}` and `{url}`.
+    /// The page's path, which may contain `{status}` and `{url}`.
     query: String,
 }
 
@@ -71,7 +71,7 @@ impl Middleware for Pages {
     }
 }
 
-/// For a value in a query.
+/// Percent-encodes a value for a query.
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {

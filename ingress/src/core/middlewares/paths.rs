@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::{HeaderName, HeaderValue};
 use regex::Regex;
 
-use super::{Flow, Middleware, Pass};
+use super::pass::{Flow, Middleware, Pass};
 use crate::core::labels::Options;
 use crate::core::request::HeaderEdit;
 use crate::core::settings::Settings;
@@ -37,8 +37,7 @@ pub fn add_prefix(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middlew
 }
 
 pub fn strip_prefix(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {
-    let prefixes = options.list("prefixes").into_iter().map(str::to_string);
-    Ok(Arc::new(StripPrefix(prefixes.collect())))
+    Ok(Arc::new(StripPrefix(options.strings("prefixes"))))
 }
 
 pub fn strip_prefix_regex(options: &Options<'_>, _: &Settings) -> Result<Arc<dyn Middleware>, String> {

@@ -3,20 +3,20 @@
 
 use std::collections::HashMap;
 use std::hash::RandomState;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::RETRY_AFTER;
 use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
 
+use super::pass::{Flow, Middleware, Moment, Pass};
 use super::source::{Source, Strategy};
-use super::{Flow, Middleware, Pass};
-use crate::core::chain::Moment;
 use crate::core::labels::Options;
 use crate::core::request::Reply;
 use crate::core::settings::Settings;
 
-/// So that requests of different sources seldom wait for each other.
+/// The buckets are split into this many maps, so that requests of different sources seldom wait for each other.
 const SHARDS: usize = 16;
 
 /// Sources that are remembered, in all shards.
@@ -34,7 +34,7 @@ struct RateLimit {
     shards: [Mutex<HashMap<u64, Bucket>>; SHARDS],
 }
 
-/// Fills with the rate, up to the burst. Each request takes 1.
+/// A token bucket, which fills at the rate up to the burst. Each request takes one token.
 #[derive(Clone, Copy, Debug)]
 struct Bucket {
     level: f64,
@@ -79,7 +79,7 @@ impl RateLimit {
     /// After how many seconds the next request may come.
     fn take(&self, key: u64, now: Moment) -> Result<(), f64> {
         let shard = &self.shards[key as usize % SHARDS];
-        let mut buckets = shard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = shard.lock();
         let full = Bucket {
             level: self.burst,
             at: now,
@@ -92,7 +92,7 @@ impl RateLimit {
         }
         if buckets.len() >= SOURCES_LIMIT / SHARDS {
             buckets.retain(|_, bucket| self.level(bucket, now) < self.burst);
-            // Somebody sends from very many addresses. Looking through them for each request would help him.
+            // An attacker may be using very many addresses. Free enough room now, so that not every request has to scan the map.
             if buckets.len() > SOURCES_LIMIT / SHARDS / 2 {
                 // The fuller half goes: those sources have waited longest, or asked least. The others stay limited.
                 let mut levels: Vec<f64> = buckets.values().map(|bucket| self.level(bucket, now)).collect();

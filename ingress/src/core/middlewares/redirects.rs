@@ -6,7 +6,7 @@ use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
-use super::{Flow, Middleware, Pass};
+use super::pass::{Flow, Middleware, Pass};
 use crate::core::labels::Options;
 use crate::core::pattern;
 use crate::core::request::Reply;
@@ -15,9 +15,9 @@ use crate::core::settings::Settings;
 #[derive(Debug)]
 struct RedirectScheme {
     scheme: String,
-    /// With its colon. Empty: the usual one.
+    /// The port with its colon. Empty for the scheme's default port.
     port: String,
-    /// The label names a port, so one that differs is a reason to redirect, too.
+    /// The label names a port, so a request to another port is redirected too.
     has_port: bool,
     is_permanent: bool,
 }
@@ -31,7 +31,7 @@ struct RedirectRegex {
 
 pub fn scheme(options: &Options<'_>, settings: &Settings) -> Result<Arc<dyn Middleware>, String> {
     let scheme = options.required("scheme")?.to_lowercase();
-    let written = options.text("port").filter(|port| !port.is_empty());
+    let written = options.filled("port");
     let https = settings.https_port.to_string();
     let port = written.unwrap_or(if scheme == "https" { &https } else { "" });
     if !port.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -72,7 +72,8 @@ impl Middleware for RedirectScheme {
         let host = &authority[..authority.len() - port.len()];
         let is_usual = matches!((current, port), ("http", ":80") | ("https", ":443"));
         let port = if is_usual { "" } else { port };
-        // Traefik also redirects from a port to none. Over HTTP/2 the client's port is not always known, and that would not end.
+        // Unlike Traefik, ignore the port unless the label names one. Over HTTP/2 the client's port may be unknown, and redirects would
+        // loop.
         if current == self.scheme && (port == self.port || !self.has_port) {
             return Flow::Next;
         }

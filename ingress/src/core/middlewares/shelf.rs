@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::{Middleware, Scope};
+use super::pass::{Middleware, Scope};
 use crate::core::labels::{MiddlewareSpec, Options, plain};
 use crate::core::problem::{Grade, Problem};
 use crate::core::settings::Settings;
@@ -20,7 +20,7 @@ pub struct Shelf {
 /// The service that has a label.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Owner<'a> {
-    /// Empty: the gateway.
+    /// The service's name. Empty for the gateway.
     pub service: &'a str,
     /// Empty: the service is in no stack.
     pub stack: &'a str,
@@ -39,11 +39,11 @@ pub struct Item {
     service: String,
     stack: String,
     pub spec: Arc<MiddlewareSpec>,
-    /// Made of the labels alone. The next shelf takes it over.
+    /// The middleware as built from its labels alone. The next shelf reuses this value.
     built: Result<Kind, String>,
-    /// With the names in its labels looked up, or why no router can use the middleware.
+    /// The middleware with the names in its labels looked up, or why no router can use it.
     pub kind: Result<Kind, String>,
-    /// See [`super::Bound::meaning`].
+    /// See [`super::pass::Bound::meaning`].
     pub meaning: String,
 }
 
@@ -137,8 +137,8 @@ fn build(spec: &MiddlewareSpec, settings: &Settings) -> Result<Kind, String> {
         return Err(reason.clone());
     }
     if super::kind(&spec.fields)? == "chain" {
-        let names = Options::new(&spec.fields, "chain.").list("middlewares");
-        return Ok(Kind::List(names.into_iter().map(str::to_string).collect()));
+        let names = Options::new(&spec.fields, "chain.").strings("middlewares");
+        return Ok(Kind::List(names));
     }
     super::build(&spec.fields, settings).map(Kind::One)
 }

@@ -10,8 +10,9 @@ use std::net::IpAddr;
 use http::HeaderName;
 use ipnet::IpNet;
 
-use super::{Pass, header_name};
+use super::pass::Pass;
 use crate::core::labels::{Options, flag};
+use crate::core::request::header_name;
 use crate::core::rule::network;
 
 #[derive(Debug)]
@@ -36,16 +37,14 @@ enum Place {
     Peer,
     /// In `X-Forwarded-For`, counted from the end, beginning with 1.
     Depth(usize),
-    /// The last one in `X-Forwarded-For` that is in none of these.
+    /// The last address in `X-Forwarded-For` that is in none of these networks.
     Outside(Vec<IpNet>),
 }
 
 impl Source {
-    /// From `sourcecriterion.*`. `None`: nothing is said about it.
+    /// Reads `sourcecriterion.*`. `None`: the middleware has no such option.
     pub fn read(options: &Options<'_>) -> Result<Option<Source>, String> {
-        let header = options
-            .text("sourcecriterion.requestheadername")
-            .filter(|name| !name.is_empty());
+        let header = options.filled("sourcecriterion.requestheadername");
         let by_host = options.flag("sourcecriterion.requesthost")?;
         let by_address = options.has("sourcecriterion.ipstrategy");
         match (by_address, header, by_host) {
@@ -61,7 +60,7 @@ impl Source {
         }
     }
 
-    /// Different for each source, by `keys`.
+    /// A keyed hash that identifies the request's source.
     pub fn key(&self, pass: &Pass<'_>, keys: &RandomState) -> u64 {
         match self {
             // Without a valid address in the header, the proxy itself is the source.
@@ -73,7 +72,7 @@ impl Source {
 }
 
 impl Strategy {
-    /// `name` is `ipstrategy`, or where it stands.
+    /// `name` is the option's full name: `ipstrategy` or `sourcecriterion.ipstrategy`.
     pub fn read(options: &Options<'_>, name: &str) -> Result<Strategy, String> {
         if options.text(name).is_some_and(|value| flag(value) == Ok(false)) {
             return Ok(Strategy::default());
@@ -94,7 +93,7 @@ impl Strategy {
         Ok(Strategy { place, ipv6_bits })
     }
 
-    /// `None`: it must be in `X-Forwarded-For`, and is not, or a stranger wrote that.
+    /// The client's address. `None`: the strategy needs `X-Forwarded-For`, but the address is missing there or the peer is not trusted.
     pub fn address(&self, pass: &Pass<'_>) -> Option<IpAddr> {
         const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
         let peer = pass.request.client;

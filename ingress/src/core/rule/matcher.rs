@@ -9,8 +9,45 @@ use ipnet::IpNet;
 use regex::Regex;
 
 use super::syntax::Call;
-use super::{HostKey, Subject};
-use crate::core::{path, pattern};
+use crate::core::path::{self, Reading};
+use crate::core::pattern;
+use crate::core::request::{Request, header_name};
+
+/// The longest name in DNS, in bytes (RFC 1035, 2.3.4). A client could send 64 KiB, and every `HostRegexp` would read all of it.
+const LONGEST_HOST: usize = 253;
+
+/// A request, and what is worked out of it once for all rules.
+#[derive(Debug)]
+pub struct Subject<'a> {
+    pub request: &'a Request<'a>,
+    /// The host name in lower case, without port, IPv6 brackets or a final dot.
+    pub host: &'a str,
+    pub path: Reading<'a>,
+}
+
+impl<'a> Subject<'a> {
+    /// `None`: no rule takes the request, because its host is too long or because of its path (see [`crate::core::path::clean`]).
+    pub fn new(request: &'a Request<'a>) -> Option<Subject<'a>> {
+        let host = request.host.trim_start_matches('[').trim_end_matches(']');
+        let host = host.strip_suffix('.').unwrap_or(host);
+        if host.len() > LONGEST_HOST {
+            return None;
+        }
+        Some(Subject {
+            request,
+            host,
+            path: Reading::new(request.path_and_query.path())?,
+        })
+    }
+}
+
+/// The key by which a table finds the rules that a host may match.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HostKey {
+    Exact(String),
+    /// All names with exactly one label more.
+    Under(String),
+}
 
 #[derive(Debug)]
 pub enum Matcher {
@@ -21,7 +58,7 @@ pub enum Matcher {
     HostRegexp(Regex),
     Path(Place),
     PathPrefix(Place),
-    /// The second ignores case.
+    /// The second expression ignores case.
     PathRegexp(Regex, Regex),
     Method(Method),
     Header(HeaderName, String),
@@ -41,7 +78,7 @@ pub struct Place {
 
 impl Matcher {
     /// # Errors
-    /// What is wrong with its values, for users.
+    /// What is wrong with the matcher's values, for users.
     pub fn new(call: &Call) -> Result<Matcher, String> {
         let values: Vec<&str> = call.values.iter().map(String::as_str).collect();
         if values.contains(&"") {
@@ -68,9 +105,9 @@ impl Matcher {
                     .map(Matcher::Method)
                     .map_err(|_| format!("`{text}` is no method"))
             }
-            ("Header", [name, value]) => Ok(Matcher::Header(header(name)?, value.to_string())),
+            ("Header", [name, value]) => Ok(Matcher::Header(header_name(name)?, value.to_string())),
             ("HeaderRegexp", [name, text]) => Ok(Matcher::HeaderRegexp(
-                header(name)?,
+                header_name(name)?,
                 pattern::compile(text, false)?,
             )),
             ("Query" | "QueryRegexp", [key]) => Ok(Matcher::Query(key.to_string(), String::new())),
@@ -113,7 +150,7 @@ impl Matcher {
         }
     }
 
-    /// Whether some server may read the path as one that matches. As [`Matcher::matches`] if it is not about the path.
+    /// Whether some server may read the path as a matching path. Matchers that are not about the path work as in [`Matcher::matches`].
     pub fn matches_loosely(&self, subject: &Subject<'_>) -> bool {
         match self {
             Matcher::Path(place) => subject.path.loose() == place.loose,
@@ -165,14 +202,10 @@ fn host(text: &str) -> Result<Matcher, String> {
     }
 }
 
-fn header(name: &str) -> Result<HeaderName, String> {
-    HeaderName::from_bytes(name.as_bytes()).map_err(|_| format!("`{name}` is no name of a header"))
-}
-
 /// An address or a network, such as `10.0.0.0/8`.
 ///
 /// # Errors
-/// For users.
+/// The text has neither form.
 pub fn network(text: &str) -> Result<IpNet, String> {
     let address = text.parse::<IpAddr>().map(IpNet::from);
     address
@@ -180,7 +213,7 @@ pub fn network(text: &str) -> Result<IpNet, String> {
         .map_err(|_| format!("`{text}` is neither an address nor a network such as 10.0.0.0/8"))
 }
 
-/// Of a key in the query. Traefik also separates at `;`.
+/// The values of a key in the query. As in Traefik, `;` also separates pairs.
 fn values<'a>(subject: &'a Subject<'_>, key: &'a str) -> impl Iterator<Item = Cow<'a, str>> {
     let query = subject.request.path_and_query.query().unwrap_or_default();
     let pairs = query.split(['&', ';']).filter(|pair| !pair.is_empty());

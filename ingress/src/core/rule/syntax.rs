@@ -6,7 +6,7 @@ use std::fmt::{self, Display, Formatter, Write};
 /// How deep parentheses and `!` may be nested, so that no label exhausts the stack.
 const DEPTH_LIMIT: usize = 50;
 
-/// The last three are Traefik v2's. See [`super::translate`].
+/// All matchers. The last three belong to Traefik v2; see [`super::translate`].
 const MATCHERS: &[&str] = &[
     "Host",
     "HostRegexp",
@@ -57,7 +57,7 @@ pub fn parse(text: &str) -> Result<Expression, String> {
 
 struct Parser<'a> {
     text: &'a str,
-    /// In bytes.
+    /// The position in `text`, in bytes.
     at: usize,
     depth: usize,
 }
@@ -180,7 +180,7 @@ impl<'a> Parser<'a> {
         Err(self.error("the double quote at the end of the value is missing"))
     }
 
-    /// What a backslash begins (Go's specification, "Rune literals").
+    /// Reads an escape sequence (Go's specification, "Rune literals").
     fn escape(&mut self) -> Result<char, String> {
         let start = self.at - 1;
         let character = self.next();
@@ -219,7 +219,7 @@ impl<'a> Parser<'a> {
         Some(character)
     }
 
-    /// The next character that is no space, which is then at `at`.
+    /// Skips white space, and returns the next character without consuming it.
     fn peek(&mut self) -> Option<char> {
         self.at = self.text.len() - self.rest().trim_start().len();
         self.rest().chars().next()

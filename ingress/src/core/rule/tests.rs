@@ -3,6 +3,7 @@
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 
 use super::*;
+use crate::core::request::Request;
 
 /// Whether a request for `url` matches, as `method` and with `headers`.
 fn check(rule: &Rule, method: &str, url: &str, headers: &[(&str, &str)], client: &str, care: Care) -> bool {

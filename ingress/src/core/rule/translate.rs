@@ -6,14 +6,14 @@ use super::syntax::{Call, Expression};
 /// From the label `ruleSyntax`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Syntax {
-    /// With v2's forms where they have no meaning in v3.
+    /// Also accepts the forms of v2 that have no meaning in v3.
     #[default]
     V3,
     /// The value of `HostRegexp` is a name in which only `{name:regexp}` is a regular expression.
     V2,
 }
 
-/// How a part `{name}` without an expression is read.
+/// The expressions for a bare `{name}`: `LABEL` in a host name, `SEGMENT` in a path.
 const LABEL: &str = "[^.]+";
 const SEGMENT: &str = "[^/]+";
 
@@ -33,7 +33,7 @@ fn translate(written: &Call, syntax: Syntax) -> Expression {
         join(values.iter().map(|value| one(value)).collect(), Expression::Or)
     };
     match (written.name, &values[..]) {
-        // Without values it is wrong in both versions.
+        // A matcher without values is invalid in both versions.
         (_, []) => Expression::Call(written.clone()),
         ("Host" | "HostHeader", _) => any(&|value| host(value, "Host")),
         ("HostRegexp", _) => any(&|value| {
@@ -100,7 +100,7 @@ fn join(mut parts: Vec<Expression>, join: fn(Vec<Expression>) -> Expression) -> 
     }
 }
 
-/// The regular expression for `{sub:[a-z]+}.example.com`. `None` if there is no such part in it.
+/// The regular expression for a value such as `{sub:[a-z]+}.example.com`. `None` if the value has no part in braces.
 fn pattern(value: &str, default: &str) -> Option<String> {
     let mut pattern = String::new();
     let mut rest = value;
@@ -123,7 +123,7 @@ fn pattern(value: &str, default: &str) -> Option<String> {
     Some(pattern)
 }
 
-/// What is before, inside and after the first `{name}` or `{name:regexp}`. Unlike a repetition, it begins with a letter.
+/// The text before, inside and after the first `{name}` or `{name:regexp}`. Unlike a repetition, a name begins with a letter.
 fn next_part(text: &str) -> Option<(&str, &str, &str)> {
     let starts = text.match_indices('{').map(|(at, _)| at);
     let begins_name =

@@ -1,7 +1,29 @@
-//! The list of all labels. See [`super`].
+//! The list of all labels, and how well the gateway supports each.
 
-use super::Label;
-use super::Support::{self, No, Partly, V1, Yes};
+use Support::{No, Partly, V1, Yes};
+
+/// One kind of label. Names that users choose are `*`.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Label {
+    /// The key in lower case, without the prefix `traefik.`.
+    pub key: &'static str,
+    pub support: Support,
+    /// A value that is valid.
+    pub example: &'static str,
+    /// For users; may be empty.
+    pub remark: &'static str,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Support {
+    Yes,
+    /// The label does less than in Traefik, or nothing, which does no harm.
+    Partly,
+    /// A router, service or middleware with this label is closed or not served, because it would not do what its owner wants.
+    No,
+    /// A label of Traefik v1. Users are shown what to write instead.
+    V1,
+}
 
 const fn label(key: &'static str, support: Support, example: &'static str, remark: &'static str) -> Label {
     Label {

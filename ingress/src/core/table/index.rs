@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::Router;
+use super::router::Router;
 use crate::core::labels::RouterSpec;
 use crate::core::rule::{Care, HostKey, Subject};
 use crate::core::settings::Ports;
@@ -25,9 +25,9 @@ pub struct Route {
     pub spec: Arc<RouterSpec>,
     pub on_http: bool,
     pub on_https: bool,
-    /// It lets only some clients pass, or nobody.
+    /// The router lets only some clients pass, or none.
     pub is_guarded: bool,
-    /// Its place among all. The lowest that matches gets a request.
+    /// The route's position among all routes. Of the matching routes, the lowest gets the request.
     pub order: u32,
 }
 
@@ -37,7 +37,7 @@ struct Hosts {
     exact: HashMap<String, Vec<u32>>,
     /// By what follows the first dot.
     under: HashMap<String, Vec<u32>>,
-    /// Those that may match any host.
+    /// The routes that may match any host.
     rest: Vec<u32>,
 }
 
@@ -55,8 +55,8 @@ impl Route {
 }
 
 impl Index {
-    /// The order: priority; guarded ones first, so that no equal rule opens what they guard; exact hosts, wildcards, and the rest;
-    /// names, so that it is the same on all nodes.
+    /// Sorts the routes by priority. Among equals, guarded routes come first, so that no equal rule opens what they guard. Then come
+    /// exact hosts, wildcards and the rest. Names break the last ties, so that all nodes have the same order.
     pub fn new(mut routes: Vec<Route>) -> Index {
         routes.sort_by_cached_key(|route| {
             let keys = route.spec.rule.as_ref().ok().and_then(|rule| rule.hosts());

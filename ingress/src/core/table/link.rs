@@ -7,21 +7,21 @@
 use std::sync::Arc;
 
 use super::merge::{Defined, Merged, Targets};
-use super::{Router, Scheme, Target};
+use super::router::{Router, Target};
 use crate::core::chain::Chain;
-use crate::core::labels::{Link, RouterSpec};
+use crate::core::labels::{Link, RouterSpec, Scheme};
 use crate::core::meter::Meters;
-use crate::core::middlewares::Middleware;
 use crate::core::middlewares::find::Finder;
+use crate::core::middlewares::pass::Middleware;
 use crate::core::middlewares::shelf::Owner;
 use crate::core::settings::{Ports, Trusted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     Serves,
-    /// It answers 503, for this reason.
+    /// The router answers 503, for this reason.
     Closed(String),
-    /// Requests are treated as if it was not there, for this reason.
+    /// The router takes no requests, for this reason.
     NotServed(String),
 }
 
@@ -34,7 +34,7 @@ pub struct Linker<'a> {
 }
 
 impl<'a> Linker<'a> {
-    /// No router: it is not there.
+    /// Returns the router and its state. A router that is not served is `None`.
     pub fn link(&mut self, defined: &Defined<'a>, ports: &Ports) -> (Option<Router>, State) {
         let Defined {
             owners,
@@ -111,7 +111,7 @@ impl<'a> Linker<'a> {
     }
 }
 
-/// Has no tasks, so whatever passes the redirects gets 503.
+/// A target without tasks. Requests that are not redirected get 503.
 fn nowhere(service: &str) -> Target {
     Target {
         name: String::new(),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::Target;
+use super::router::Target;
 use crate::core::labels::{Asked, RouterSpec, TargetSpec, plain};
 use crate::core::middlewares::shelf::{Definition, Owner};
 use crate::feed::{Backend, Exposed};
@@ -94,7 +94,7 @@ impl<'a> Targets<'a> {
         Targets(names.collect())
     }
 
-    /// The target that a name means in a stack: the stack's own, else the only one.
+    /// The target that a name means in a stack: the stack's own target, or else the only target with that name.
     fn find(&self, name: &str, stack: &str) -> Result<&Group<'a>, String> {
         let missing = || format!("there is no service `{name}`");
         let stacks = self.0.get(&plain(name)).ok_or_else(missing)?;
@@ -142,7 +142,7 @@ impl<'a> Targets<'a> {
     }
 }
 
-/// For a sentence. A thousand stacks may have the same name in their labels.
+/// Lists a few names for an error message, because a thousand stacks may use the same name in their labels.
 fn some_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     const SHOWN: usize = 3;
     let others = names.len().saturating_sub(SHOWN);
@@ -153,7 +153,7 @@ fn some_names<'a>(names: impl ExactSizeIterator<Item = &'a str>) -> String {
     words.join(" and ")
 }
 
-/// Definitions with one name. There is at least one.
+/// Merges the definitions of one name. `group` is not empty.
 fn merge(group: &[(Served<'_>, &TargetSpec)]) -> Merged {
     let (first, spec) = group[0];
     let key = |spec: &TargetSpec| {
@@ -217,10 +217,10 @@ fn backends(one: Served<'_>) -> Vec<Backend> {
 /// A router, with the services that define it in the same way.
 #[derive(Debug)]
 pub struct Defined<'a> {
-    /// There is at least one.
+    /// The services that define the router; never empty.
     pub owners: Vec<Owner<'a>>,
     pub spec: &'a Arc<RouterSpec>,
-    /// Other services define it in another way.
+    /// The error if other services define the router differently.
     pub conflict: Option<String>,
 }
 

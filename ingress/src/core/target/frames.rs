@@ -8,7 +8,7 @@ use super::{Line, huffman};
 /// Bytes of the connection preface, and of the head of a frame.
 const PREFACE: usize = 24;
 const HEAD: usize = 9;
-/// Of a frame's payload. The gateway allows no larger frames.
+/// The largest payload of a frame that the gateway allows, in bytes.
 const LARGEST: usize = 16 * 1024;
 const HEADERS: u8 = 1;
 const CONTINUATION: u8 = 9;
@@ -20,7 +20,7 @@ const FIRST_FIELDS: usize = 7;
 /// Follows the frames of one connection.
 #[derive(Debug)]
 pub struct Frames {
-    /// So many of the next bytes pass unchanged.
+    /// How many of the next bytes pass unchanged.
     passing: usize,
     /// The start of a frame that cannot be judged yet.
     held: Vec<u8>,
@@ -79,7 +79,7 @@ fn length(frame: &[u8]) -> usize {
     u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize
 }
 
-/// None: the frame stays as it is. Of a frame without headers, `frame` is only the head.
+/// The frame with its `:path` encoded. `None`: the frame needs no change. For frames other than HEADERS, `frame` is only the head.
 fn with_encoded_path(frame: &[u8]) -> Option<Vec<u8>> {
     let (mut start, mut end) = (HEAD, frame.len());
     if frame[4] & PADDED != 0 {
@@ -159,7 +159,7 @@ fn number(block: &mut &[u8], bits: u32) -> Option<usize> {
     None
 }
 
-/// Of a text without Huffman code.
+/// Writes the length of a text without Huffman code.
 fn write_length(length: usize, out: &mut Vec<u8>) {
     let Some(mut rest) = length.checked_sub(0x7f) else {
         return out.push(length as u8);

@@ -1,6 +1,6 @@
 //! Decodes the Huffman code of HTTP/2 headers (RFC 7541, 5.2). The code is canonical, so the lengths of its words define it.
 
-/// In bits, for each byte (RFC 7541, appendix B).
+/// The length in bits of each byte's code word (RFC 7541, appendix B).
 const LENGTHS: [u8; 256] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28,
     28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5, 5, 6, 6, 6, 6, 6,
@@ -18,7 +18,7 @@ const LONGEST: usize = 30;
 struct Code {
     /// How many words have each length.
     counts: [usize; LONGEST + 1],
-    /// In the order of their words.
+    /// All bytes, in the order of their code words.
     bytes: [u8; 256],
 }
 

@@ -12,10 +12,11 @@ use tokio::task::yield_now;
 
 use crate::core::target::frames::Heads;
 
-/// Bytes of memory for a parsed request, and for each byte of its head at worst.
+/// The bytes of memory for one parsed request, without its head.
 const OF_REQUEST: usize = 4096;
+/// The most bytes of memory for each byte of a head.
 const OF_BYTE: usize = 80;
-/// So much fits into the memory that each connection has.
+/// A burst of up to this many bytes needs no turn, because it fits into each connection's own memory.
 const FREE: usize = 64 * 1024;
 
 #[derive(Debug, Default)]
@@ -30,7 +31,7 @@ impl Burst {
         self.bytes += heads.requests * OF_REQUEST + heads.bytes * OF_BYTE;
     }
 
-    /// The client has nothing more to read. The requests so far get their places before the connection runs again.
+    /// Call this when nothing is left to read from the client. The requests so far get their places before the connection runs again.
     pub fn end(&mut self) {
         self.bytes = 0;
     }

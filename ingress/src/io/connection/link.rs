@@ -3,9 +3,10 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use http::HeaderValue;
+use parking_lot::Mutex;
 use pingora_core::protocols::raw_connect::ProxyDigest;
 use tokio::time::Instant;
 
@@ -13,19 +14,19 @@ use crate::io::limits::{CANCELLED, CANCELLED_EVERY, Ticket};
 use crate::io::room::Load;
 use crate::io::transit::Transit;
 
-/// One for each connection, known to all its requests.
+/// The state of one connection, which all its requests can reach.
 pub struct Link {
     pub peer: IpAddr,
-    /// The same as text.
+    /// `peer` as text.
     pub peer_name: HeaderValue,
-    /// Its version, such as `TLSv1_3`.
+    /// The version of TLS, such as `TLSv1_3`.
     pub tls: Option<&'static str>,
     pub ticket: Ticket,
-    /// Of the connection itself, and of its requests over HTTP/1.
+    /// Follows the connection's own bytes, and the bodies of its HTTP/1 requests.
     pub transit: Arc<Transit>,
     window: Mutex<Weak<Load>>,
     phase: AtomicU8,
-    /// When all requests that the client took back are forgotten.
+    /// The time at which all of the client's cancelled requests are forgotten.
     forgiven: Mutex<Instant>,
 }
 
@@ -36,9 +37,9 @@ pub enum Phase {
     /// The head of a request.
     Head,
     Body,
-    /// Nothing before it has its answer.
+    /// Nothing until the client has its answer.
     Answer,
-    /// Whatever it likes: HTTP/2, WebSocket.
+    /// Any bytes, as in HTTP/2 or WebSocket.
     Free,
     /// Nothing more at all.
     Expelled,
@@ -59,7 +60,7 @@ impl Link {
         }
     }
 
-    /// Of a request that came by a [`super::Connection`].
+    /// The link of a request that came over a [`super::Connection`].
     pub fn of(digest: Option<&pingora_core::protocols::Digest>) -> Option<&Arc<Link>> {
         let data = digest?.proxy_digest.as_ref()?.user_data.as_ref()?;
         data.downcast_ref()
@@ -67,7 +68,7 @@ impl Link {
 
     /// Plans memory for what an HTTP/2 client may send before it is read. All uploads of a connection share these `bytes`.
     pub fn window(&self, bytes: u64) -> Arc<Load> {
-        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.window.lock();
         window.upgrade().unwrap_or_else(|| {
             let load = Arc::new(self.ticket.place.load(bytes));
             *window = Arc::downgrade(&load);
@@ -93,7 +94,7 @@ impl Link {
     /// requests has cost the gateway and a task some work (rapid reset).
     pub fn count_cancelled(&self) {
         let now = Instant::now();
-        let mut forgiven = self.forgiven.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut forgiven = self.forgiven.lock();
         *forgiven = now.max(*forgiven) + CANCELLED_EVERY;
         if *forgiven > now + CANCELLED_EVERY * CANCELLED {
             self.enter(Phase::Expelled);
@@ -101,8 +102,8 @@ impl Link {
     }
 }
 
-/// pingora gives this to each request of a connection. It is meant for proxies on the way, and the gateway has no other use for
-/// it.
+/// Wraps the link in the digest that pingora gives to each request of a connection. The digest is meant for upstream proxies, which the
+/// gateway does not have.
 pub fn digest(link: Arc<Link>) -> ProxyDigest {
     let (response, ()) = http::Response::new(()).into_parts();
     ProxyDigest::new(Box::new(response.into()), Some(Box::new(link)))

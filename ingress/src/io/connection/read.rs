@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{Connection, Phase, Socket};
 use crate::io::limits::HEAD_SIZE;
 
-/// What is read before pingora asks for it. Most heads fit into it.
+/// The bytes that are read before pingora asks for them. Most heads fit.
 const AHEAD: usize = 4096;
 
 const TOO_LARGE: &[u8] =
@@ -19,8 +19,23 @@ const TOO_LARGE: &[u8] =
 const TOO_SLOW: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
 
 impl Connection {
-    /// Reads a part of the next request. Its end is an error.
-    pub(super) fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Waits for the first bytes of the next request. False: the client has closed the connection, or its time is over.
+    pub async fn is_asked(&mut self) -> bool {
+        std::future::poll_fn(|context| self.poll_asked(context)).await
+    }
+
+    fn poll_asked(&mut self, context: &mut Context<'_>) -> Poll<bool> {
+        if !self.ahead.is_empty() {
+            return Poll::Ready(true);
+        }
+        match self.poll_ahead(context) {
+            Poll::Ready(read) => Poll::Ready(read.is_ok()),
+            Poll::Pending => self.poll_timer(context, self.deadline).map(|()| false),
+        }
+    }
+
+    /// Reads a part of the next request. The end of the stream is an error.
+    fn poll_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut bytes = [MaybeUninit::uninit(); AHEAD];
         let mut buffer = ReadBuf::uninit(&mut bytes);
         ready!(self.poll_socket(context, &mut buffer))?;
@@ -39,7 +54,7 @@ impl Connection {
         }
     }
 
-    /// Reads of the head of a request and no further.
+    /// Reads a request's head, and nothing after it.
     fn poll_head(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
         if !self.take_ahead(buffer) && self.poll_socket(context, buffer)?.is_pending() {
@@ -104,7 +119,7 @@ impl Connection {
                 Ok(()) => {}
             }
         }
-        // It has sent its next request. Nobody has to be woken: the end of the answer is waited for elsewhere.
+        // The client has sent its next request. No waker is needed, because pingora also waits for the end of the answer.
         Poll::Pending
     }
 

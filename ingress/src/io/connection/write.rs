@@ -3,26 +3,17 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
-use super::{Connection, Socket};
+use super::{Connection, Socket, Stall};
 use crate::io::limits::LEAST_TAKEN;
 
 /// Small writes are put together up to this size, which is that of a TLS record.
 const OUT: usize = 16 * 1024;
-/// Larger writes are not worth a copy.
+/// The largest write that is collected. Larger writes are not worth a copy.
 const SMALL: usize = 4 * 1024;
-
-/// How long the client has kept the gateway waiting with an answer in its hand, and how much it took meanwhile.
-#[derive(Debug, Default)]
-pub(super) struct Stall {
-    since: Option<Instant>,
-    before: Duration,
-    taken: usize,
-}
 
 impl Connection {
     /// Gives to the socket what was collected.
@@ -77,17 +68,6 @@ impl Connection {
     }
 }
 
-impl Stall {
-    fn goes_on(&mut self, taken: usize) {
-        if let Some(since) = self.since.take() {
-            self.before += since.elapsed();
-        }
-        if !self.before.is_zero() {
-            self.taken += taken;
-        }
-    }
-}
-
 impl AsyncWrite for Connection {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
@@ -119,7 +99,7 @@ impl AsyncWrite for Connection {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_out(context))?;
-        // Only TLS has something left then.
+        // After that, only TLS can still have buffered bytes.
         let Some(Socket::Tls(stream)) = self.socket.as_mut() else {
             return Poll::Ready(Ok(()));
         };

@@ -7,20 +7,19 @@ use http::header::{
     USER_AGENT,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use pingora_core::{Error, ErrorSource, ErrorType, Result};
+use pingora_core::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 use pingora_proxy::Session;
 
-use super::Proxy;
 use super::call::Call;
-use crate::core::chain::Page;
-use crate::core::request::{HeaderEdit, Question, Reply};
+use crate::core::request::{HeaderEdit, Page, Question, Reply};
 use crate::core::{forwarding, framing};
+use crate::io::state::Gateway;
 
-/// The status with its name as text.
+/// A reply whose text is the name of the status.
 pub fn plain(status: StatusCode) -> Reply {
     let text = match status {
-        // These two as in Traefik, since monitoring looks for them.
+        // The texts for 404 and 503 are Traefik's, because monitoring looks for them.
         StatusCode::NOT_FOUND => "404 page not found",
         StatusCode::SERVICE_UNAVAILABLE => "no available server",
         _ => status.canonical_reason().unwrap_or_default(),
@@ -55,7 +54,7 @@ pub async fn write(session: &mut Session, reply: Reply, call: &Call) -> Result<(
     session.write_response_body(body, true).await
 }
 
-/// Of its body, if it says so and has one.
+/// The declared size of an answer's body, if the answer has a body.
 pub fn size(answer: &ResponseHeader) -> Option<u64> {
     framing::size(&answer.headers).filter(|_| answer.status != StatusCode::NOT_MODIFIED)
 }
@@ -71,27 +70,8 @@ pub fn edit(answer: &mut ResponseHeader, edits: &[HeaderEdit]) -> Result<()> {
     Ok(())
 }
 
-/// What the client is told of an error; none: it is gone. As in Traefik's `pkg/proxy/httputil/proxy.go`.
-pub fn status(error: &Error) -> Option<StatusCode> {
-    use ErrorType::*;
-    let is_timeout = matches!(
-        error.etype(),
-        ConnectTimedout | TLSHandshakeTimedout | ReadTimedout | WriteTimedout
-    );
-    let status = match (error.etype(), error.esource()) {
-        (HTTPStatus(status), _) => StatusCode::from_u16(*status).ok()?,
-        (InvalidHTTPHeader, ErrorSource::Downstream) => StatusCode::BAD_REQUEST,
-        (ReadTimedout, ErrorSource::Downstream) => StatusCode::REQUEST_TIMEOUT,
-        (_, ErrorSource::Downstream) => return None,
-        (_, ErrorSource::Upstream) if is_timeout => StatusCode::GATEWAY_TIMEOUT,
-        (_, ErrorSource::Upstream) => StatusCode::BAD_GATEWAY,
-        (_, ErrorSource::Internal | ErrorSource::Unset) => StatusCode::INTERNAL_SERVER_ERROR,
-    };
-    Some(status)
-}
-
-impl Proxy {
-    /// For an error of the gateway itself: also that may have a page of another service.
+impl Gateway {
+    /// The reply for an error of the gateway itself, with the router's error page if it has one.
     pub(super) async fn apology(&self, request: &RequestHeader, call: &Call, status: StatusCode) -> Reply {
         let changes = call
             .run
@@ -105,7 +85,7 @@ impl Proxy {
         reply.unwrap_or_else(|| plain(status))
     }
 
-    /// None: that service does not answer either.
+    /// Fetches an error page. `None`: the page's service does not answer.
     pub(super) async fn page(
         &self,
         request: &RequestHeader,
@@ -113,7 +93,7 @@ impl Proxy {
         status: StatusCode,
     ) -> Option<Reply> {
         let (visit, address) = {
-            let state = self.gateway.state.load();
+            let state = self.state.load();
             state
                 .tasks
                 .choose(state.table.target(&page.service)?, &request.headers, &[])?
@@ -132,7 +112,7 @@ impl Proxy {
             host: None,
             headers: headers.collect(),
         };
-        let answer = self.gateway.asker.ask_at(address, &question).await?;
+        let answer = self.asker.ask_at(address, &question).await?;
         drop(visit);
         let mut head = ResponseHeader::build(status, Some(answer.headers.len())).ok()?;
         for (name, value) in &answer.headers {

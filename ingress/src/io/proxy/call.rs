@@ -7,29 +7,28 @@ use bytes::Bytes;
 use http::StatusCode;
 use http::header::{HOST, USER_AGENT};
 use jiff::Timestamp;
-use pingora_core::{Error, ErrorType, Result};
+use pingora_core::{Error, ErrorSource, ErrorType, Result};
 use pingora_proxy::Session;
 use tokio::time::Instant;
 
-use super::answer;
 use crate::core::chain::Run;
 use crate::core::request::{Changes, Reply};
 use crate::core::table::{Router, Table, Target};
 use crate::io::access_log::Entry;
 use crate::io::connection::{Link, Phase};
 use crate::io::dial::Sent;
-use crate::io::http2::Upload;
 use crate::io::limits::Turn;
 use crate::io::tasks::{Task, Visit};
 use crate::io::transit::Transit;
+use crate::io::upload::Upload;
 
 pub struct Call {
     pub start: Instant,
     pub link: Option<Arc<Link>>,
     pub transit: Option<Arc<Transit>>,
-    /// Of an HTTP/2 request.
+    /// Counts an HTTP/2 request against its client's limit.
     pub turn: Option<Turn>,
-    /// In front of trusted proxies.
+    /// The client's address, according to trusted proxies if there are any.
     pub client: Option<IpAddr>,
     /// The client spoke TLS, with the gateway or with a trusted proxy.
     pub is_tls: bool,
@@ -40,15 +39,15 @@ pub struct Call {
     pub reply: Option<Reply>,
     /// The task that has the request now, and its address.
     pub visit: Option<(Visit, SocketAddr)>,
-    /// Set if it must not be repeated, and the connection to the task was used before.
+    /// Set if the request must not be repeated and goes over a reused connection.
     pub sent: Option<Sent>,
-    /// Tasks that did not take it.
+    /// The tasks that did not take the request.
     pub tried: Vec<Arc<Task>>,
-    /// Bytes of its body so far.
+    /// Bytes of the request's body so far.
     pub received: u64,
     /// Bytes of the answer's body so far, if they have a limit.
     pub answered: u64,
-    /// Watched over HTTP/2.
+    /// Watches the body of an HTTP/2 request.
     pub upload: Option<Upload>,
     is_counted: bool,
 }
@@ -78,7 +77,7 @@ impl Default for Call {
 }
 
 impl Call {
-    /// Where the request goes. Once a task has failed, it is looked up again: that task may have been replaced.
+    /// The request's target. After a task has failed, the target is looked up again, because that task may have been replaced.
     pub fn target<'a>(&'a self, table: &'a Table) -> Option<&'a Arc<Target>> {
         let target = &self.router.as_ref()?.target;
         match self.tried.is_empty() {
@@ -89,7 +88,7 @@ impl Call {
 
     /// # Errors
     ///
-    /// So large a body is more than the client may get.
+    /// A body of this size exceeds the router's limit for answers.
     pub fn check_answer(&self, size: u64) -> Result<()> {
         match self.changes.max_answer {
             Some(max) if size > max => Err(Error::new(ErrorType::HTTPStatus(500))),
@@ -104,7 +103,7 @@ impl Call {
         }
     }
 
-    /// What comes next from the client.
+    /// Tells the connection what the client should send next.
     pub fn expect(&self, phase: Phase) {
         if let Some(upload) = &self.upload {
             upload.end();
@@ -114,14 +113,14 @@ impl Call {
         }
     }
 
-    /// The line that makes the client come back to the same task, if it has to be told.
+    /// The value of `Set-Cookie` that leads the client back to its task, if the client needs a new cookie.
     pub fn new_cookie(&self) -> Option<String> {
         let (visit, _) = self.visit.as_ref().filter(|(visit, _)| visit.is_new)?;
         let sticky = self.router.as_ref()?.target.sticky.as_ref()?;
         Some(format!("{}={}{}", sticky.name, visit.cookie(), sticky.attributes))
     }
 
-    /// Adds it to what its router has had.
+    /// Adds the request to its router's counters.
     pub fn count(&mut self, session: &Session, error: Option<&Error>, table: &Table) {
         self.is_counted = true;
         let router = self.router.as_ref();
@@ -136,7 +135,7 @@ impl Call {
         );
     }
 
-    /// Its line in the access log.
+    /// The request's line in the access log.
     pub fn entry<'a>(&'a self, session: &'a Session, error: Option<&Error>) -> Entry<'a> {
         let request = session.req_header();
         let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
@@ -176,11 +175,30 @@ impl Drop for Call {
     }
 }
 
-/// What the client got, or would have got. 499: it left before there was an answer.
+/// The status that the client got, or would have got. 499: the client left before there was an answer.
 fn status(session: &Session, error: Option<&Error>) -> u16 {
     let answered = session.response_written().map(|answer| answer.status);
     let answered =
         answered.filter(|status| !status.is_informational() || *status == StatusCode::SWITCHING_PROTOCOLS);
-    let status = answered.or_else(|| error.and_then(answer::status));
+    let status = answered.or_else(|| error.and_then(error_status));
     status.map_or(499, |status| status.as_u16())
+}
+
+/// The status that the client gets for an error. `None`: the client is gone. As in Traefik's `pkg/proxy/httputil/proxy.go`.
+pub fn error_status(error: &Error) -> Option<StatusCode> {
+    use ErrorType::*;
+    let is_timeout = matches!(
+        error.etype(),
+        ConnectTimedout | TLSHandshakeTimedout | ReadTimedout | WriteTimedout
+    );
+    let status = match (error.etype(), error.esource()) {
+        (HTTPStatus(status), _) => StatusCode::from_u16(*status).ok()?,
+        (InvalidHTTPHeader, ErrorSource::Downstream) => StatusCode::BAD_REQUEST,
+        (ReadTimedout, ErrorSource::Downstream) => StatusCode::REQUEST_TIMEOUT,
+        (_, ErrorSource::Downstream) => return None,
+        (_, ErrorSource::Upstream) if is_timeout => StatusCode::GATEWAY_TIMEOUT,
+        (_, ErrorSource::Upstream) => StatusCode::BAD_GATEWAY,
+        (_, ErrorSource::Internal | ErrorSource::Unset) => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    Some(status)
 }

@@ -19,7 +19,7 @@ use crate::core::compression;
 use crate::io::room::Load;
 use crate::io::transit::Transit;
 
-/// Of 1 to 9; higher ones cost much time for little.
+/// The level of gzip, from 1 to 9. Higher levels cost much time for little gain.
 const LEVEL: u32 = 4;
 /// Memory of one compressor, in bytes.
 const COMPRESSOR: u64 = 384 * 1024;
@@ -28,7 +28,7 @@ pub struct Builder;
 
 #[derive(Default)]
 pub struct Compression {
-    /// Of the request. Must be set before the answer comes.
+    /// The request's transit. Must be set before the answer comes.
     pub transit: Option<Arc<Transit>>,
     is_accepted: bool,
     knows_chunks: bool,
@@ -64,7 +64,7 @@ impl Compression {
 #[async_trait]
 impl HttpModule for Compression {
     async fn request_header_filter(&mut self, request: &mut RequestHeader) -> Result<()> {
-        // A client of HTTP/1.0 would lose its connection with the length of the answer.
+        // A compressed answer has no length, so a client of HTTP/1.0 would lose its connection.
         self.is_accepted = compression::accepts_gzip(&request.headers)
             && request.method != Method::HEAD
             && request.version != Version::HTTP_10;

@@ -11,23 +11,23 @@ use pingora_proxy::Session;
 
 use super::answer::plain;
 use super::call::Call;
-use super::{Phase, Proxy};
 use crate::core::chain::{Run, Step};
 use crate::core::request::{Reply, Request};
 use crate::core::table::{Router, Way};
 use crate::core::{forwarding, framing};
-use crate::io::connection::Link;
+use crate::io::connection::{Link, Phase};
 use crate::io::limits::HEADERS;
+use crate::io::state::Gateway;
 use crate::io::transit::Transit;
 
 const PROOFS: &str = "/.well-known/acme-challenge/";
 
-impl Proxy {
+impl Gateway {
     /// Finds out where a request goes, and what is to be changed in it.
     ///
     /// # Errors
     ///
-    /// It goes nowhere: the answer that the client gets.
+    /// The request goes to no task. The error is the client's answer.
     pub(super) async fn enter(&self, session: &mut Session, call: &mut Call) -> Result<(), Reply> {
         self.receive(session, call)?;
         let router = self.find(session.req_header(), call)?;
@@ -69,7 +69,7 @@ impl Proxy {
             downstream.set_keepalive(None);
             return Err(plain(StatusCode::BAD_REQUEST));
         }
-        let trusted = &self.gateway.state.load().trusted;
+        let trusted = &self.state.load().trusted;
         let is_trusted = trusted.contains(link.peer);
         let head = downstream.req_header_mut();
         forwarding::change(head, |headers| {
@@ -87,7 +87,7 @@ impl Proxy {
     }
 
     fn find(&self, head: &RequestHeader, call: &mut Call) -> Result<Arc<Router>, Reply> {
-        let state = self.gateway.state.load();
+        let state = self.state.load();
         let host = framing::host(&head.headers);
         let request = request(head, &host, call);
         if !request.is_tls
@@ -102,7 +102,7 @@ impl Proxy {
         }
         match state.table.find(&request) {
             Way::Router(router) => {
-                // The access log names it in any case.
+                // The access log names the router even if it is closed.
                 call.router = Some(router.clone());
                 match router.closed {
                     Some(_) => Err(plain(StatusCode::SERVICE_UNAVAILABLE)),
@@ -112,10 +112,10 @@ impl Proxy {
             Way::ToHttps(uri) => {
                 let is_plain = matches!(*request.method, Method::GET | Method::HEAD);
                 let mut reply = plain(match is_plain {
-                    // Another port is for a trial: browsers must not remember it.
+                    // A port other than 443 is for a trial, so browsers must not remember the redirect.
                     _ if uri.port().is_some() => StatusCode::TEMPORARY_REDIRECT,
                     true => StatusCode::MOVED_PERMANENTLY,
-                    // With this one, a client repeats the body, too.
+                    // After 308, a client repeats the method and the body.
                     false => StatusCode::PERMANENT_REDIRECT,
                 });
                 let location = HeaderValue::from_str(&uri.to_string());
@@ -136,12 +136,12 @@ impl Proxy {
             let request = request(head, &host, call);
             let step = match router.chain.is_slow(&request) {
                 true => Box::pin(self.check_password(&router, &mut run, head, call)).await,
-                false => run.next(&request, self.gateway.began.elapsed()),
+                false => run.next(&request, self.began.elapsed()),
             };
             match step {
                 Step::Forward(changes) => break changes,
                 Step::Reply(reply) => return Err(reply),
-                Step::Ask(question) => run.answered(self.gateway.asker.ask(question).await),
+                Step::Ask(question) => run.answered(self.asker.ask(question).await),
             }
         };
         let size = framing::size(&head.headers);
@@ -167,7 +167,7 @@ impl Proxy {
         head: &RequestHeader,
         call: &Call,
     ) -> Step {
-        let passwords = &self.gateway.passwords;
+        let passwords = &self.passwords;
         let host = framing::host(&head.headers);
         let asked = request(head, &host, call);
         let Some(first) = passwords.line_up(call.client.unwrap_or(asked.client)).await else {
@@ -176,10 +176,10 @@ impl Proxy {
         };
         // A browser sends many requests with the same password, and the first of them has been checked by now.
         if !router.chain.is_slow(&asked) {
-            return run.next(&asked, self.gateway.began.elapsed());
+            return run.next(&asked, self.began.elapsed());
         }
         let check = passwords.begin(first).await;
-        let (head, mut moved, now) = (head.clone(), std::mem::take(run), self.gateway.began.elapsed());
+        let (head, mut moved, now) = (head.clone(), std::mem::take(run), self.began.elapsed());
         let mut copy = Call::default();
         (copy.link, copy.is_tls) = (call.link.clone(), call.is_tls);
         // The thread owns `check`, because it computes on even if the request is dropped.
@@ -188,7 +188,7 @@ impl Proxy {
             let step = moved.next(&request(&head, &host, &copy), now);
             (moved, step, check)
         });
-        // If a middleware has panicked, nobody gets in by that.
+        // A panic in a middleware must not let the request pass.
         let Ok((moved, step, check)) = done.await else {
             return Step::Reply(plain(StatusCode::INTERNAL_SERVER_ERROR));
         };

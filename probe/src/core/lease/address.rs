@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::known::Known;
-use super::observer::Observer;
+use super::observer::{LEASE, Observer};
 use super::owner::{Invited, Owner, RANK_WAIT, is_better, rank};
-use super::{Around, LEASE};
+use super::world::Around;
 use crate::core::held::{Held, Reason};
 use crate::core::message::{Answer, Claim, Part, Tenure, Verdict};
 use crate::core::watched::Lease;

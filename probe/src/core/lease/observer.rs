@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use super::LEASE;
 use crate::core::message::{Claim, Verdict};
+
+/// How long an observer is bound by a grant.
+pub const LEASE: Duration = Duration::from_millis(400);
 
 #[derive(Debug)]
 pub struct Observer {

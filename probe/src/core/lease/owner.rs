@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{LEASE, MARGIN};
+use super::observer::LEASE;
 use crate::core::judge::Judge;
 use crate::core::watched::Lease;
 
+/// A holder stops holding this long before its grants end. That allows for clock drift, and for the time to update the kernel.
+pub const MARGIN: Duration = Duration::from_millis(20);
 /// From one claim of a holder to the next: seven may be lost in a row.
 pub const CLAIM_EVERY: Duration = Duration::from_millis(50);
 /// From one claim of a candidate to the next.

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, MultiHeaders, sendmmsg};
 
+use super::run::{Options, Outcome};
 use super::target::{self, MESSAGE};
-use super::{Options, Outcome};
 
 /// Datagrams that are handed to the kernel at once: the way is to cost more than the calls.
 const BATCH: usize = 32;

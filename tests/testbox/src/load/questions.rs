@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-use super::{Options, Outcome};
+use super::run::{Options, Outcome};
 use crate::resolve;
 
 /// What was not answered by then is lost.

@@ -8,8 +8,8 @@ use std::time::Instant;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::TcpCongestion;
 
+use super::run::{Options, Outcome};
 use super::target::{CONNECTS, MESSAGE, REQUESTS, STREAM, exchange, first_word, open};
-use super::{Options, Outcome};
 
 /// Connections that failed one after the other, and end it.
 const FAILURES: u64 = 3;

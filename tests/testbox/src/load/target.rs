@@ -11,8 +11,9 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, MultiHeaders, recvmmsg};
 
-use super::{cpu, pin};
-use crate::{Arguments, serve};
+use super::cpu::{cpu, pin};
+use crate::arguments::Arguments;
+use crate::serve;
 
 /// Bytes of every message but those of a stream.
 pub const MESSAGE: usize = 64;

@@ -9,9 +9,19 @@ use std::time::{Duration, Instant};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 use nix::sys::time::TimeVal;
 
-use super::Options;
-use crate::fetch::{failure, unix_ms};
-use crate::json;
+use crate::json::{self, failure, unix_ms};
+
+pub struct Options {
+    pub target: SocketAddr,
+    pub source: Option<IpAddr>,
+    pub kind: Kind,
+    /// Pause between an answer and the next question.
+    pub interval: Duration,
+    /// Bytes in a second that a stream is to send.
+    pub rate: u64,
+    /// How long an answer, or a connection, may take before it counts as lost.
+    pub grace: Duration,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {

@@ -1,12 +1,11 @@
 //! Calls the Docker API of a node for `bench control`, without the time that the docker CLI takes.
 
-use std::io::{Read, Write};
-use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use skep_tests::Node;
+use skep_tests::http::request_at;
 
 /// Longer than the slowest answer that is right.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -28,30 +27,15 @@ pub fn post(node: &Node, path: &str, body: &Value) -> Result<Value> {
 
 fn call(host: &str, method: &str, path: &str, body: Option<&Value>) -> Result<Value> {
     let what = || format!("{method} {path} at {host}");
-    let socket = host.strip_prefix("unix://").unwrap_or(host);
-    let mut stream = UnixStream::connect(socket).with_context(what)?;
-    stream.set_read_timeout(Some(DEADLINE))?;
-    let body = body.map(Value::to_string).unwrap_or_default();
-    // HTTP/1.0: the answer ends with the connection, in one piece.
-    write!(
-        stream,
-        "{method} /{VERSION}{path} HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
-    .with_context(what)?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).with_context(what)?;
-    let (head, body) = answer
-        .split_once("\r\n\r\n")
-        .with_context(|| format!("{}: {answer:?}", what()))?;
-    let status = head.split_whitespace().nth(1).unwrap_or_default();
-    if !status.starts_with('2') {
-        bail!("{}: {status} {}", what(), body.trim());
+    let answer = request_at(host, method, &format!("/{VERSION}{path}"), body, DEADLINE).with_context(what)?;
+    let body = String::from_utf8_lossy(&answer.body);
+    if answer.status / 100 != 2 {
+        bail!("{}: {} {}", what(), answer.status, body.trim());
     }
     if body.trim().is_empty() {
         return Ok(Value::Null);
     }
-    serde_json::from_str(body).with_context(|| format!("{}: {body}", what()))
+    serde_json::from_str(&body).with_context(|| format!("{}: {body}", what()))
 }
 
 /// A filter as the API takes it, percent-encoded.

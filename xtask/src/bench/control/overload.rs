@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use skep_tests::{Cluster, Node};
 
-use super::side::{Side, until};
+use super::side::{Findings, Side, until};
 use super::{api, faults};
 use crate::bench::statistics::summarize;
 use crate::bench::stress::Stress;
@@ -23,14 +23,6 @@ const UPDATES: usize = 5;
 const UPDATED: &str = "updated";
 /// Longer than the load, whose end is its guard's.
 const UNTIL_ENDED_S: u64 = 1800;
-
-/// What was found and not told yet.
-#[derive(Default)]
-pub struct Findings {
-    changes: Option<f64>,
-    failures: Option<f64>,
-    slowest: Option<f64>,
-}
 
 /// Takes a finding, of a new run where the last one's was taken already.
 fn tell(side: &Side, take: fn(&mut Findings) -> &mut Option<f64>) -> Result<f64> {

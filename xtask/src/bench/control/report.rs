@@ -1,14 +1,13 @@
-//! Prints the results of `bench control` as a table, decides whether each goal is met, and writes `target/bench/control.json`.
+//! The table and the JSON of `bench control`. Decides whether each goal is met.
 
 use std::fmt;
-use std::fs;
-use std::path::PathBuf;
 
-use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::figures::{Figure, Goal};
-use crate::bench::statistics::summarize;
+use crate::bench::goal::spread;
+use crate::bench::report::{Report, table};
+use crate::bench::statistics::{Median, summarize};
 
 /// One figure in one round.
 pub struct Row {
@@ -66,66 +65,36 @@ fn goal(goal: Goal) -> String {
     }
 }
 
-pub fn table(figures: &[&Figure], rows: &[Row]) -> String {
-    let mut lines = vec![format!(
-        "{:<36} {:>6} {:>10} {:>10}  {:<24} {:>6}  met",
-        "", "rounds", "swarm", "skep", "ratio", "goal"
-    )];
-    for figure in figures {
-        let (swarm, skep) = (
-            of(rows, figure.name, |row| row.swarm),
-            of(rows, figure.name, |row| row.skep),
-        );
-        let mut ratios = of(rows, figure.name, Row::ratio);
-        ratios.sort_by(f64::total_cmp);
-        let spread = ratios.first().zip(ratios.last());
-        let ratio = median(&ratios).zip(spread).map_or_else(
-            || "-".to_string(),
-            |(middle, (least, most))| format!("{middle:.2} ({least:.2} to {most:.2})"),
-        );
-        let met = match verdict(figure.goal, median(&ratios), median(&skep)) {
-            Some(true) => "yes",
-            Some(false) => "no",
-            None => "-",
-        };
-        lines.push(format!(
-            "{:<36} {:>6} {:>10} {:>10}  {ratio:<24} {:>6}  {met}",
-            figure.name,
-            skep.len(),
-            cell(median(&swarm)),
-            cell(median(&skep)),
-            goal(figure.goal),
-        ));
-    }
-    lines.join("\n")
+pub fn of_rows(figures: &[&Figure], rows: &[Row]) -> Report {
+    let (lines, json): (Vec<_>, Vec<_>) = figures.iter().map(|figure| line_and_json(figure, rows)).unzip();
+    let table = table("|rounds|swarm|skep|ratio|goal|met", lines);
+    let note = "Seconds unless the name says otherwise: medians, and the ratio of each pair as median (least to greatest).";
+    Report::new("control", &json.into(), vec![table, note.to_string()])
 }
 
-/// Writes all rows and their medians to target/bench/control.json.
-pub fn write(figures: &[&Figure], rows: &[Row]) -> Result<PathBuf> {
-    let directory = skep_tests::target_dir().join("bench");
-    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
-    let path = directory.join("control.json");
-    let all: Vec<Value> = figures.iter().map(|figure| json(figure, rows)).collect();
-    fs::write(&path, serde_json::to_vec_pretty(&all)?)
-        .with_context(|| format!("write {}", path.display()))?;
-    Ok(path)
-}
-
-fn json(figure: &Figure, rows: &[Row]) -> Value {
-    let (swarm, skep) = (
-        of(rows, figure.name, |row| row.swarm),
-        of(rows, figure.name, |row| row.skep),
-    );
-    let ratios = of(rows, figure.name, Row::ratio);
-    json!({
-        "figure": figure.name,
-        "goal": goal(figure.goal),
-        "met": verdict(figure.goal, median(&ratios), median(&skep)),
+fn line_and_json(figure: &Figure, rows: &[Row]) -> (String, Value) {
+    let (name, goal) = (figure.name, goal(figure.goal));
+    let (swarm, skep) = (of(rows, name, |row| row.swarm), of(rows, name, |row| row.skep));
+    let ratios = of(rows, name, Row::ratio);
+    let met = verdict(figure.goal, median(&ratios), median(&skep));
+    let ratio = median(&ratios).map(|value| Median {
+        value,
+        low: ratios.iter().copied().fold(value, f64::min),
+        high: ratios.iter().copied().fold(value, f64::max),
+    });
+    let medians = [&swarm, &skep].map(|values| cell(median(values))).join("|");
+    let word = met.map_or("-", |met| if met { "yes" } else { "no" });
+    let line = format!("{name}|{}|{medians}|{}|{goal}|{word}", skep.len(), spread(ratio));
+    let json = json!({
+        "figure": name,
+        "goal": goal,
+        "met": met,
         "median": {"swarm": median(&swarm), "skep": median(&skep), "ratio": median(&ratios)},
         "swarm": swarm,
         "skep": skep,
         "ratios": ratios,
-    })
+    });
+    (line, json)
 }
 
 #[cfg(test)]

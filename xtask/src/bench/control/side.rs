@@ -8,11 +8,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::{Cluster, Node, swarm};
 
-use super::overload::Findings;
-use super::{PATIENCE, api};
+use super::api;
 
+/// The longest anything may take before it counts as stuck.
+const PATIENCE: Duration = Duration::from_secs(180);
 /// Between two looks: short beside every figure, and long enough that looking takes little of the machine.
 const LOOK: Duration = Duration::from_millis(25);
+
+/// The figures of the last overload that have not been reported yet.
+#[derive(Default)]
+pub struct Findings {
+    pub changes: Option<f64>,
+    pub failures: Option<f64>,
+    pub slowest: Option<f64>,
+}
 
 pub struct Side {
     pub cluster: Cluster,

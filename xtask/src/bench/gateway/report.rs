@@ -1,14 +1,11 @@
-//! Prints the results of `bench gateway` as tables, decides whether each goal is met, and writes `target/bench/gateway.json`.
+//! The figures of `bench gateway` with their goals, its tables and its JSON.
 
-use std::fs;
-use std::path::PathBuf;
-
-use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::place::SIDES;
 use super::work::{KEPT, MANY_ROUTES};
-use crate::bench::goal::{Bound, cell, describe, interval, verdict};
+use crate::bench::goal::{Bound, MEDIANS, cell, describe, interval, spread, verdict};
+use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, median};
 
 pub const P50: &str = "half load, p50";
@@ -82,55 +79,42 @@ fn ratio(rows: &[Row], of: [&str; 2], to: [&str; 2]) -> Option<Median> {
     median(&ratios)
 }
 
-fn spread(ratio: Median) -> String {
-    format!("{:.2} ({:.2} to {:.2})", ratio.value, ratio.low, ratio.high)
-}
-
-/// Everything, for people.
-pub fn tables(rows: &[Row]) -> String {
+pub fn of_rows(rows: &[Row]) -> Report {
     let [gateway, peers @ ..] = SIDES;
-    let measured = || {
-        ALL.iter()
-            .filter(|figure| !values(rows, figure.name, gateway).is_empty())
-    };
-    let heads: String = peers
+    let measured = ALL
         .iter()
-        .map(|peer| format!("{:<28}", format!("{gateway} / {peer}")))
-        .collect();
-    let mut lines = vec![format!("{:<28}{heads}", "")];
-    for figure in measured() {
+        .filter(|figure| !values(rows, figure.name, gateway).is_empty());
+    let ratios = measured.clone().map(|figure| {
         let cells = peers.iter().zip(figure.goals).map(|(peer, goal)| {
             let ratio = ratio(rows, [figure.name, gateway], [figure.name, peer]);
-            let met = goal.map_or("", |_| verdict(goal, ratio));
-            format!(
-                "{:<28}",
-                format!("{} {met}", ratio.map_or_else(String::new, spread))
-            )
+            format!("|{} {}", spread(ratio), goal.map_or("", |_| verdict(goal, ratio)))
         });
-        lines.push(format!("{:<28}{}", figure.name, cells.collect::<String>()));
-    }
-    lines.push(format!(
-        "Goals: {} (HAProxy) and {} (nginx, Caddy) for requests per CPU second, p99 {}.\n",
-        COST[0].map_or_else(String::new, describe),
-        COST[1].map_or_else(String::new, describe),
-        describe(Bound::AtMost(1.0)),
-    ));
-    let heads: String = SIDES.iter().map(|side| format!("{side:>10}")).collect();
-    lines.push(format!("{:<28}{:<8}{heads}", "", ""));
-    for figure in measured() {
-        let cells = SIDES.map(|side| format!("{:>10}", cell(median(&values(rows, figure.name, side)))));
-        lines.push(format!("{:<28}{:<8}{}", figure.name, figure.unit, cells.concat()));
-    }
-    lines.push("Medians; a ratio is the median of those of each round, with the interval in which the true one lies by 95 %.".to_string());
-    lines.extend(alone(rows));
-    lines.join("\n")
+        format!("{}{}", figure.name, cells.collect::<String>())
+    });
+    let medians = measured.map(|figure| {
+        let cells = SIDES.map(|side| cell(median(&values(rows, figure.name, side))));
+        format!("{}|{}|{}", figure.name, figure.unit, cells.join("|"))
+    });
+    let mut paragraphs = vec![
+        table(&peers.map(|peer| format!("|{gateway} / {peer}")).concat(), ratios),
+        format!(
+            "Goals: {} (HAProxy) and {} (nginx, Caddy) for requests per CPU second, p99 {}.",
+            COST[0].map_or_else(String::new, describe),
+            COST[1].map_or_else(String::new, describe),
+            describe(Bound::AtMost(1.0)),
+        ),
+        table(&format!("||{}", SIDES.join("|")), medians),
+        MEDIANS.to_string(),
+    ];
+    paragraphs.extend(alone(rows));
+    Report::new("gateway", &json(rows), paragraphs)
 }
 
 /// Goals of the gateway by itself.
 fn alone(rows: &[Row]) -> Vec<String> {
     let gateway = SIDES[0];
     let flat = ratio(rows, [MANY_ROUTES, gateway], [KEPT, gateway]);
-    let flat = flat.map(|ratio| ("5,000 routes / 10 routes", spread(ratio), FLAT, ratio));
+    let flat = flat.map(|ratio| ("5,000 routes / 10 routes", spread(Some(ratio)), FLAT, ratio));
     let idle = median(&values(rows, IDLE, gateway));
     let idle = idle.map(|size| ("MiB when idle", cell(Some(size)), SMALL, size));
     let lines = flat.into_iter().chain(idle).map(|(name, value, goal, median)| {
@@ -140,10 +124,7 @@ fn alone(rows: &[Row]) -> Vec<String> {
     lines.collect()
 }
 
-/// Writes target/bench/gateway.json.
-pub fn write(rows: &[Row]) -> Result<PathBuf> {
-    let directory = skep_tests::target_dir().join("bench");
-    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+fn json(rows: &[Row]) -> Value {
     let figures = ALL.iter().map(|figure| {
         let sides = SIDES
             .iter()
@@ -161,11 +142,7 @@ pub fn write(rows: &[Row]) -> Result<PathBuf> {
         let sides = sides.collect::<serde_json::Map<_, _>>();
         json!({"figure": figure.name, "unit": figure.unit, "sides": sides})
     });
-    let figures: Vec<Value> = figures.collect();
-    let path = directory.join("gateway.json");
-    fs::write(&path, serde_json::to_vec_pretty(&figures)?)
-        .with_context(|| format!("write {}", path.display()))?;
-    Ok(path)
+    figures.collect()
 }
 
 #[cfg(test)]
@@ -192,7 +169,7 @@ mod tests {
         .into();
         let ratio = ratio(&rows, [KEPT, "gateway"], [KEPT, "HAProxy"]).unwrap();
         assert_eq!((ratio.low, ratio.value, ratio.high), (0.5, 0.75, 1.0));
-        let table = tables(&rows);
+        let table = of_rows(&rows).paragraphs.concat();
         assert!(
             table.contains("0.75 (0.50 to 1.00) open") && !table.contains("HTTP/2"),
             "{table}"

@@ -1,16 +1,12 @@
-//! Prints the results of `bench ingress` as a table, and writes `target/bench/ingress.json`. Decides which silence of the address
-//! was caused by the kill.
+//! The table and the JSON of `bench ingress`. Decides which silence of the address was caused by the kill.
 
-use std::fs;
-use std::path::PathBuf;
-
-use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use skep_tests::Session;
 
 use super::keepalived;
 use super::measure::Seen;
 use super::swarm;
+use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Summary, summarize};
 
 /// Before this much time after a kill an address has moved, if all is well; who moves it later leaves a gap that began before.
@@ -126,50 +122,41 @@ fn names(rows: &[Row]) -> Vec<&str> {
     names
 }
 
-/// One line per name; times are p50 / p99 / max in ms.
-pub fn table(rows: &[Row]) -> String {
-    let mut lines = vec![format!(
-        "{:<22} {:>5} {:>5}  {:>18}  {:>18}  {:>18}  {:>18}  {:>18}  {:>13}  {:>5}  {:>15}  {:>11}",
-        "",
-        "kills",
-        "load",
-        "marked ms",
-        "taken over ms",
-        "gap ms",
-        "other gaps ms",
-        "longest stall ms",
-        "lost sessions",
-        "ended",
-        "failed connects",
-        "wrong marks"
-    )];
-    for name in names(rows) {
-        let rows: Vec<&Row> = rows.iter().filter(|row| row.name == name).collect();
-        let load = rows.iter().map(|row| row.load).sum::<f64>() / rows.len() as f64;
-        let detections: Vec<f64> = rows.iter().filter_map(|row| row.detection_ms).collect();
-        let taken: Vec<f64> = rows.iter().filter_map(|row| row.taken_over_ms).collect();
-        let gaps: Vec<f64> = rows.iter().map(|row| row.gap_ms).collect();
-        let hiccups: Vec<f64> = rows.iter().map(|row| row.hiccup_ms).collect();
-        let stalls: Vec<f64> = rows.iter().filter_map(|row| row.stall_ms).collect();
-        let lost: usize = rows.iter().map(|row| row.lost.len()).sum();
-        let sessions: usize = rows.iter().map(|row| row.sessions).sum();
-        let failed: usize = rows.iter().map(|row| row.failed_connects).sum();
-        let connects: usize = rows.iter().map(|row| row.connects).sum();
-        lines.push(format!(
-            "{name:<22} {:>5} {load:>5.1}  {:>18}  {:>18}  {:>18}  {:>18}  {:>18}  {:>13}  {:>5}  {:>15}  {:>11}",
-            rows.len(),
-            cell(summarize(&detections)),
-            cell(summarize(&taken)),
-            cell(summarize(&gaps)),
-            cell(summarize(&hiccups)),
-            cell(summarize(&stalls)),
-            format!("{lost} of {sessions}"),
-            rows.iter().map(|row| row.ended.len()).sum::<usize>(),
-            format!("{failed} of {connects}"),
-            rows.iter().map(|row| row.wrong_marks).sum::<usize>(),
-        ));
-    }
-    lines.join("\n")
+pub fn of_rows(rows: &[Row], stress: &Value) -> Report {
+    let json = json!({
+        "summaries": names(rows).into_iter().map(|name| summary(rows, name)).collect::<Value>(),
+        "stress": stress,
+        "kills": rows.iter().map(Row::json).collect::<Value>(),
+    });
+    let head = "|kills|load|marked ms|taken over ms|gap ms|other gaps ms|longest stall ms|lost sessions|ended|failed connects|wrong marks";
+    let table = table(head, names(rows).into_iter().map(|name| line(rows, name)));
+    let note = "Times are p50 / p99 / max; load is the mean of the machine's load average over a minute.";
+    Report::new("ingress", &json, vec![table, note.to_string()])
+}
+
+/// Sums up all rows of one name.
+fn line(rows: &[Row], name: &str) -> String {
+    let rows = rows.iter().filter(|row| row.name == name);
+    let sum = |figure: fn(&Row) -> usize| rows.clone().map(figure).sum::<usize>();
+    let times = |figure: fn(&Row) -> Option<f64>| {
+        cell(summarize(&rows.clone().filter_map(figure).collect::<Vec<_>>()))
+    };
+    let kills = rows.clone().count();
+    format!(
+        "{name}|{kills}|{:.1}|{}|{}|{}|{}|{}|{} of {}|{}|{} of {}|{}",
+        rows.clone().map(|row| row.load).sum::<f64>() / kills as f64,
+        times(|row| row.detection_ms),
+        times(|row| row.taken_over_ms),
+        times(|row| Some(row.gap_ms)),
+        times(|row| Some(row.hiccup_ms)),
+        times(|row| row.stall_ms),
+        sum(|row| row.lost.len()),
+        sum(|row| row.sessions),
+        sum(|row| row.ended.len()),
+        sum(|row| row.failed_connects),
+        sum(|row| row.connects),
+        sum(|row| row.wrong_marks),
+    )
 }
 
 fn cell(summary: Option<Summary>) -> String {
@@ -177,22 +164,6 @@ fn cell(summary: Option<Summary>) -> String {
         || "-".to_string(),
         |all| format!("{:.0} / {:.0} / {:.0}", all.p50, all.p99, all.max),
     )
-}
-
-/// Writes all rows and their summaries to target/bench/ingress.json.
-pub fn write(rows: &[Row], stress: &Value) -> Result<PathBuf> {
-    let directory = skep_tests::target_dir().join("bench");
-    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
-    let path = directory.join("ingress.json");
-    let summaries: Vec<Value> = names(rows).into_iter().map(|name| summary(rows, name)).collect();
-    let all = json!({
-        "summaries": summaries,
-        "stress": stress,
-        "kills": rows.iter().map(Row::json).collect::<Vec<_>>(),
-    });
-    fs::write(&path, serde_json::to_vec_pretty(&all)?)
-        .with_context(|| format!("write {}", path.display()))?;
-    Ok(path)
 }
 
 fn summary(rows: &[Row], name: &str) -> Value {
@@ -244,7 +215,7 @@ mod tests {
     #[test]
     fn rows_of_a_name_are_one_line() {
         let rows = [row("a", 300.0, 0), row("b", 3000.0, 5), row("a", 500.0, 1)];
-        let table = table(&rows);
+        let table = of_rows(&rows, &Value::Null).paragraphs.remove(0);
         assert_eq!(table.lines().count(), 3);
         assert!(table.contains("300 / 500 / 500"), "{table}");
         assert!(table.contains("1 of 20") && table.contains("5 of 10"), "{table}");

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use skep_tests::Node;
 
 use super::place::Way;
-use crate::bench::goal::{Bound, describe, verdict};
+use crate::bench::goal::{Bound, describe, judged, verdict};
+use crate::bench::report::table;
 use crate::bench::statistics::median;
 
 /// By which `--only` finds this part.
@@ -75,16 +76,9 @@ pub fn maps(node: &Node) -> Result<Figure> {
     })
 }
 
-pub fn table(figures: &[Figure]) -> String {
-    let lines = figures.iter().map(|figure| {
-        let met = verdict(Some(figure.bound), median(&[figure.value]));
-        format!(
-            "{:<60} {:>8.1}  {:>8}  {met}",
-            figure.name,
-            figure.value,
-            describe(figure.bound)
-        )
+pub fn paragraph(figures: &[Figure]) -> String {
+    let lines = figures.iter().map(|Figure { name, value, bound }| {
+        format!("{name}|{value:.1}|{}", judged(Some(*bound), median(&[*value])))
     });
-    let head = format!("{:<60} {:>8}  {:>8}  met", "Skep alone", "", "goal");
-    std::iter::once(head).chain(lines).collect::<Vec<_>>().join("\n")
+    table("Skep alone||goal|met", lines)
 }

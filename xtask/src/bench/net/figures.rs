@@ -1,7 +1,7 @@
 //! The kinds of traffic that `bench net` sends (streams, requests, new connections, datagrams, name queries), and which
 //! figures are shown of each. The goals: `contest.rs`.
 
-use super::place::Sample;
+use serde::Deserialize;
 
 /// One kind of traffic.
 pub struct Work {
@@ -9,6 +9,19 @@ pub struct Work {
     /// For `skep-testbox load`.
     pub arguments: &'static [&'static str],
     pub figures: &'static [Figure],
+}
+
+/// What `skep-testbox load` prints.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub struct Sample {
+    pub seconds: f64,
+    pub count: u64,
+    pub bytes: u64,
+    pub failed: u64,
+    pub cpu_seconds: f64,
+    pub p50_us: f64,
+    pub p99_us: f64,
+    pub p999_us: f64,
 }
 
 /// A number of a run.

@@ -8,11 +8,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde::Deserialize;
 use skep_tests::command;
 use skep_tests::space::Space;
 
-use super::figures::Work;
+use super::figures::{Sample, Work};
 
 /// Port of every target.
 pub const PORT: u16 = 9000;
@@ -70,19 +69,6 @@ pub struct Way {
     pub netns: String,
     pub testbox: PathBuf,
     pub to: String,
-}
-
-/// What `load` says.
-#[derive(Clone, Copy, Debug, Deserialize)]
-pub struct Sample {
-    pub seconds: f64,
-    pub count: u64,
-    pub bytes: u64,
-    pub failed: u64,
-    pub cpu_seconds: f64,
-    pub p50_us: f64,
-    pub p99_us: f64,
-    pub p999_us: f64,
 }
 
 impl Way {

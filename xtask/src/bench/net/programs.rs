@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skep_tests::command;
 
-use crate::bench::goal::{Bound, describe, interval, verdict};
+use crate::bench::goal::{Bound, describe, interval, judged, spread};
+use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
 use crate::step;
 
@@ -112,36 +113,28 @@ fn goal(packets: &str) -> Option<Bound> {
     found.map(|(_, most)| Bound::AtMost(*most))
 }
 
-pub fn table(costs: &[Cost]) -> String {
-    let heads: String = SERVICES.iter().map(|count| format!(" {count:>7}")).collect();
-    let mut lines = vec![format!(
-        "{:<50}{heads}  {:>7} met   {:<22} {:>7} met   instructions",
-        "ns per packet, by services in the tables", "goal", "most / fewest", "goal"
-    )];
-    for (program, packets) in kinds(costs) {
-        let cells: String = SERVICES
-            .iter()
-            .map(|count| median(&values(costs, packets, *count)))
-            .map(|median| format!(" {:>7.0}", median.map_or(f64::NAN, |median| median.value)))
-            .collect();
-        let (goal, growth) = (goal(packets), growth(costs, packets));
-        let counted = instructions(costs, packets);
-        let counted = counted.map_or("not counted here".to_string(), |count| {
-            format!("{:.0}", count.value)
-        });
-        let spread = growth.map_or_else(String::new, |growth| {
-            format!("{:.2} ({:.2} to {:.2})", growth.value, growth.low, growth.high)
-        });
-        lines.push(format!(
-            "{:<50}{cells}  {:>7} {:<5} {spread:<22} {:>7} {:<5} {counted}",
-            format!("{program}: {packets}"),
-            goal.map_or_else(|| "-".to_string(), describe),
-            verdict(goal, median(&values(costs, packets, SERVICES[0]))),
-            describe(FLAT),
-            verdict(Some(FLAT), growth),
-        ));
-    }
-    lines.join("\n")
+pub fn paragraph(costs: &[Cost]) -> String {
+    let lines = kinds(costs).into_iter().map(|(program, packets)| {
+        let medians = SERVICES.map(|count| median(&values(costs, packets, count)));
+        let cells = medians.map(|median| format!("{:.0}", median.map_or(f64::NAN, |median| median.value)));
+        let (growth, counted) = (growth(costs, packets), instructions(costs, packets));
+        format!(
+            "{program}: {packets}|{}|{}|{}|{}|{}",
+            cells.join("|"),
+            judged(goal(packets), medians[0]),
+            spread(growth),
+            judged(Some(FLAT), growth),
+            counted.map_or("not counted here".to_string(), |count| format!(
+                "{:.0}",
+                count.value
+            )),
+        )
+    });
+    let counts = SERVICES.map(|count| count.to_string()).join("|");
+    let head = format!(
+        "ns per packet, by services in the tables|{counts}|goal|met|most / fewest|goal|met|instructions"
+    );
+    table(&head, lines)
 }
 
 pub fn json(costs: &[Cost]) -> Vec<Value> {

@@ -1,18 +1,13 @@
-//! Prints the results of `bench net` as tables, decides whether each goal is met, and writes `target/bench/net.json` and the
-//! plots.
+//! The tables, the JSON and the plots of `bench net`. Decides whether each goal is met.
 
-use std::fs;
-use std::path::PathBuf;
-
-use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::contest::Contest;
-use super::figures::{Figure, Work};
-use super::place::Sample;
+use super::figures::{Figure, Sample, Work};
 use super::plot::{self, Line};
 use super::{alone, programs, watching};
-use crate::bench::goal::{Bound, cell, describe, interval, verdict};
+use crate::bench::goal::{Bound, MEDIANS, cell, describe, interval, judged, spread, verdict};
+use crate::bench::report::{Report, table};
 use crate::bench::statistics::{Median, Summary, median, summarize};
 
 /// One side's work in one round.
@@ -103,26 +98,15 @@ impl Told<'_> {
 
     fn line(&self) -> String {
         let sides = self.contest.sides.iter();
-        let cells: String = sides
-            .map(|side| format!(" {:>10}", cell(self.median(side.name))))
-            .collect();
+        let cells: String = sides.map(|side| cell(self.median(side.name)) + "|").collect();
         let ratio = self.ratio(self.contest.judged, self.against());
-        let spread = ratio.map_or_else(
-            || "-".to_string(),
-            |ratio| format!("{:.2} ({:.2} to {:.2})", ratio.value, ratio.low, ratio.high),
-        );
-        let bound = self.bound();
-        let goal = bound.map_or_else(|| "-".to_string(), describe);
         let other = if self.against() == self.contest.against {
             String::new()
         } else {
             format!("  against {}", self.against())
         };
-        format!(
-            "{:<24}{cells}  {spread:<22} {goal:>8}  {}{other}",
-            self.name(),
-            verdict(bound, ratio)
-        )
+        let (name, judged) = (self.name(), judged(self.bound(), ratio));
+        format!("{name}|{cells}{}|{judged}{other}", spread(ratio))
     }
 
     fn json(&self) -> Value {
@@ -152,44 +136,45 @@ impl Told<'_> {
     }
 }
 
-/// Everything, for people.
-pub fn tables(contests: &[&Contest], measured: &Measured) -> String {
+fn paragraphs(contests: &[&Contest], measured: &Measured) -> Vec<String> {
     let mut parts: Vec<String> = Vec::new();
     if !measured.rows.is_empty() {
-        parts.extend(contests.iter().map(|contest| table(contest, &measured.rows)));
+        parts.extend(
+            contests
+                .iter()
+                .map(|contest| contest_table(contest, &measured.rows)),
+        );
     }
     if !measured.alone.is_empty() {
-        parts.push(alone::table(&measured.alone));
+        parts.push(alone::paragraph(&measured.alone));
     }
     if !measured.programs.is_empty() {
-        parts.push(programs::table(&measured.programs));
+        parts.push(programs::paragraph(&measured.programs));
     }
     if !measured.watching.is_empty() {
-        parts.push(watching::table(&measured.watching));
+        parts.push(watching::paragraph(&measured.watching));
     }
-    parts.push(
-        "Medians; a ratio is the median of those of each round, with the interval in which the true one lies by 95 %."
-            .to_string(),
-    );
+    parts.push(MEDIANS.to_string());
     if let Some(load) = measured.load() {
         parts.push(format!(
             "The machine's load average was {:.1}, at most {:.1}; measuring is 3 to 4 of it.",
             load.p50, load.max
         ));
     }
-    parts.join("\n\n")
+    parts
 }
 
-fn table(contest: &Contest, rows: &[Row]) -> String {
-    let sides = contest.sides.iter();
-    let names: String = sides.map(|side| format!(" {:>10}", side.name)).collect();
-    let ratio = format!("{} / {}", contest.judged, contest.against);
-    let mut lines = vec![format!(
-        "{:<24}{names}  {ratio:<22} {:>8}  met",
-        contest.name, "goal"
-    )];
-    lines.extend(told(contest, rows).iter().map(Told::line));
-    lines.join("\n")
+fn contest_table(contest: &Contest, rows: &[Row]) -> String {
+    let sides: String = contest
+        .sides
+        .iter()
+        .map(|side| format!("|{}", side.name))
+        .collect();
+    let head = format!(
+        "{}{sides}|{} / {}|goal|met",
+        contest.name, contest.judged, contest.against
+    );
+    table(&head, told(contest, rows).iter().map(Told::line))
 }
 
 /// All that was measured.
@@ -213,11 +198,9 @@ impl Measured {
     }
 }
 
-/// Writes target/bench/net.json, and a plot of the ratios of each contest beside it.
-pub fn write(contests: &[&'static Contest], measured: &Measured) -> Result<Vec<PathBuf>> {
+/// The report has a plot of the ratios of each contest.
+pub fn of_all(contests: &[&Contest], measured: &Measured) -> Report {
     let rows = &measured.rows[..];
-    let directory = skep_tests::target_dir().join("bench");
-    fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
     let all: Vec<Value> = contests
         .iter()
         .flat_map(|contest| told(contest, rows))
@@ -230,16 +213,14 @@ pub fn write(contests: &[&'static Contest], measured: &Measured) -> Result<Vec<P
         "programs": programs::json(&measured.programs),
         "watching": watching::json(&measured.watching),
     });
-    let mut written = vec![(directory.join("net.json"), serde_json::to_vec_pretty(&all)?)];
+    let mut report = Report::new("net", &all, paragraphs(contests, measured));
     for contest in contests {
         let name = contest.name.replace(',', "").replace(' ', "-").to_lowercase();
-        let name = format!("net-{name}.svg");
-        written.push((directory.join(name), plot(contest, rows).into_bytes()));
+        report
+            .files
+            .push((format!("net-{name}.svg"), plot(contest, rows)));
     }
-    for (path, bytes) in &written {
-        fs::write(path, bytes).with_context(|| format!("write {}", path.display()))?;
-    }
-    Ok(written.into_iter().map(|(path, _)| path).collect())
+    report
 }
 
 fn plot(contest: &Contest, rows: &[Row]) -> String {

@@ -6,7 +6,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::programs::measure;
-use crate::bench::goal::{Bound, describe, interval, verdict};
+use crate::bench::goal::{Bound, describe, interval, judged, verdict};
+use crate::bench::report::table;
 use crate::bench::statistics::{Median, median};
 
 /// By which `--only` finds this part.
@@ -39,23 +40,17 @@ fn rows(costs: &[Cost]) -> Vec<(&str, Option<Median>, Option<Median>)> {
     names.into_iter().map(row).collect()
 }
 
-pub fn table(costs: &[Cost]) -> String {
+pub fn paragraph(costs: &[Cost]) -> String {
     let value = |median: Option<Median>| median.map_or(f64::NAN, |median| median.value);
     let lines = rows(costs).into_iter().map(|(name, before, added)| {
         let (low, high) = added.map_or((f64::NAN, f64::NAN), |added| (added.low, added.high));
-        format!(
-            "{name:<50} {:>9.0}  {:>7.0} ({low:.0} to {high:.0})  {:>7}  {}",
-            value(before),
-            value(added),
-            describe(MOST),
-            verdict(Some(MOST), added)
-        )
+        let (before, more, judged) = (value(before), value(added), judged(Some(MOST), added));
+        format!("{name}|{before:.0}|{more:.0} ({low:.0} to {high:.0})|{judged}")
     });
-    let head = format!(
-        "{:<50} {:>9}  {:>7}  goal, met",
-        "ns per packet while somebody watches", "unwatched", "more"
-    );
-    std::iter::once(head).chain(lines).collect::<Vec<_>>().join("\n")
+    table(
+        "ns per packet while somebody watches|unwatched|more|goal|met",
+        lines,
+    )
 }
 
 pub fn json(costs: &[Cost]) -> Vec<Value> {
@@ -89,6 +84,6 @@ mod tests {
             (name, before.unwrap().value, added.unwrap().value),
             ("call", 200.0, 10.0)
         );
-        assert!(table(&costs).contains("open"));
+        assert!(paragraph(&costs).contains("open"));
     }
 }

@@ -8,11 +8,8 @@ use crate::core::finding::Severity;
 const AFTER: i64 = 120;
 
 fn fault(object: &str) -> Fault {
-    Fault {
-        finding: Finding::warning("service", format!("service {object} lacks tasks"), "mend it"),
-        object: object.to_string(),
-        step: 0,
-    }
+    let text = format!("service {object} lacks tasks");
+    Fault::new(object, Finding::warning("service", text, "mend it"))
 }
 
 /// A leader and a server that takes each message.

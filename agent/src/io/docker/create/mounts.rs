@@ -9,7 +9,7 @@ use skep_swarm::core::sockets;
 use skep_swarm::model::json::is_empty;
 use skep_swarm::model::{ContainerSpec, Mount as MountSpec, MountKind, Propagation, VolumeOptions, Word};
 
-use super::{CreationError, NodeContext, text};
+use super::context::{CreationError, NodeContext};
 
 /// Fails if the node's Engine is too old for an option of a mount.
 pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Vec<Mount>, CreationError> {
@@ -174,9 +174,9 @@ fn volume_options(wanted: &MountSpec) -> MountVolumeOptions {
         no_copy: Some(wanted.volume.no_copy),
         labels: map(&wanted.volume.labels),
         driver_config: (!is_empty(driver)).then(|| MountVolumeOptionsDriverConfig {
-            name: text(&driver.name),
+            name: Some(driver.name.clone()).filter(|name| !name.is_empty()),
             options: map(&driver.options),
         }),
-        subpath: text(&wanted.volume.subpath),
+        subpath: Some(wanted.volume.subpath.clone()).filter(|path| !path.is_empty()),
     }
 }

@@ -7,7 +7,7 @@
 use ring::hmac;
 use skep_ebpf_loader::ETHERTYPE_TEST;
 
-/// Below 16, where no network of the swarm is. The other low VNIs: `network/core/fixed.rs`.
+/// The VNI of test packets. It is below 16, where no network of the swarm is. The other low VNIs: `network/core/fixed.rs`.
 const VNI: u32 = 3;
 const VXLAN: usize = 8;
 const ETHERNET: usize = 14;

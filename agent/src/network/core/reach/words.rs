@@ -11,7 +11,7 @@ use skep_probe::DEFAULT_PORT as PROBE_PORT;
 use skep_swarm::model::{Items, PeerItem, ip_of};
 
 use crate::core::finding::Finding;
-use crate::doctor::VXLAN_PORT;
+use crate::network::core::fixed::VXLAN_PORT;
 
 /// How many nodes a text names.
 const NAMED: usize = 3;

@@ -10,7 +10,7 @@ use netlink_packet_route::link::{
 };
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 
-use super::PROTOCOL;
+use crate::network::core::fixed::PROTOCOL;
 use crate::network::core::links::{Link, Vxlan};
 
 /// The address and prefix in a message. On point-to-point links, ADDRESS is the peer's. LOCAL is always ours, but IPv6 may leave it

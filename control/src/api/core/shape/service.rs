@@ -1,10 +1,11 @@
-//! What `docker service ls` and `inspect` show of a service: its ports and virtual IPs, the state of its update, and
-//! the numbers of the column REPLICAS (running, desired and completed tasks).
+//! What `docker service ls` and `inspect` show of a service: its ports and virtual IPs, and the state of its update. The numbers of the
+//! column REPLICAS: `swarm/src/core/overview.rs`.
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_swarm::core::state::{ClusterState, is_completed, is_job, is_vip_mode, is_wanted, networks_of};
-use skep_swarm::model::{self, CronStatus, PortConfig, ServiceMode, ServiceSpec, TaskState};
+use skep_swarm::core::overview::ServiceStatus;
+use skep_swarm::core::state::{is_job, is_vip_mode, networks_of};
+use skep_swarm::model::{self, CronStatus, PortConfig, ServiceSpec};
 
 use super::{MetaShape, VersionShape, is_empty, time};
 
@@ -66,14 +67,6 @@ pub struct UpdateStatus {
     message: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct ServiceStatus {
-    pub running_tasks: u64,
-    pub desired_tasks: u64,
-    pub completed_tasks: u64,
-}
-
 impl From<&model::Service> for ServiceShape {
     fn from(service: &model::Service) -> ServiceShape {
         // What has neither a port nor a virtual address has no endpoint that could be allocated (swarmkit
@@ -131,41 +124,5 @@ fn scheduled(service: &model::Service, cron: &CronStatus) -> UpdateStatus {
         started_at: Some(since.clone()),
         completed_at: Some(since),
         message: format!("it runs by its schedule, and {runs}"),
-    }
-}
-
-/// Counts for `?status=true` (swarmkit manager/controlapi/service.go `ListServiceStatuses`); of a job only tasks of its
-/// present iteration count. A task counts as running while it is meant to: the last report of a dead node's task says
-/// RUNNING for ever.
-pub fn service_status(state: &ClusterState, service: &model::Service) -> ServiceStatus {
-    let tasks = state.tasks.values().map(|task| &**task);
-    status_of(service, tasks.filter(|task| task.service_id == service.id))
-}
-
-/// The same from the service's own tasks.
-pub fn status_of<'a>(
-    service: &model::Service,
-    tasks: impl Iterator<Item = &'a model::Task> + Clone,
-) -> ServiceStatus {
-    let iteration = service.job.map(|job| job.iteration);
-    let tasks = tasks.filter(|task| task.job_iteration == iteration);
-    let count =
-        |counts: &dyn Fn(&model::Task) -> bool| tasks.clone().filter(|task| counts(task)).count() as u64;
-    let desired_tasks = match &service.spec.mode {
-        // It wants no task but those of a run.
-        Some(ServiceMode::Replicated(_)) if service.cron.is_some() => {
-            count(&|task| is_wanted(task) && !is_completed(task))
-        }
-        Some(ServiceMode::Replicated(mode)) => mode.replicas.unwrap_or(1),
-        Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
-        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_)) => {
-            count(&|task| is_wanted(task) && !is_completed(task))
-        }
-        None => 1,
-    };
-    ServiceStatus {
-        running_tasks: count(&|task| task.status.state() == TaskState::Running && is_wanted(task)),
-        desired_tasks,
-        completed_tasks: count(&is_completed),
     }
 }

@@ -36,8 +36,11 @@ pub fn from_container(skb: &mut Skb, work: &mut Work<u32>) -> Code {
     if !arp.request || arp.target_be == arp.sender_be {
         return drop(DropReason::ArpUnknown);
     }
+    // A task answers the clients of published ports from its ingress address. Such a client may have any address, also one in a subnet
+    // of the task.
+    let is_for_client = arp.sender_be == work.ingress_be;
     // A reply may leave by another interface than its address belongs to; then so does the question for its next hop.
-    if !is_neighbour(network, arp.target_be) && !is_neighbour(work.network, arp.target_be) {
+    if !is_for_client && !is_neighbour(network, arp.target_be) && !is_neighbour(work.network, arp.target_be) {
         return drop(DropReason::ArpUnknown);
     }
     if skb.store(0, &arp_reply(&arp, GATEWAY_MAC)).is_err() {

@@ -275,6 +275,25 @@ pub fn note_time<A: Family>(work: &Work<A>, value: &mut FlowValue) {
     }
 }
 
+/// Notes that the datagram of a client's first fragment is for the node's stack. An earlier datagram to a published port may have had
+/// the same number, and the later fragments would follow that one.
+#[inline(always)]
+pub fn forget_fragments<A: Family>(work: &mut Work<A>) {
+    set_fragment_key(work, 0);
+    // Most numbers are not in the table.
+    FRAGMENTS.remove(&work.fragment).unwrap_or(());
+}
+
+#[inline(always)]
+fn set_fragment_key<A: Family>(work: &mut Work<A>, network: u32) {
+    work.fragment = FragmentKey {
+        network,
+        source: work.headers.source_be.address(),
+        destination: work.headers.destination_be.address(),
+        datagram: work.headers.datagram,
+    };
+}
+
 /// Gives later fragments the ports of the first. `false`: the first one was not seen.
 #[inline(always)]
 pub fn fragment_ports<A: Family>(work: &mut Work<A>) -> bool {
@@ -282,12 +301,8 @@ pub fn fragment_ports<A: Family>(work: &mut Work<A>) -> bool {
     if headers.form != FORM_FIRST_FRAGMENT && headers.form != FORM_LATER_FRAGMENT {
         return true;
     }
-    work.fragment = FragmentKey {
-        network: work.network,
-        source: headers.source_be.address(),
-        destination: headers.destination_be.address(),
-        datagram: headers.datagram,
-    };
+    set_fragment_key(work, work.network);
+    let headers = &work.headers;
     if headers.form == FORM_LATER_FRAGMENT {
         // SAFETY, here and below: two plain numbers.
         let mut ports = unsafe { FRAGMENTS.get(&work.fragment) };

@@ -70,6 +70,9 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
         }
     }
     if !is_published || work.published.flags & published::HOST != 0 {
+        if form == FORM_FIRST_FRAGMENT {
+            flows::forget_fragments(work);
+        }
         return if ingress == 0 {
             PASS
         } else {

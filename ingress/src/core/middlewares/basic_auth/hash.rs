@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use md5::Md5;
 use sha1::{Digest, Sha1};
 
-/// Each step up doubles the time of a check: 14 is about a second.
+/// The highest bcrypt cost. Each step doubles the time of a check, and 14 takes about a second.
 const BCRYPT_LIMIT: u32 = 14;
 
 pub enum Hash {
@@ -21,7 +21,7 @@ pub enum Hash {
 
 impl Hash {
     /// # Errors
-    /// What is wrong with it, for users.
+    /// What is wrong with the hash, for users.
     pub fn new(text: &str) -> Result<Hash, String> {
         if let Some(encoded) = text.strip_prefix("{SHA}") {
             let hash = STANDARD
@@ -66,13 +66,13 @@ impl Hash {
                 is_same(md5_crypt(password, salt, magic).as_bytes(), hash.as_bytes())
             }
             Hash::Sha1(hash) => is_same(&Sha1::digest(password), hash),
-            // It compares in constant time itself.
+            // bcrypt compares in constant time.
             Hash::Bcrypt(hash) => bcrypt::verify(password, hash).unwrap_or(false),
         }
     }
 }
 
-/// Takes as long wherever they differ.
+/// Compares in constant time.
 fn is_same(left: &[u8], right: &[u8]) -> bool {
     let differences = left
         .iter()
@@ -81,7 +81,7 @@ fn is_same(left: &[u8], right: &[u8]) -> bool {
     left.len() == right.len() && std::hint::black_box(differences) == 0
 }
 
-/// The method of FreeBSD's `crypt`, which Apache uses with `$apr1$` in place of `$1$`. Without salt and magic.
+/// The MD5 method of FreeBSD's `crypt`, which Apache uses with `$apr1$` in place of `$1$`. Returns the hash without salt and magic.
 fn md5_crypt(password: &[u8], salt: &str, magic: &str) -> String {
     let salt = &salt.as_bytes()[..salt.len().min(8)];
     let mut inner: [u8; 16] = Md5::new()
@@ -124,7 +124,7 @@ fn md5_crypt(password: &[u8], salt: &str, magic: &str) -> String {
     text
 }
 
-/// Six bits each, the lowest first.
+/// Appends `count` digits of six bits each, lowest first.
 fn push_digits(mut bits: u32, count: usize, text: &mut String) {
     const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     for _ in 0..count {

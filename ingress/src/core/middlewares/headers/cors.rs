@@ -4,10 +4,10 @@ use http::header::{self, HeaderName, ORIGIN, VARY};
 use http::{HeaderValue, Method, StatusCode};
 use regex::Regex;
 
-use super::super::{Pass, Passed, header_value};
+use super::super::pass::{Pass, Passed};
 use crate::core::labels::Options;
 use crate::core::pattern;
-use crate::core::request::{HeaderEdit, Reply, edited};
+use crate::core::request::{HeaderEdit, Reply, edited, header_value};
 
 #[derive(Debug)]
 pub struct Cors {
@@ -22,25 +22,18 @@ pub struct Cors {
 }
 
 impl Cors {
-    /// `None`: no option is about it.
+    /// Reads the options of CORS. `None`: the middleware has no such option.
     pub fn read(options: &Options<'_>) -> Result<Option<Cors>, String> {
-        let list = |option| {
-            options
-                .list(option)
-                .into_iter()
-                .map(str::to_string)
-                .collect::<Vec<_>>()
-        };
         let patterns = options.list("accesscontrolalloworiginlistregex").into_iter();
-        let exposed = list("accesscontrolexposeheaders");
+        let exposed = options.strings("accesscontrolexposeheaders");
         let cors = Cors {
-            origins: list("accesscontrolalloworiginlist"),
+            origins: options.strings("accesscontrolalloworiginlist"),
             origin_patterns: patterns
                 .map(|text| pattern::compile(text, false))
                 .collect::<Result<_, _>>()?,
             has_credentials: options.flag("accesscontrolallowcredentials")?,
-            methods: list("accesscontrolallowmethods"),
-            headers: list("accesscontrolallowheaders"),
+            methods: options.strings("accesscontrolallowmethods"),
+            headers: options.strings("accesscontrolallowheaders"),
             exposed: if exposed.is_empty() {
                 None
             } else {
@@ -113,7 +106,7 @@ impl Cors {
         passed.changes.headers.extend(edits);
     }
 
-    /// `*` does not go together with credentials, so what is asked for is repeated then.
+    /// The allowed methods or headers. Browsers refuse `*` together with credentials, so the `asked` value is repeated instead.
     fn allowed(&self, list: &[String], asked: Option<&HeaderValue>) -> Option<HeaderValue> {
         if self.has_credentials && list.iter().any(|one| one == "*") {
             return asked.cloned();
@@ -152,7 +145,7 @@ impl Cors {
     }
 }
 
-/// Caches must keep the answers to different sites apart.
+/// The value of `Vary` with `Origin` added, because caches must keep the answers to different sites apart.
 fn vary(passed: &Passed<'_>) -> Option<HeaderValue> {
     let before = edited(passed.headers, &passed.changes.headers, &VARY)
         .first()

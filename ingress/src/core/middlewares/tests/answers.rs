@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-use crate::core::chain::Page;
+use crate::core::request::Page;
 use crate::core::trial::{Trial, chain, forward, get, headers, reply};
 
 /// The headers of the answer to `trial` that a service gave with `before`.

@@ -58,6 +58,14 @@ fn a_router_is_enough_unless_the_gateway_is_strict() {
 }
 
 #[test]
+fn a_host_that_is_longer_than_any_name_is_compared_with_no_rule() {
+    let table = table(&[], vec![web("a", &["routers.a.rule=HostRegexp(`^a+$`)"])]);
+    let way_of = |length| way(&table, &get(&format!("http://{}/", "a".repeat(length))));
+    assert_eq!(way_of(253), "a");
+    assert_eq!(way_of(254), "");
+}
+
+#[test]
 fn a_constraint_leaves_out_the_others() {
     let with = |name: &str, label: &str| {
         let mut service = web(name, &[&format!("routers.{name}.rule=Host(`{name}.com`)")]);

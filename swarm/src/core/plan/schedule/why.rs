@@ -10,14 +10,14 @@ use crate::core::state::*;
 use crate::model::*;
 
 /// Whether one node can take a task, and why not.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Answer {
     pub node: String,
     /// Why the node cannot take the task. Empty if it can.
     pub reasons: Vec<Reason>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Reason {
     pub text: String,
     /// A command, or what to do.

@@ -1,0 +1,171 @@
+//! What the Docker API asks of this node: its swarm state for `docker info`, and which file of `daemon/` serves each request.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use skep_control::{
+    Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Manager, Member as Who, Membership,
+    NodeDaemon, ReconnectRequest, RestoreRequest, UnlockKey, state_dir::kept,
+};
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::model::{Flow, Items};
+use tokio::net::TcpStream;
+use tokio::sync::{broadcast, watch};
+
+use super::{Daemon, State, attach, dial, managers, page, reach, restart};
+use crate::common::View;
+use crate::core::finding::Finding;
+use crate::io::blocking::in_place;
+
+#[async_trait]
+impl NodeDaemon for Daemon {
+    fn membership(&self) -> Membership {
+        match &*self.state.borrow() {
+            State::Starting => Membership::Pending { error: String::new() },
+            State::Inactive => Membership::Inactive,
+            State::Pending(error) | State::Leaving(error) => Membership::Pending { error: error.clone() },
+            State::Locked(node_id) => Membership::Locked {
+                node_id: node_id.clone(),
+            },
+            State::Broken(error, _) => Membership::Broken { error: error.clone() },
+            State::Member(view) => match view.manager() {
+                Some(manager) => Membership::Manager(who(view), manager),
+                None => match &*view.duty.borrow() {
+                    duty if duty.is_starting => Membership::Pending {
+                        error: duty.error.clone(),
+                    },
+                    _ => Membership::Worker(who(view)),
+                },
+            },
+        }
+    }
+
+    async fn started(&self) {
+        self.wait_for_manager().await;
+    }
+
+    async fn settled(&self) {
+        drop(self.turn().await);
+    }
+
+    async fn manager_after(&self, known: Option<&Arc<Manager>>) -> Option<Arc<Manager>> {
+        let mut state = self.state.subscribe();
+        loop {
+            let mut managers = match &*state.borrow_and_update() {
+                State::Member(view) => view.manager.subscribe(),
+                _ => watch::Sender::new(None).subscribe(),
+            };
+            let is_other =
+                |now: &Option<Arc<Manager>>| now.as_ref().map(Arc::as_ptr) != known.map(Arc::as_ptr);
+            let other = async {
+                let now = managers.wait_for(is_other).await;
+                now.ok().map(|now| now.clone())
+            };
+            tokio::select! {
+                // Outside of a swarm the channel is closed, and only a new state ends the wait.
+                Some(manager) = other => return manager,
+                Ok(()) = state.changed() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    fn has_kept_store(&self) -> bool {
+        !in_place(|| kept(&self.common.state_dir)).is_empty()
+    }
+
+    async fn init(&self, request: InitRequest) -> Result<String, ApiError> {
+        let slot = self.turn().await;
+        self.refuse_if_broken()?;
+        if request.force_new_cluster && slot.is_some() {
+            return self.go_on_alone(request, slot).await;
+        }
+        self.make_swarm(request, slot).await
+    }
+
+    async fn join(&self, request: JoinRequest) -> Result<(), ApiError> {
+        self.refuse_if_broken()?;
+        self.join_swarm(request).await
+    }
+
+    async fn leave(&self, force: bool) -> Result<(), ApiError> {
+        self.leave_swarm(force).await
+    }
+
+    async fn unlock(&self, key: UnlockKey) -> Result<(), ApiError> {
+        restart::unlock(self, key).await
+    }
+
+    async fn restore(&self, request: RestoreRequest, backup: Bytes) -> Result<String, ApiError> {
+        self.restore_swarm(request, backup).await
+    }
+
+    async fn reconnect(&self, request: ReconnectRequest) -> Result<String, ApiError> {
+        self.reconnect_to(request).await
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let findings = self.view().map(|view| reach::findings(&view)).unwrap_or_default();
+        findings.iter().map(Finding::line).collect()
+    }
+
+    fn items(&self) -> Arc<Items> {
+        self.view()
+            .map(|view| view.desired.borrow().items.clone())
+            .unwrap_or_default()
+    }
+
+    fn twins(&self) -> Arc<BTreeMap<String, String>> {
+        // The driver knows the twins before the network is up.
+        let twins = self.view().map(|_| self.common.driver.twins().borrow().clone());
+        twins.unwrap_or_default()
+    }
+
+    async fn attach(
+        &self,
+        network: &str,
+        names: Vec<String>,
+        wished: &Addresses,
+    ) -> Result<GrantedAttachment, ApiError> {
+        attach::attach(&self.member_view()?, network, names, wished).await
+    }
+
+    async fn attached(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {
+        attach::attached(&self.member_view()?, attachment_id, container_id).await
+    }
+
+    async fn detach(&self, attachment_id: &str) -> Result<(), ApiError> {
+        attach::detach(&self.member_view()?, attachment_id).await
+    }
+
+    async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError> {
+        dial::dial(&self.member_view()?, container_id, port).await
+    }
+
+    fn sockets(&self) -> Sockets {
+        self.common.sockets()
+    }
+
+    async fn page(&self, path: &str) -> Option<serde_json::Value> {
+        page::page(self, path).await
+    }
+
+    async fn flows(&self) -> Result<broadcast::Receiver<Arc<Vec<Flow>>>, ApiError> {
+        page::talk(self).await
+    }
+
+    async fn order(&self, path: &str) -> Option<Result<serde_json::Value, ApiError>> {
+        page::order(self, path).await
+    }
+}
+
+fn who(view: &View) -> Who {
+    Who {
+        node_id: view.node_id.clone(),
+        cluster_id: view.cluster_id.clone(),
+        address: view.address.clone(),
+        managers: managers(view),
+    }
+}

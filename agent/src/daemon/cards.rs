@@ -1,0 +1,86 @@
+//! Remembers which network cards have this node's addresses, and stores a card's new address when the old one is gone. How the new
+//! address is chosen: `core/card.rs`; when the node looks: `moved.rs`.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use skep_control::{Facts, state_dir};
+
+use crate::common::Common;
+use crate::core::card::{Fate, fate, learn};
+use crate::core::causes::chain;
+use crate::core::desired::Desired;
+use crate::io::blocking::in_place;
+use crate::io::cards::CardFile;
+use crate::io::ledger::Ledger;
+use crate::network::core::links::Snapshot;
+
+/// Takes the addresses that this node has now. Where nothing says which one is next, all stays as it was.
+pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
+    let snapshot = match common.driver.links().snapshot().await {
+        Ok(snapshot) => snapshot,
+        Err(error) => return tracing::warn!(error = %chain(&error), "look for this node's address"),
+    };
+    let cards = CardFile::new(&common.state_dir).load();
+    let next = |address: IpAddr| match fate(address, &cards, &snapshot) {
+        Fate::Follows(next) => Some(next),
+        Fate::Stays(_) | Fate::Gone => None,
+    };
+    let mut errors = Vec::new();
+    let data_path: Option<IpAddr> = desired
+        .underlay_of(&desired.node_id)
+        .and_then(|text| text.parse().ok());
+    if let Some(address) = data_path.and_then(next) {
+        desired.move_to(address.to_string());
+        let stored = Ledger::new(&common.state_dir).store(desired);
+        errors.extend(stored.err().map(|error| chain(&error)));
+    }
+    let advertised: Option<SocketAddr> = facts.advertise.parse().ok();
+    if let Some(before) = advertised
+        && let Some(address) = next(before.ip())
+    {
+        tracing::info!(before = %before.ip(), %address, "this node has another address");
+        if facts.listen.ip() == before.ip() {
+            facts.listen.set_ip(address);
+        }
+        facts.advertise = SocketAddr::new(address, before.port()).to_string();
+        let stored = in_place(|| state_dir::store_facts(&common.state_dir, facts));
+        errors.extend(stored.err().map(|error| chain(&error)));
+    }
+    for error in errors {
+        // The next start finds the address again.
+        tracing::warn!(error, "keep the new address");
+    }
+    // It may change again before anybody has looked.
+    let advertised = facts
+        .advertise
+        .parse()
+        .map(|now: SocketAddr| now.ip().to_string());
+    let data_path = desired.underlay_of(&desired.node_id).unwrap_or_default();
+    let own = addresses(&advertised.unwrap_or_default(), data_path);
+    remember(common, &own, &BTreeSet::new(), &snapshot);
+}
+
+/// The addresses by which others reach this node.
+pub fn addresses(address: &str, data_path: &str) -> BTreeSet<IpAddr> {
+    let texts = [address, data_path].into_iter();
+    texts.filter_map(|text| text.parse().ok()).collect()
+}
+
+/// Writes down which cards have this node's addresses. `true`: one is gone, and another one follows it.
+pub fn remember(
+    common: &Common,
+    own: &BTreeSet<IpAddr>,
+    settled: &BTreeSet<IpAddr>,
+    snapshot: &Snapshot,
+) -> bool {
+    let file = CardFile::new(&common.state_dir);
+    let known = file.load();
+    let (cards, has_moved) = learn(own, settled, &known, snapshot);
+    if cards != known
+        && let Err(error) = file.store(&cards)
+    {
+        tracing::warn!(error = %chain(&error), "remember which network card has this node's address");
+    }
+    has_moved
+}

@@ -1,0 +1,28 @@
+//! What the running agent tells `skep doctor` (`GET /skep/findings`).
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::core::finding::Finding;
+
+/// What the running agent tells.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Known {
+    pub findings: Vec<Finding>,
+    /// `None`: the node is in no swarm.
+    pub member: Option<Member>,
+}
+
+/// This node's place in the swarm's network.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Member {
+    pub address: Ipv4Addr,
+    pub is_manager: bool,
+    pub peers: Vec<Ipv4Addr>,
+    pub data_path_port: u16,
+    /// UDP ports of WireGuard that are in use.
+    pub tunnel_ports: Vec<u16>,
+    /// Every published port says who may connect (`skep.ingress.allow`), and there is one.
+    pub is_limited: bool,
+}

@@ -1,0 +1,69 @@
+//! Collects the facts for the rules of `swarm/src/core/faults.rs`, and lists the faults that this node knows of.
+
+use std::collections::BTreeMap;
+
+use skep_control::Manager;
+use skep_swarm::core::faults::{Certificate, Facts, Fault, find};
+use skep_swarm::core::finding::Finding;
+use skep_swarm::core::gateway::gateway;
+use skep_swarm::core::state::ClusterState;
+
+use crate::alerts::core::shown::recorded;
+use crate::certificates::core::names::title;
+use crate::certificates::core::stock::{Known, Stock, stock};
+
+/// A list names this many nodes that are down, and only counts the rest.
+const NAMED: usize = 5;
+
+/// The facts that every manager has. No disks are measured. `known` caches parsed certificates; `now`: Unix seconds.
+pub fn facts(manager: &Manager, state: &ClusterState, known: &mut Known, now: i64) -> Facts {
+    let raft_ids = state.nodes.values().map(|node| node.raft_id);
+    let stock = gateway(state).map(|_| stock(state, known));
+    Facts {
+        now,
+        answering: raft_ids.filter(|id| *id != 0 && manager.reachable(*id)).collect(),
+        disks: BTreeMap::new(),
+        certificates: certificates(&stock.unwrap_or_default()),
+    }
+}
+
+fn certificates(stock: &Stock) -> BTreeMap<String, Certificate> {
+    let failing = stock
+        .orders
+        .iter()
+        .filter(|order| !order.progress.error.is_empty());
+    let newest = stock.newest().map(|(stored, read)| {
+        let order = failing
+            .clone()
+            .find(|order| !order.names.is_disjoint(&read.names));
+        let certificate = Certificate {
+            title: stored.title.clone(),
+            begin: read.not_before,
+            end: read.not_after,
+            is_ordered: stored.acme.is_some(),
+            order_error: order.map(|order| order.progress.error.clone()),
+        };
+        (title(&read.names), certificate)
+    });
+    newest.collect()
+}
+
+/// The faults that every manager knows of: what the rules find, and what the leader has recorded.
+pub fn all(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
+    [find(state, facts), recorded(state)].concat()
+}
+
+/// The faults as the node `own_id` lists them. Its own problems and disks are left out, because the node has newer details on them.
+pub fn listed(mut faults: Vec<Fault>, own_id: &str) -> Vec<Finding> {
+    faults.retain(|fault| !fault.is("node", own_id) && !fault.is("disk-full", own_id));
+    let findings = faults.into_iter().map(|fault| fault.finding);
+    let (mut down, others): (Vec<_>, Vec<_>) = findings.partition(|finding| finding.id == "node-down");
+    if down.len() > NAMED + 1 {
+        let text = format!("nodes that are down, too: {} more", down.drain(NAMED..).len());
+        down.push(Finding::warning("node-down", text, "docker node ls"));
+    }
+    [down, others].concat()
+}
+
+#[cfg(test)]
+mod tests;

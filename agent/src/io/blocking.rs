@@ -1,0 +1,37 @@
+//! Keeps work that blocks, such as a write to a disk that may hang, off the threads that run async tasks.
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::{block_in_place, spawn_blocking};
+
+/// Runs `work` on another thread. The work goes on if the future is dropped. A panic of the work is passed on.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let done = spawn_blocking(work).await;
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+}
+
+/// Runs `work` on this thread, after the runtime has moved its other tasks away. The caller cannot be cancelled meanwhile, so the
+/// work never outlives a lock that the caller holds.
+pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
+        _ => work(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_go_on_while_work_blocks_in_place() {
+        let blocked = tokio::spawn(async {
+            let (sender, receiver) = mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            in_place(|| receiver.recv_timeout(Duration::from_secs(60)))
+        });
+        blocked.await.unwrap().unwrap();
+    }
+}

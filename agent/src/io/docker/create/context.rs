@@ -1,0 +1,44 @@
+//! What a node adds to a task to make a container, and why a node may be unable to make that container.
+
+use std::path::PathBuf;
+
+use skep_swarm::core::sockets::Sockets;
+use skep_swarm::core::template::spec::ExpandError;
+use skep_swarm::model::NetworkAttachment;
+
+use crate::io::task_files::Placed;
+
+/// What the node adds to a task.
+#[derive(Clone, Debug, Default)]
+pub struct NodeContext {
+    pub node_id: String,
+    pub os: String,
+    pub architecture: String,
+    /// The Engine speaks version 1.x of its API.
+    pub api_minor: usize,
+    pub sockets: Sockets,
+    /// Generated file to mount over /etc/resolv.conf.
+    pub resolv_conf: Option<PathBuf>,
+    /// The task's secrets and configs.
+    pub files: Vec<Placed>,
+    /// Engine network of each of the task's networks, in the task's order; none is the Engine's own bridge.
+    pub networks: Vec<(String, Option<NetworkAttachment>)>,
+}
+
+/// Why no container can be made of a task. The task is REJECTED with this text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CreationError {
+    #[error(transparent)]
+    Template(#[from] ExpandError),
+    #[error("{0}")]
+    Mount(String),
+    /// An older Engine would leave it out without a word.
+    #[error("{option} needs version 1.{since} of the Docker Engine's API, this node has 1.{have}")]
+    Engine {
+        option: &'static str,
+        since: usize,
+        have: usize,
+    },
+    #[error("port {0} is published in host mode: name the host's port too (published=...)")]
+    HostPort(u32),
+}

@@ -1,0 +1,83 @@
+//! Writes the pages that Prometheus reads. The list of pages: `metrics.rs`.
+
+use std::net::{IpAddr, SocketAddr};
+
+use skep_swarm::model::MetricsItem;
+
+use super::core::readers::targets;
+use super::core::text::{CONTENT_TYPE, Text};
+use super::core::{self, cadvisor};
+use super::facts::{self, Source};
+
+/// An answer: its type and its text.
+type Page = (&'static str, String);
+
+impl Source {
+    /// `Err`: why there is no such page.
+    pub async fn page(&self, path: &str, client: IpAddr, settings: &MetricsItem) -> Result<Page, String> {
+        let page =
+            match path.trim_end_matches('/') {
+                "/metrics" => self.node().await,
+                "/metrics/swarm" => self.swarm().await?,
+                "/metrics/cadvisor" => self.cadvisor().await,
+                "/targets" => return Ok(self.targets(settings, client, "/metrics")),
+                "/targets/cadvisor" => return Ok(self.targets(settings, client, "/metrics/cadvisor")),
+                _ => return Err(
+                    "there are /metrics, /metrics/swarm, /metrics/cadvisor, /targets and /targets/cadvisor\n"
+                        .into(),
+                ),
+            };
+        Ok((CONTENT_TYPE, page.finish()))
+    }
+
+    fn targets(&self, settings: &MetricsItem, client: IpAddr, path: &str) -> Page {
+        let items = self.view.desired.borrow().items.clone();
+        let listen = settings.listen.parse::<SocketAddr>();
+        let found = listen.map(|listen| targets(&items, &self.view.node_id, listen, client, path));
+        ("application/json", found.unwrap_or_default().to_string())
+    }
+
+    async fn node(&self) -> Text {
+        let facts = facts::node(self).await;
+        let items = self.view.desired.borrow().items.clone();
+        let mut text = Text::default();
+        let usage = &mut self.counters.lock().await.usage;
+        usage.take(&facts.measure.tasks, |id| {
+            items.tasks.get(id).map(|task| task.service.name.as_str())
+        });
+        core::node::write(&mut text, &facts, usage);
+        if let Some(network) = &*self.view.network.borrow() {
+            network.requests().borrow().write(&mut text);
+        }
+        text
+    }
+
+    async fn swarm(&self) -> Result<Text, String> {
+        let manager = self.view.manager();
+        let manager = manager.ok_or("this node is not a manager: ask one for the metrics of the swarm\n")?;
+        let state = manager.state().borrow().clone();
+        let counters = &mut *self.counters.lock().await;
+        let facts = facts::swarm(self, &manager, &state, counters);
+        let mut text = Text::default();
+        counters.failures.take(&state);
+        core::swarm::write(&mut text, &state, &facts, &counters.failures);
+        Ok(text)
+    }
+
+    async fn cadvisor(&self) -> Text {
+        let mut text = Text::default();
+        let (containers, host) = facts::containers(self).await;
+        cadvisor::containers(&mut text, &containers, &host);
+        let desired = self.view.desired.borrow().clone();
+        let own = desired.items.peers.get(&self.view.node_id);
+        let hostname = own.map_or("", |own| own.hostname.as_str());
+        cadvisor::node(&mut text, &self.view.node_id, hostname);
+        core::exporter::write(&mut text, &host);
+        if let Some(manager) = self.view.manager()
+            && facts::leads(self, &manager)
+        {
+            cadvisor::services(&mut text, &manager.state().borrow().clone());
+        }
+        text
+    }
+}

@@ -1,0 +1,84 @@
+//! Why the node's network does not start, cannot follow its items, or is not removed. Most causes are errors of its parts.
+
+use std::net::IpAddr;
+
+use skep_ebpf_loader::DatapathError;
+use skep_probe::ProbeError;
+
+use crate::ingress::io::interfaces::InterfaceError;
+use crate::ingress::io::raw::RawError;
+use crate::io::docker::EngineError;
+use crate::io::docker::networks::TwinError;
+use crate::network::driver::DriverError;
+use crate::network::io::driver_socket::SocketError;
+use crate::network::io::firewalld::FirewalldError;
+use crate::network::io::iptables::IptablesError;
+use crate::network::io::key_file::KeyFileError;
+use crate::network::io::links::LinkError;
+use crate::network::io::namespace::NamespaceError;
+use crate::network::io::nft::NftError;
+use crate::network::io::resolv_conf::ResolvConfError;
+use crate::network::io::sysctl::SysctlError;
+use crate::network::tunnel::TunnelError;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NetworkError {
+    #[error("the network of this node has stopped")]
+    Stopped,
+    #[error("no interface of this node has the data path address {0}")]
+    NoSuchAddress(IpAddr),
+    #[error("the data path address {0} is not IPv4, which is all that is supported yet")]
+    NotIpv4(IpAddr),
+    #[error("the data plane is not attached to interface {name}: {reason}")]
+    NotAttached { name: String, reason: String },
+    #[error("leaving was incomplete: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Incomplete(Vec<NetworkError>),
+    #[error(transparent)]
+    Driver(#[from] DriverError),
+    #[error(transparent)]
+    Socket(#[from] SocketError),
+    #[error(transparent)]
+    Datapath(#[from] DatapathError),
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Sysctl(#[from] SysctlError),
+    #[error(transparent)]
+    Nft(#[from] NftError),
+    #[error(transparent)]
+    Iptables(#[from] IptablesError),
+    #[error(transparent)]
+    Firewalld(#[from] FirewalldError),
+    #[error(transparent)]
+    Twin(#[from] TwinError),
+    #[error(transparent)]
+    Dns(#[from] skep_dns::ServerError),
+    #[error(transparent)]
+    ResolvConf(#[from] ResolvConfError),
+    #[error(transparent)]
+    Probe(#[from] ProbeError),
+    #[error(transparent)]
+    Raw(#[from] RawError),
+    #[error(transparent)]
+    Interface(#[from] InterfaceError),
+    #[error(transparent)]
+    Namespace(#[from] NamespaceError),
+    #[error(transparent)]
+    Keys(#[from] KeyFileError),
+    #[error(transparent)]
+    Tunnel(#[from] TunnelError),
+}
+
+impl From<EngineError> for NetworkError {
+    fn from(error: EngineError) -> NetworkError {
+        TwinError::from(error).into()
+    }
+}
+
+impl NetworkError {
+    /// Whether the error goes away by itself after a while.
+    pub fn will_pass(&self) -> bool {
+        matches!(self, Self::Twin(TwinError::Leaving { .. }))
+    }
+}

@@ -1,0 +1,14 @@
+//! Writes to a `watch` channel without waking its readers in vain.
+
+use tokio::sync::watch;
+
+/// Replaces the channel's value if `value` differs from it, and returns whether it did.
+pub fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) -> bool {
+    channel.send_if_modified(|known| {
+        let is_new = *known != value;
+        if is_new {
+            *known = value;
+        }
+        is_new
+    })
+}

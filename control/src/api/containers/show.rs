@@ -1,0 +1,51 @@
+//! `docker ps` and `docker inspect`: the Engine's answers, with the swarm's networks in place of their twins.
+
+use hyper::StatusCode;
+use serde_json::Value;
+
+use crate::api::Api;
+use crate::api::answer::{Answer, fail, json as json_answer};
+use crate::api::core::filter::Filters;
+use crate::api::core::query::Query;
+use crate::api::io::engine::read;
+use crate::api::networks::overlays::twins;
+use crate::api::pass::{Call, pass, pass_with, stream};
+
+pub(super) async fn list(api: &Api, mut call: Call, query: &Query) -> Answer {
+    let known = twins(api.daemon.as_ref());
+    if query.has("filters") && !known.is_empty() {
+        // The Engine judges the keys.
+        if let Ok(mut asked) = Filters::parse_any(query.get("filters")) {
+            asked.set_if_there("network", |network| known.engine_id(network));
+            let mut query = query.clone();
+            query.set("filters", asked.encode());
+            call.query = query.encode();
+        }
+    }
+    shown(api, call).await
+}
+
+/// One container or a list of them, with twin ids replaced.
+pub(super) async fn shown(api: &Api, call: Call) -> Answer {
+    let known = twins(api.daemon.as_ref());
+    if known.is_empty() {
+        return pass(api, call).await;
+    }
+    let path = call.path.clone();
+    let response = pass_with(api, call, Vec::new()).await?;
+    if response.status() != StatusCode::OK {
+        return Ok(stream(response));
+    }
+    let bytes = read(response.into_body(), &path).await?;
+    let mut value: Value = serde_json::from_slice(&bytes).map_err(|error| {
+        fail(
+            StatusCode::BAD_GATEWAY,
+            format!("the Docker Engine's answer is not JSON: {error}"),
+        )
+    })?;
+    match &mut value {
+        Value::Array(containers) => containers.iter_mut().for_each(|one| known.rewrite_container(one)),
+        one => known.rewrite_container(one),
+    }
+    json_answer(StatusCode::OK, &value)
+}

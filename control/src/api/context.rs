@@ -1,0 +1,36 @@
+//! What every request handler sees: the node, its Docker Engine, and what outlasts a request.
+
+use std::sync::Arc;
+
+use skep_swarm::core::state::ClusterState;
+use tokio_util::sync::CancellationToken;
+
+use super::answer::manager;
+use super::events::log::EventLog;
+use super::io::engine::Engine;
+use super::measures::cache::Measures;
+use super::visits::Execs;
+use super::watch::shown::Watch;
+use crate::daemon::{ApiError, NodeDaemon};
+use crate::manager::Manager;
+
+/// What every request handler sees.
+pub struct Api {
+    pub daemon: Arc<dyn NodeDaemon>,
+    pub engine: Engine,
+    pub events: EventLog,
+    pub execs: Execs,
+    pub measures: Measures,
+    pub watch: Watch,
+    pub shutdown: CancellationToken,
+}
+
+impl Api {
+    /// This node's manager, and a state with every write that any manager has answered. Fails without a manager or a leader.
+    pub async fn fresh_state(&self) -> Result<(Arc<Manager>, Arc<ClusterState>), ApiError> {
+        let manager = manager(self.daemon.membership())?;
+        manager.barrier().await?;
+        let state = manager.state().borrow().clone();
+        Ok((manager, state))
+    }
+}

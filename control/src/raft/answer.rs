@@ -1,0 +1,130 @@
+//! Answers the Raft requests of other managers: entries, snapshots, votes and pulses. Decides when this manager refuses its vote.
+//! Who may ask: `rpc/server/raft.rs`. The sending side: `network.rs`.
+
+use std::time::Duration;
+
+use openraft::Snapshot;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest as RaftVoteRequest};
+use tonic::Status;
+
+use super::admit::{Admission, admit_append, stopped};
+use super::group::Group;
+use super::timing::LEASE;
+use super::types::*;
+use crate::rpc::wire::*;
+
+pub async fn append(group: &Group, request: AppendRequest) -> Result<AppendReply, Status> {
+    let term = request.vote.term;
+    let admission = admit_append(group, &request).await?;
+    let rpc = match admission {
+        Admission::Pass => AppendEntriesRequest {
+            vote: request.vote.into(),
+            prev_log_id: request.prev.map(Into::into),
+            entries: request.entries.into_iter().map(Into::into).collect(),
+            leader_commit: request.commit.map(Into::into),
+        },
+        // The leader is heard, and no more.
+        Admission::Conflict => AppendEntriesRequest {
+            vote: request.vote.into(),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        },
+    };
+    let response = group.raft().append_entries(rpc).await.map_err(stopped)?;
+    if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        group.hearing().heard(term);
+    }
+    let outcome = match response {
+        AppendEntriesResponse::Success if admission == Admission::Conflict => {
+            AppendOutcome::Conflict(Nothing {})
+        }
+        AppendEntriesResponse::Success => AppendOutcome::Success(Nothing {}),
+        AppendEntriesResponse::PartialSuccess(matching) => AppendOutcome::Partial(Partial {
+            matching: matching.map(Into::into),
+        }),
+        AppendEntriesResponse::Conflict => AppendOutcome::Conflict(Nothing {}),
+        AppendEntriesResponse::HigherVote(vote) => AppendOutcome::HigherVote(vote.into()),
+    };
+    Ok(AppendReply {
+        outcome: Some(outcome),
+    })
+}
+
+pub async fn vote(group: &Group, request: VoteRequest) -> Result<VoteReply, Status> {
+    let last = request.last_log_id.map(LogId::from);
+    // A leader that hands over releases its voters.
+    let lease = if request.is_handed_over {
+        Duration::ZERO
+    } else {
+        LEASE
+    };
+    let leads = !request.is_handed_over && group.leads();
+    if !group.history().may_lead(last) || leads || !group.hearing().gives_up(request.vote.term, lease) {
+        return Ok(VoteReply {
+            vote: group.raft().metrics().borrow().vote.into(),
+            granted: false,
+            last_log_id: group.last_log_id().map(Into::into),
+        });
+    }
+    let rpc = RaftVoteRequest::new(request.vote.into(), request.last_log_id.map(Into::into));
+    let response = group.raft().vote(rpc).await.map_err(stopped)?;
+    if response.vote_granted {
+        group.hearing().voted();
+    }
+    Ok(VoteReply {
+        vote: response.vote.into(),
+        granted: response.vote_granted,
+        last_log_id: response.last_log_id.map(Into::into),
+    })
+}
+
+/// Installs a snapshot that [`super::admit::admit_snapshot`] has let through.
+pub async fn install_snapshot(
+    group: &Group,
+    vote: Vote,
+    meta: SnapshotMeta,
+    data: Vec<u8>,
+) -> Result<SnapshotReply, Status> {
+    let snapshot = Snapshot {
+        meta,
+        snapshot: Box::new(std::io::Cursor::new(data)),
+    };
+    let response = group
+        .raft()
+        .install_full_snapshot(vote, snapshot)
+        .await
+        .map_err(stopped)?;
+    Ok(SnapshotReply {
+        vote: response.vote.into(),
+    })
+}
+
+pub fn pulse(group: &Group, request: PulseRequest) -> PulseReply {
+    let works = group.raft().metrics().borrow().running_state.is_ok();
+    let hears = works && group.hearing().heard(request.term);
+    if hears {
+        group.hearing().note_quorum(request.term, request.lacks_quorum);
+    }
+    PulseReply { hears }
+}
+
+/// `raft_id` is the member that asks.
+pub fn pre_vote(group: &Group, raft_id: u64, request: PreVoteRequest) -> PreVoteReply {
+    let hearing = group.hearing();
+    // A candidate must not begin an election in which this member would refuse its vote.
+    let refuses = request.stands.is_some() && hearing.is_bound(LEASE);
+    let (hears_leader, last) = (group.hears_leader() || refuses, group.last_log_id());
+    if let Some(candidate) = request.stands
+        && !hears_leader
+    {
+        let other = (candidate.last_log_id.map(Into::into), raft_id);
+        hearing.lets_stand(other, (last, group.raft_id()));
+    }
+    PreVoteReply {
+        hears_leader,
+        last_log_id: last.map(Into::into),
+        leader_lacks_quorum: !group.leads() && hearing.leader_within(LEASE).is_none(),
+        committed: group.history().lineage.borrow().last().map(Into::into),
+    }
+}

@@ -1,0 +1,66 @@
+//! Which managers answer the leader, and how far joining managers are, for `docker node ls`. The leader knows both, and a follower
+//! asks the leader regularly.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::catch_up::copied;
+use super::group::{Group, REACHABLE};
+use crate::rpc::wire::HealthReply;
+
+pub struct Health {
+    group: Arc<Group>,
+    /// What the leader last told this follower about the members.
+    told: Mutex<HealthReply>,
+}
+
+impl Health {
+    pub fn new(group: Arc<Group>) -> Health {
+        Health {
+            group,
+            told: Mutex::default(),
+        }
+    }
+
+    /// Asks the leader now and then which members it reaches, while this one follows.
+    pub async fn watch(self: Arc<Self>) {
+        let mut rest = tokio::time::interval(REACHABLE / 2);
+        loop {
+            rest.tick().await;
+            if self.group.leads() {
+                continue;
+            }
+            let told = self.ask_reachable().await.unwrap_or_default();
+            *self.told.lock() = told;
+        }
+    }
+
+    async fn ask_reachable(&self) -> Option<HealthReply> {
+        let leader = self.group.leader().borrow().as_ref()?.member();
+        let reply = self.group.peers().health(&leader, None, REACHABLE).await?;
+        reply.leads.then_some(reply)
+    }
+
+    /// Whether the leader hears the member.
+    pub fn reachable(&self, raft_id: u64) -> bool {
+        if raft_id == self.group.raft_id() {
+            return true;
+        }
+        if self.group.leads() {
+            return self.group.answering().contains(&raft_id);
+        }
+        self.told.lock().reachable.contains(&raft_id)
+    }
+
+    /// The percentage of the data that a joining manager has. `None`: the manager is no learner.
+    pub fn joining(&self, raft_id: u64) -> Option<u32> {
+        self.group.membership().learner_ids().find(|id| *id == raft_id)?;
+        let known = if self.group.leads() {
+            copied(&self.group).get(&raft_id).copied()
+        } else {
+            self.told.lock().copied.get(&raft_id).copied()
+        };
+        Some(known.unwrap_or(0))
+    }
+}

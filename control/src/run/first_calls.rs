@@ -1,0 +1,78 @@
+//! The first calls of a node that joins: how long a manager may take to answer them, and errors such as "remote CA
+//! does not match fingerprint". All other steps of a join: `join.rs`.
+//!
+//! The node fetches the root certificate from whoever answers, and checks it against the token before it sends the
+//! token. Then it asks for a certificate over TLS pinned to that root.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::Code;
+use tonic::transport::Channel;
+
+use super::error::JoinError;
+use crate::ca::token::{self, hex};
+use crate::clock::Clock;
+use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, described, timely};
+use crate::rpc::tls::{self, TlsError};
+use crate::rpc::wire::service::ca_client::CaClient;
+use crate::rpc::wire::{IssueReply, IssueRequest, RootRequest};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn client(trust: Trust, address: &str) -> Result<CaClient<Channel>, JoinError> {
+    let channel = Dialer::new(trust, Arc::default()).channel(address, ANY_MANAGER);
+    channel
+        .map(CaClient::new)
+        .map_err(|error| unreachable(address, &error.to_string()))
+}
+
+fn refused(error: TlsError) -> JoinError {
+    JoinError::Refused(error.to_string())
+}
+
+fn unreachable(address: &str, why: &str) -> JoinError {
+    JoinError::Unreachable {
+        last: format!("{address}: {why}"),
+    }
+}
+
+/// Fetches the root certificate (PEM) from `host:port` and checks that it is the one the token names.
+pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinError> {
+    let token = token::parse(join_token).map_err(|_| JoinError::InvalidToken)?;
+    let config = Arc::new(tls::unverified().map_err(refused)?);
+    let mut client = client(Trust::Anyone(config), address)?;
+    let root_pem = match timely(CALL_TIMEOUT, RootRequest {}, |request| client.get_root(request)).await {
+        Ok(reply) => reply.root_pem,
+        // It speaks gRPC, but has no such service.
+        Err(status) if status.code() == Code::Unimplemented => {
+            return Err(JoinError::Refused(format!(
+                "{address} is a manager of Docker's own Swarm mode, not of Skep: docs/move.md says how to move a swarm"
+            )));
+        }
+        Err(status) => return Err(unreachable(address, &described(&status))),
+    };
+    if token::root_digest(&root_pem) != token.root_digest {
+        return Err(JoinError::Fingerprint {
+            expected: hex(&token.root_digest),
+        });
+    }
+    Ok(root_pem)
+}
+
+/// Presents the token and a request to a manager whose certificate that root signed.
+pub async fn issue(
+    address: &str,
+    root_pem: &str,
+    request: IssueRequest,
+    clock: &Clock,
+) -> Result<IssueReply, JoinError> {
+    let config = Arc::new(tls::pinned(root_pem).map_err(refused)?);
+    let mut client = client(Trust::Pinned(config, clock.clone()), address)?;
+    let reply = timely(CALL_TIMEOUT, request, |request| client.issue(request)).await;
+    reply.map_err(|status| match (status.code(), status.message()) {
+        (_, text) if text == JoinError::InvalidToken.to_string() => JoinError::InvalidToken,
+        (Code::InvalidArgument | Code::FailedPrecondition, text) => JoinError::Refused(text.to_string()),
+        _ => unreachable(address, &described(&status)),
+    })
+}

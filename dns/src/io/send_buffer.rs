@@ -1,0 +1,22 @@
+//! Gives the servers' UDP sockets room for replies that wait for ARP or neighbour discovery.
+//!
+//! The kernel keeps a datagram for an absent neighbour for 3 s, and counts it against the socket's send buffer all that time. With the
+//! default buffer, 100 queries a second with forged senders of the local network leave no room for any other reply.
+
+use std::io;
+use std::os::fd::AsFd;
+
+use nix::errno::Errno;
+use nix::sys::socket::{setsockopt, sockopt};
+
+/// In bytes; the kernel doubles the value. That is more than the queues of all neighbours in a /24 hold (`unres_qlen_bytes` each).
+/// Memory is used only while replies wait.
+const SIZE: usize = 32 << 20;
+
+/// A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.
+pub fn enlarge(socket: &impl AsFd) -> io::Result<()> {
+    match setsockopt(socket, sockopt::SndBufForce, &SIZE) {
+        Err(Errno::EPERM) => Ok(setsockopt(socket, sockopt::SndBuf, &SIZE)?),
+        forced => Ok(forced?),
+    }
+}

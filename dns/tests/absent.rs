@@ -1,0 +1,76 @@
+//! Tests that both servers still answer while queries come with forged senders of the local network, for which nobody answers ARP.
+//! Needs root, and makes network namespaces of its own, which end with the tests.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::socket::{setsockopt, sockopt};
+use rustls::ServerConfig;
+use rustls::crypto::ring::default_provider;
+use rustls::server::ResolvesServerCertUsingSni;
+use skep_dns::zones::Zones;
+use skep_dns::{Outside, Server};
+use socket2::{Domain, Socket, Type};
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+const SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 53);
+/// Asks for the IPv4 address of `web`. Any reply will do, also a refusal.
+const QUERY: &[u8] = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\0\0\x01\0\x01";
+
+/// Moves this thread to a network 192.0.2.0/24 in which nobody answers ARP.
+fn enter_empty_network() {
+    unshare(CloneFlags::CLONE_NEWNET).expect("make a network namespace (are you root?)");
+    let script = "ip link add eth0 up type veth peer name far; ip link set far up; ip link set lo up; \
+                  ip address add 192.0.2.1/24 dev eth0";
+    let status = Command::new("sh").args(["-ec", script]).status();
+    assert!(status.expect("run ip").success());
+}
+
+fn forger(last: u8) -> Socket {
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).expect("a socket");
+    setsockopt(&socket, sockopt::IpTransparent, &true).expect("allow any sender");
+    let absent = SocketAddr::from(([192, 0, 2, last], 0));
+    socket.bind(&absent.into()).expect("bind");
+    socket
+}
+
+async fn is_answered_among_forged_queries() {
+    let forgers: Vec<Socket> = (100..150).map(forger).collect();
+    let honest = UdpSocket::bind((SERVER.ip(), 0)).await.expect("bind");
+    for round in 0..40 {
+        for forger in &forgers {
+            forger.send_to(QUERY, &SERVER.into()).expect("send");
+        }
+        honest.send_to(QUERY, SERVER).await.expect("send");
+        let answer = timeout(PATIENCE, honest.recv(&mut [0; 512])).await;
+        assert!(matches!(answer, Ok(Ok(_))), "round {round}: {answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn forged_neighbours_do_not_silence_the_server_of_the_zones() {
+    enter_empty_network();
+    let tls = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let tls = tls.with_safe_default_protocol_versions().unwrap();
+    let no_certificate = Arc::new(ResolvesServerCertUsingSni::new());
+    let tls = tls.with_no_client_auth().with_cert_resolver(no_certificate);
+    let server = Outside::start(Arc::new(tls)).unwrap();
+    server.tell([SERVER.ip()].into(), Zones::default());
+    let mut standing = server.standing();
+    standing.wait_for(|now| !now.addresses.is_empty()).await.unwrap();
+    is_answered_among_forged_queries().await;
+}
+
+#[tokio::test]
+async fn forged_neighbours_do_not_silence_the_server_of_the_containers() {
+    enter_empty_network();
+    let (table, upstreams) = (watch::Sender::default(), watch::Sender::default());
+    let _server = Server::start(SERVER, table.subscribe(), upstreams.subscribe()).unwrap();
+    is_answered_among_forged_queries().await;
+}

@@ -1,0 +1,101 @@
+//! Reads certificates and keys from PEM, and makes those that the gateway signs itself.
+
+use std::sync::Arc;
+
+use rcgen::{CertificateParams, CustomExtension, KeyPair};
+use ring::digest::{SHA256, digest};
+use rustls::SignatureAlgorithm;
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem};
+use rustls::sign::CertifiedKey;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::feed::Challenge;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("it is not valid PEM: {0}")]
+    Pem(#[from] pem::Error),
+    #[error("it has no certificate")]
+    Empty,
+    #[error("its certificate cannot be read")]
+    Unreadable,
+    #[error("its certificate is for no name")]
+    Nameless,
+    #[error("its key cannot be used: {0}")]
+    Key(#[from] rustls::Error),
+    #[error("making a certificate failed: {0}")]
+    Make(#[from] rcgen::Error),
+}
+
+/// A certificate that can be used.
+#[derive(Debug)]
+pub struct Loaded {
+    /// The certificate's names, in lower case.
+    pub names: Vec<String>,
+    /// When the certificate expires, in Unix seconds.
+    pub ends: i64,
+    pub key: Arc<CertifiedKey>,
+}
+
+/// Reads a chain and its key from PEM, in any order.
+pub fn certificate(pem: &str) -> Result<Loaded, Error> {
+    let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())?;
+    let first = chain.first().ok_or(Error::Empty)?;
+    let (_, parsed) = X509Certificate::from_der(first).map_err(|_| Error::Unreadable)?;
+    let alternatives = parsed.subject_alternative_name().map_err(|_| Error::Unreadable)?;
+    let names = alternatives.iter().flat_map(|names| &names.value.general_names);
+    let names = names.filter_map(|name| match name {
+        GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+        _ => None,
+    });
+    let names: Vec<String> = names.collect();
+    if names.is_empty() {
+        return Err(Error::Nameless);
+    }
+    let ends = parsed.validity().not_after.timestamp();
+    let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
+    Ok(Loaded { names, ends, key })
+}
+
+/// What tells an ACME server during a handshake that the swarm holds the domain: RFC 8737, 3.
+pub fn proof(challenge: &Challenge) -> Result<Arc<CertifiedKey>, Error> {
+    let mut certificate = CertificateParams::new(vec![challenge.domain.clone()])?;
+    let digest = digest(&SHA256, challenge.authorization.as_bytes());
+    certificate.custom_extensions = vec![CustomExtension::new_acme_identifier(digest.as_ref())];
+    sign(certificate)
+}
+
+/// The certificate for names that have no other.
+pub fn self_signed() -> Result<Arc<CertifiedKey>, Error> {
+    sign(CertificateParams::new(vec![
+        "no-certificate-yet.invalid".to_owned(),
+    ])?)
+}
+
+/// Ranks keys by the cost of signing: an ECDSA signature takes a tenth of the time of an RSA signature.
+pub fn cost(key: &CertifiedKey) -> u8 {
+    match key.key.algorithm() {
+        SignatureAlgorithm::ECDSA => 0,
+        SignatureAlgorithm::ED25519 => 1,
+        _ => 2,
+    }
+}
+
+fn sign(certificate: CertificateParams) -> Result<Arc<CertifiedKey>, Error> {
+    let key = KeyPair::generate()?;
+    let certificate = certificate.self_signed(&key)?;
+    let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| Error::Unreadable)?;
+    // `CertifiedKey::from_der` would refuse the extension of ACME, which it does not know.
+    let key = default_provider().key_provider.load_private_key(key)?;
+    Ok(Arc::new(CertifiedKey::new(vec![certificate.der().clone()], key)))
+}
+
+/// An authority that signs nothing, as PEM.
+pub fn authority() -> Result<String, Error> {
+    let certificate = CertificateParams::new(Vec::new())?.self_signed(&KeyPair::generate()?)?;
+    Ok(certificate.pem())
+}

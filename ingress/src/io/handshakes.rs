@@ -1,0 +1,103 @@
+//! Shares the processor among the TLS handshakes of different clients. Without a share, a newcomer waits behind all the handshakes that
+//! one greedy client has begun, and each of those costs a key exchange and a signature.
+
+use std::future::poll_fn;
+use std::num::NonZero;
+use std::pin::pin;
+use std::sync::LazyLock;
+use std::task::Poll;
+
+use tokio::sync::Semaphore;
+use tokio::task::yield_now;
+
+static THREADS: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, NonZero::get));
+
+/// The handshakes of one client. At most as many of them as the gateway has threads are ready to compute at a time.
+pub struct Handshakes(Semaphore);
+
+impl Default for Handshakes {
+    fn default() -> Handshakes {
+        Handshakes(Semaphore::new(*THREADS))
+    }
+}
+
+impl Handshakes {
+    /// Runs a handshake, which takes a turn for each of its steps. A handshake that waits for its client holds no turn, so slow
+    /// clients behind one address do not delay each other.
+    pub async fn run<F: Future>(&self, handshake: F) -> F::Output {
+        let mut handshake = pin!(handshake);
+        loop {
+            let turn = self.0.acquire().await;
+            // Other clients' work goes first. Without this pause, a turn would be free again before anybody had to wait for it.
+            yield_now().await;
+            let step = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
+            drop(turn);
+            match step {
+                Poll::Ready(outcome) => return outcome,
+                Poll::Pending => until_woken().await,
+            }
+        }
+    }
+}
+
+/// Returns when the task is polled the next time, which is when the handshake's socket wakes the task.
+async fn until_woken() {
+    let mut has_slept = false;
+    poll_fn(|_| match std::mem::replace(&mut has_slept, true) {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    })
+    .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use tokio::task::JoinSet;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    const ROUND_TRIP: Duration = Duration::from_secs(1);
+
+    /// Begins 1,000 handshakes of one client, whose costly step comes after a round trip.
+    fn flood(computed: &Arc<AtomicUsize>) -> JoinSet<usize> {
+        let greedy = Arc::new(Handshakes(Semaphore::new(2)));
+        let begin = |_| {
+            let (greedy, computed) = (greedy.clone(), computed.clone());
+            async move { greedy.run(handshake(&computed)).await }
+        };
+        (0..1000).map(begin).collect()
+    }
+
+    /// Returns how many handshakes were computed before this one.
+    async fn handshake(computed: &AtomicUsize) -> usize {
+        sleep(ROUND_TRIP).await;
+        computed.fetch_add(1, Ordering::Relaxed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_newcomer_does_not_wait_for_the_handshakes_of_a_greedy_client() {
+        let computed = Arc::new(AtomicUsize::new(0));
+        let _flood = flood(&computed);
+        sleep(ROUND_TRIP / 2).await;
+        tokio::time::advance(ROUND_TRIP).await;
+        let newcomer = tokio::spawn(async move {
+            let compute = async { computed.load(Ordering::Relaxed) };
+            Handshakes::default().run(compute).await
+        });
+        let before = newcomer.await.unwrap();
+        assert!(before < 100, "{before} handshakes came first");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn handshakes_of_one_client_wait_for_the_network_side_by_side() {
+        let began = Instant::now();
+        assert_eq!(flood(&Arc::default()).join_all().await.len(), 1000);
+        assert!(began.elapsed() < 2 * ROUND_TRIP);
+    }
+}

@@ -1,0 +1,108 @@
+//! Accepts connections, and decides what happens when accepting fails.
+
+use std::convert::Infallible;
+use std::fmt::Debug;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::sleep;
+
+use crate::causes::chain;
+
+/// The pause after a failed accept. Most likely, no file descriptor is left.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A listening socket, TCP or Unix.
+pub trait Listener: Debug {
+    type Connection;
+
+    fn try_accept(&self) -> impl Future<Output = io::Result<Self::Connection>> + Send;
+}
+
+impl Listener for TcpListener {
+    type Connection = (TcpStream, SocketAddr);
+
+    async fn try_accept(&self) -> io::Result<Self::Connection> {
+        self.accept().await
+    }
+}
+
+impl Listener for UnixListener {
+    type Connection = UnixStream;
+
+    async fn try_accept(&self) -> io::Result<UnixStream> {
+        Ok(self.accept().await?.0)
+    }
+}
+
+/// Waits for a connection. A failure is logged, and accepting goes on after a pause. Cancelling this future loses no connection.
+pub async fn next_connection<L: Listener>(listener: &L) -> L::Connection {
+    loop {
+        match listener.try_accept().await {
+            Ok(connection) => return connection,
+            // The client gave up before its turn.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
+            Err(error) => tracing::warn!(error = %chain(&error), ?listener, "accept a connection"),
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Runs `talk` for each connection as a task in `tasks`, until this future is dropped. `talk` gets the client's address.
+pub async fn accept<F>(
+    listener: &TcpListener,
+    tasks: &mut JoinSet<()>,
+    mut talk: impl FnMut(TcpStream, IpAddr) -> F,
+) -> Infallible
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    loop {
+        tokio::select! {
+            Some(done) = tasks.join_next() => {
+                if let Err(error) = done {
+                    tracing::error!(error = %chain(&error), "the task of a connection failed");
+                }
+            }
+            (stream, client) = next_connection(listener) => {
+                tasks.spawn(talk(stream, client.ip().to_canonical()));
+                // In a flood, a connection that has lost its place must close before the next connection is accepted.
+                yield_now().await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Counts attempts. The first three find no file descriptor.
+    impl Listener for Cell<u32> {
+        type Connection = ();
+
+        fn try_accept(&self) -> impl Future<Output = io::Result<()>> + Send {
+            ready(match self.replace(self.get() + 1) {
+                0..3 => Err(io::Error::other("too many open files")),
+                _ => Ok(()),
+            })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn accepting_pauses_after_a_failure_and_goes_on() {
+        let attempts = Cell::new(0);
+        assert!(timeout(PAUSE / 2, next_connection(&attempts)).await.is_err());
+        assert_eq!(attempts.get(), 1);
+        next_connection(&attempts).await;
+        assert_eq!(attempts.get(), 4);
+    }
+}

@@ -1,0 +1,60 @@
+//! An HTTP/1 client on a connection that is open already, such as a Unix socket. Connecting and time limits are up to the caller.
+
+use std::error::Error;
+
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::causes::chain;
+
+/// Sends the only request of a connection and returns the head of the answer. The body streams, and dropping the body closes the
+/// connection. The caller may upgrade the connection.
+pub async fn speak<S, B>(stream: S, request: Request<B>) -> hyper::Result<Response<Incoming>>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+{
+    open(stream).await?.send_request(request).await
+}
+
+/// Prepares a connection for several requests. The connection ends when the sender is dropped and the last answer was read.
+pub async fn open<S, B>(stream: S) -> hyper::Result<SendRequest<B>>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
+{
+    let (sender, connection) = handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.with_upgrades().await {
+            tracing::debug!(error = %chain(&error), "a connection to an HTTP server ended");
+        }
+    });
+    Ok(sender)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn dropping_an_endless_answer_closes_the_connection() {
+        let (near, mut far) = duplex(1024);
+        let client = tokio::spawn(speak(near, Request::new(String::new())));
+        assert!(far.read(&mut [0; 1024]).await.unwrap() > 0);
+        let head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+        far.write_all(head).await.unwrap();
+        let answer = client.await.unwrap().unwrap();
+        let minute = Duration::from_secs(60);
+        assert!(timeout(minute, far.read(&mut [0])).await.is_err());
+        drop(answer);
+        assert_eq!(timeout(minute, far.read(&mut [0])).await.unwrap().unwrap(), 0);
+    }
+}

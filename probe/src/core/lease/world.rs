@@ -1,0 +1,21 @@
+//! What the leases need from outside: the time, which nodes are alive, and whether this node can hold an address.
+
+use std::time::Duration;
+
+use crate::core::judge::Judge;
+
+/// The questions that the leases ask the host.
+pub trait World {
+    /// Whether this node may take the address now: the interface exists and has carrier. With `alone`, the rule for two nodes must also
+    /// find that this node is still connected.
+    fn may_hold(&mut self, index: u32, alone: bool) -> bool;
+    /// The wall clock, for messages to users. No decision depends on it.
+    fn unix_ms(&self) -> u64;
+}
+
+/// The surroundings of one step of the leases.
+pub struct Around<'a> {
+    pub now: Duration,
+    pub judge: &'a Judge,
+    pub world: &'a mut dyn World,
+}

@@ -1,0 +1,282 @@
+//! Decides what is wrong in the swarm: one list of rules, each with its condition, words and remedy. `skep status`, `skep doctor`,
+//! `skep explain`, alerts, the live page and the metrics show the results, so they always agree.
+//!
+//! A new rule is a function in this file and a line in `RULES`. Explain its name in `docs/troubleshooting.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::cron::{settings, swarm_labels};
+use super::finding::Finding;
+use super::level;
+use super::overview::{Counted, managers, members, quorum, services};
+use super::state::{ClusterState, is_wanted, node_name};
+use crate::model::{DiskMeasure, Node, NodeState, Run, RunState, TaskState};
+
+const RULES: &[Rule] = &[
+    Rule::Service(lacks_tasks),
+    Rule::Service(update_failed),
+    Rule::Service(run_failed),
+    Rule::Node(|node, _| node_is_down(node)),
+    Rule::Node(node_is_troubled),
+    Rule::Node(|node, facts| disk_is_full(&node.id, node_name(node), facts.disks.get(&node.id)?)),
+    Rule::Certificate(certificate_ends),
+    Rule::Swarm(managers_are_silent),
+    Rule::Swarm(level_rises),
+];
+
+/// A rule, by the kind of object that it judges.
+enum Rule {
+    Service(fn(&ClusterState, &Counted) -> Option<Fault>),
+    Node(fn(&Node, &Facts) -> Option<Fault>),
+    Certificate(fn(&str, &Certificate, &Facts) -> Option<Fault>),
+    Swarm(fn(&ClusterState, &Facts) -> Option<Fault>),
+}
+
+/// A disk is nearly full when its free space is below both its size divided by this number and [`DISK_BYTES`].
+pub const DISK_PART: u64 = 10;
+pub const DISK_BYTES: u64 = 5 << 30;
+/// A certificate counts as a fault when its remaining life is below its whole life divided by this number. Renewal is due earlier, at a
+/// third.
+pub const CERTIFICATE_PART: i64 = 6;
+/// A certificate with more seconds left than this never counts as a fault.
+pub const CERTIFICATE_S: i64 = 14 * DAY;
+/// Users are warned this many seconds before the level rises by itself.
+const LEVEL_NOTICE_S: i64 = 2 * DAY;
+const DAY: i64 = 24 * 3600;
+
+/// What the rules need beside the swarm's state.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// Unix seconds.
+    pub now: i64,
+    /// Raft ids of the managers that answer.
+    pub answering: BTreeSet<u64>,
+    /// By node id. Nodes that were not measured are absent.
+    pub disks: BTreeMap<String, Disks>,
+    /// The certificates that the gateway uses, by their names.
+    pub certificates: BTreeMap<String, Certificate>,
+}
+
+/// A node's disks, each by a folder on that disk.
+pub type Disks = BTreeMap<String, DiskMeasure>;
+
+/// A certificate of the gateway. Times are Unix seconds.
+#[derive(Clone, Debug, Default)]
+pub struct Certificate {
+    /// The name under which the certificate is stored.
+    pub title: String,
+    pub begin: i64,
+    pub end: i64,
+    /// Whether Skep orders the next certificate. Otherwise the user must set one.
+    pub is_ordered: bool,
+    /// Why ordering the next certificate fails.
+    pub order_error: Option<String>,
+}
+
+/// A finding about one object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    pub finding: Finding,
+    /// The name of a service or certificate, or the id of a node. Together with the finding's id, it identifies the fault.
+    pub object: String,
+    /// Changes while the swarm makes progress on the fault.
+    pub step: u64,
+    /// Whether the fault is only shown, and worth no alert.
+    pub is_minor: bool,
+}
+
+impl Fault {
+    pub fn new(object: &str, finding: Finding) -> Fault {
+        Fault {
+            finding,
+            object: object.to_string(),
+            step: 0,
+            is_minor: false,
+        }
+    }
+
+    pub fn is(&self, id: &str, object: &str) -> bool {
+        self.finding.id == id && self.object == object
+    }
+}
+
+/// Applies all rules to all objects.
+pub fn find(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
+    let (services, mut found) = (services(state), Vec::new());
+    for rule in RULES {
+        match rule {
+            Rule::Service(rule) => found.extend(services.iter().filter_map(|one| rule(state, one))),
+            Rule::Node(rule) => found.extend(members(state).filter_map(|node| rule(node, facts))),
+            Rule::Certificate(rule) => {
+                let certificates = facts.certificates.iter();
+                found.extend(certificates.filter_map(|(names, one)| rule(names, one, facts)));
+            }
+            Rule::Swarm(rule) => found.extend(rule(state, facts)),
+        }
+    }
+    found
+}
+
+/// Applies the rules for services to one service.
+pub fn of_service(state: &ClusterState, counted: &Counted) -> Vec<Fault> {
+    let found = RULES.iter().filter_map(|rule| match rule {
+        Rule::Service(rule) => rule(state, counted),
+        _ => None,
+    });
+    found.collect()
+}
+
+fn lacks_tasks(_: &ClusterState, counted: &Counted) -> Option<Fault> {
+    let (running, wanted) = (counted.status.running_tasks, counted.status.desired_tasks);
+    if running >= wanted || !counted.runs_always() {
+        return None;
+    }
+    let (name, reason) = (&counted.service.spec.name, failure(counted));
+    let why = reason.unwrap_or("still starting");
+    let text = format!("service {name} runs {running} of {wanted} tasks: {why}");
+    let remedy = format!("docker service ps --no-trunc {name}");
+    let finding = match running {
+        0 if reason.is_some() => Finding::error("service", text, remedy),
+        _ => Finding::warning("service", text, remedy),
+    };
+    Some(Fault {
+        step: counted.replaced().map_or(0, |count| 1 + count),
+        ..Fault::new(name, finding)
+    })
+}
+
+fn update_failed(_: &ClusterState, counted: &Counted) -> Option<Fault> {
+    let service = counted.service;
+    let (name, status) = (&service.spec.name, service.update_status.as_ref()?);
+    // A manual rollback keeps the previous spec. It is no fault, because the user knows about it.
+    let by_itself = service.previous_spec.is_none();
+    let (what, said) = match status.state.as_str() {
+        _ if !counted.runs_always() => return None,
+        "paused" => ("is paused", status.message.as_str()),
+        "rollback_paused" => ("failed, and the rollback is paused", status.message.as_str()),
+        "rollback_started" | "rollback_completed" if by_itself => ("failed and was rolled back", ""),
+        _ => return None,
+    };
+    let text = match failure(counted).unwrap_or(said) {
+        "" => format!("the update of service {name} {what}"),
+        reason => format!("the update of service {name} {what}: {reason}"),
+    };
+    let mut remedy = format!("docker service ps --no-trunc {name}; then update it again");
+    if status.state == "paused" {
+        remedy.push_str(&format!(", or docker service rollback {name}"));
+    }
+    Some(Fault::new(name, Finding::warning("update", text, remedy)))
+}
+
+/// The error of the service's newest failed task.
+fn failure<'a>(counted: &Counted<'a>) -> Option<&'a str> {
+    let tasks = counted.tasks.iter().copied();
+    let failed =
+        tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
+    // The error of a task that is still wanted is the most relevant.
+    let newest = failed.max_by_key(|task| (is_wanted(task), task.status.timestamp));
+    newest.map(|task| task.status.err.as_str())
+}
+
+/// The service's schedule is wrong, or its last run failed or was missed.
+fn run_failed(state: &ClusterState, counted: &Counted) -> Option<Fault> {
+    let (spec, cron) = (&counted.service.spec, counted.service.cron.as_ref()?);
+    // Running and skipped runs have no result, so the run before them counts.
+    let has_result = |run: &&Run| ![RunState::Running, RunState::Skipped].contains(&run.state());
+    let (name, last) = (&spec.name, cron.runs.iter().rfind(has_result));
+    let text = match (settings(&swarm_labels(state), &spec.labels), last) {
+        (Err(error), _) => format!("service {name} never runs: {error}"),
+        (_, Some(run)) if run.state() == RunState::Failed => {
+            format!("the last run of service {name} failed: {}", run.text)
+        }
+        (_, Some(run)) if run.state() == RunState::Missed => {
+            format!("service {name} missed its last run: no manager led the swarm in time")
+        }
+        _ => return None,
+    };
+    let remedy = format!("skep cron history {name}");
+    Some(Fault::new(name, Finding::warning("cron", text, remedy)))
+}
+
+fn is_down(node: &Node) -> bool {
+    [NodeState::Down, NodeState::Disconnected].contains(&node.state())
+}
+
+fn node_is_down(node: &Node) -> Option<Fault> {
+    let name = node_name(node);
+    let text = format!("node {name} is down");
+    let remedy = format!("start it again, or remove it: docker node rm {name}");
+    is_down(node).then(|| Fault::new(&node.id, Finding::warning("node-down", text, remedy)))
+}
+
+/// The node reports a problem of its own.
+fn node_is_troubled(node: &Node, _: &Facts) -> Option<Fault> {
+    let name = node_name(node);
+    let text = format!("node {name} says: {}", node.message);
+    let finding = Finding::warning("node", text, format!("run skep doctor on {name}"));
+    (!node.message.is_empty() && !is_down(node)).then(|| Fault::new(&node.id, finding))
+}
+
+/// The fullest disk of a node is nearly full. This rule needs no state, so workers apply it too.
+pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<Fault> {
+    let is_full = |disk: &DiskMeasure| disk.available < DISK_BYTES.min(disk.size / DISK_PART);
+    let full = disks.iter().filter(|(_, disk)| is_full(disk));
+    let (folder, disk) = full.min_by_key(|(_, disk)| disk.available)?;
+    let [left, size] = [disk.available, disk.size].map(|bytes| bytes as f64 / f64::from(1 << 30));
+    let text =
+        format!("the disk of {folder} on node {name} is nearly full: {left:.1} of {size:.0} GB are left");
+    let remedy = format!("docker system prune on {name}, or a larger disk");
+    Some(Fault::new(node_id, Finding::warning("disk-full", text, remedy)))
+}
+
+fn certificate_ends(names: &str, certificate: &Certificate, facts: &Facts) -> Option<Fault> {
+    let (title, left) = (&certificate.title, certificate.end - facts.now);
+    if left >= CERTIFICATE_S.min((certificate.end - certificate.begin) / CERTIFICATE_PART) {
+        return None;
+    }
+    let mut text = match left {
+        ..=0 => format!("the certificate for {names} has expired"),
+        1..DAY => format!("the certificate for {names} expires in {} h", left / 3600),
+        _ => format!("the certificate for {names} expires in {} days", left / DAY),
+    };
+    if let Some(error) = &certificate.order_error {
+        text.push_str(&format!(", and ordering a new one fails: {error}"));
+    }
+    let remedy = match certificate.is_ordered {
+        true => "skep gateway certificate ls".to_string(),
+        false => format!("skep gateway certificate set {title} --cert FILE --key FILE"),
+    };
+    let finding = match left {
+        ..=0 => Finding::error("gateway-certificate", text, remedy),
+        _ => Finding::warning("gateway-certificate", text, remedy),
+    };
+    Some(Fault::new(title, finding))
+}
+
+/// Some managers do not answer. The fault is minor while one more manager may fail.
+fn managers_are_silent(state: &ClusterState, facts: &Facts) -> Option<Fault> {
+    let (count, needed) = quorum(state, &facts.answering);
+    let silent = managers(state).filter(|node| !facts.answering.contains(&node.raft_id));
+    let names = silent.map(node_name).collect::<Vec<_>>().join(", ");
+    let (good, all) = (count.good, count.all);
+    let text = format!("{good} of {all} managers answer, and changes need {needed}. Silent: {names}");
+    let remedy = "start them again, or make others managers: docker node promote";
+    (good < all).then(|| Fault {
+        is_minor: good > needed,
+        ..Fault::new("", Finding::warning("managers", text, remedy))
+    })
+}
+
+/// The swarm's level is about to rise by itself, which ends the way back to the previous version.
+fn level_rises(state: &ClusterState, facts: &Facts) -> Option<Fault> {
+    let left = level::due(state)? / 1_000_000_000 - facts.now;
+    let (from, to, hours) = (state.level(), level::common(state), left.max(0) / 3600);
+    let text = format!(
+        "the swarm's level rises from {from} to {to} by itself in {hours} h, and no node can go back to the previous version of Skep after that"
+    );
+    let remedy = "skep upgrade finish; or install the previous version on one node to wait longer";
+    (left <= LEVEL_NOTICE_S).then(|| Fault::new("swarm", Finding::warning("level", text, remedy)))
+}
+
+#[cfg(test)]
+mod tests;

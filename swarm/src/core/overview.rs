@@ -1,0 +1,143 @@
+//! Counts the swarm: the tasks of each service, the nodes and the managers. The API, the rules of `core/faults.rs`, `skep status` and
+//! the metrics all use these numbers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::state::{ClusterState, is_completed, is_job, is_wanted, takes_place};
+use crate::model::{Node, NodeState, Service, ServiceMode, Task, TaskState};
+
+/// The column REPLICAS of `docker service ls`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServiceStatus {
+    pub running_tasks: u64,
+    pub desired_tasks: u64,
+    pub completed_tasks: u64,
+}
+
+/// A service with its tasks.
+pub struct Counted<'a> {
+    pub service: &'a Service,
+    pub tasks: Vec<&'a Task>,
+    pub status: ServiceStatus,
+}
+
+impl<'a> Counted<'a> {
+    /// Counts one service. [`services`] is faster for all of them.
+    pub fn of(state: &'a ClusterState, service: &'a Service) -> Counted<'a> {
+        let tasks = state.tasks.values().map(|task| &**task);
+        Counted::new(
+            service,
+            tasks.filter(|task| task.service_id == service.id).collect(),
+        )
+    }
+
+    /// Counts as swarmkit does (manager/controlapi/service.go `ListServiceStatuses`): of a job, only the present iteration. A task runs
+    /// only while it is wanted, because the last report of a dead node's task says RUNNING for ever.
+    fn new(service: &'a Service, tasks: Vec<&'a Task>) -> Counted<'a> {
+        let iteration = service.job.map(|job| job.iteration);
+        let present = tasks.iter().filter(|task| task.job_iteration == iteration);
+        let count = |counts: fn(&Task) -> bool| present.clone().filter(|task| counts(task)).count() as u64;
+        let status = ServiceStatus {
+            running_tasks: count(|task| task.status.state() == TaskState::Running && is_wanted(task)),
+            desired_tasks: match &service.spec.mode {
+                Some(ServiceMode::Replicated(mode)) if service.cron.is_none() => mode.replicas.unwrap_or(1),
+                Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
+                // Global services, and schedules, which want only the tasks of a run.
+                Some(_) => count(takes_place),
+                None => 1,
+            },
+            completed_tasks: count(is_completed),
+        };
+        Counted {
+            service,
+            tasks,
+            status,
+        }
+    }
+
+    /// Whether the service's tasks should always run. False for jobs and schedules.
+    pub fn runs_always(&self) -> bool {
+        !is_job(&self.service.spec) && self.service.cron.is_none()
+    }
+
+    /// How many tasks the running update has replaced. `None`: no update runs.
+    pub fn replaced(&self) -> Option<u64> {
+        let update = self.service.update_status.as_ref()?;
+        let is_new = |task: &&&Task| is_wanted(task) && task.spec_version == self.service.spec_version;
+        let runs = ["updating", "rollback_started"].contains(&update.state.as_str());
+        runs.then(|| self.tasks.iter().filter(is_new).count() as u64)
+    }
+}
+
+/// Counts all services in one pass over the tasks.
+pub fn services(state: &ClusterState) -> Vec<Counted<'_>> {
+    let mut tasks: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
+    for task in state.tasks.values() {
+        tasks.entry(&task.service_id).or_default().push(task);
+    }
+    let services = state.services.values();
+    let counted = services.map(|one| Counted::new(one, tasks.remove(one.id.as_str()).unwrap_or_default()));
+    counted.collect()
+}
+
+/// The nodes without those that have left, which stay in the state until somebody removes them.
+pub fn members(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    let nodes = state.nodes.values().map(|node| &**node);
+    nodes.filter(|node| !node.has_left)
+}
+
+pub fn managers(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    members(state).filter(|node| node.raft_id != 0 && !node.manager_address.is_empty())
+}
+
+/// A total, and how many of that total are healthy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count {
+    pub good: u64,
+    pub all: u64,
+}
+
+impl Count {
+    pub fn of<T>(all: impl IntoIterator<Item = T>, is_good: impl Fn(T) -> bool) -> Count {
+        all.into_iter().fold(Count::default(), |count, one| Count {
+            good: count.good + u64::from(is_good(one)),
+            all: count.all + 1,
+        })
+    }
+}
+
+/// Counts the managers, and returns how many a change needs. `answering`: the Raft ids of the managers that answer.
+pub fn quorum(state: &ClusterState, answering: &BTreeSet<u64>) -> (Count, u64) {
+    let count = Count::of(managers(state), |node| answering.contains(&node.raft_id));
+    (count, count.all / 2 + 1)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overview {
+    /// Nodes are healthy if they are ready.
+    pub nodes: Count,
+    /// Managers are healthy if they answer.
+    pub managers: Count,
+    /// Services are healthy if all their tasks run.
+    pub services: Count,
+    /// Tasks are healthy if they run.
+    pub tasks: Count,
+}
+
+/// `answering`: the Raft ids of the managers that answer.
+pub fn overview(state: &ClusterState, answering: &BTreeSet<u64>) -> Overview {
+    let steady = services(state).into_iter().filter(Counted::runs_always);
+    let counts: Vec<ServiceStatus> = steady.map(|counted| counted.status).collect();
+    Overview {
+        nodes: Count::of(members(state), |node| node.state() == NodeState::Ready),
+        managers: quorum(state, answering).0,
+        services: Count::of(&counts, |count| count.running_tasks >= count.desired_tasks),
+        tasks: Count {
+            good: counts.iter().map(|count| count.running_tasks).sum(),
+            all: counts.iter().map(|count| count.desired_tasks).sum(),
+        },
+    }
+}

@@ -1,0 +1,36 @@
+//! One run of `skep-testbox load`: what is asked for, and what is counted.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+pub struct Options {
+    pub address: SocketAddr,
+    /// Connections side by side, or questions that are on their way at once.
+    pub flows: usize,
+    pub length: Duration,
+}
+
+/// What a run has counted.
+#[derive(Default)]
+pub struct Outcome {
+    pub elapsed: Duration,
+    /// Exchanges, connections or datagrams that arrived.
+    pub count: u64,
+    /// Bytes that arrived, of a stream.
+    pub bytes: u64,
+    pub failed: u64,
+    /// How long each took.
+    pub times: Vec<Duration>,
+}
+
+impl Outcome {
+    /// Adds what another flow did at the same time.
+    pub fn join(mut self, other: Self) -> Self {
+        self.elapsed = self.elapsed.max(other.elapsed);
+        self.count += other.count;
+        self.bytes += other.bytes;
+        self.failed += other.failed;
+        self.times.extend(other.times);
+        self
+    }
+}

@@ -1,0 +1,56 @@
+//! The report of a benchmark: tables and notes for people, and files in `target/bench/` for programs.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use comfy_table::{Table, presets};
+use serde_json::Value;
+
+use super::agent::Agent;
+
+pub struct Report {
+    /// Tables and notes.
+    pub paragraphs: Vec<String>,
+    /// Name and content of each file.
+    pub files: Vec<(String, String)>,
+}
+
+impl Report {
+    /// `json` becomes the file `NAME.json`.
+    pub fn new(name: &str, json: &Value, paragraphs: Vec<String>) -> Report {
+        let files = vec![(format!("{name}.json"), format!("{json:#}"))];
+        Report { paragraphs, files }
+    }
+
+    /// Writes the files, and returns their paths.
+    pub fn write(&self) -> Result<Vec<PathBuf>> {
+        let directory = skep_tests::target_dir().join("bench");
+        fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+        let write = |(name, content): &(String, String)| {
+            let path = directory.join(name);
+            fs::write(&path, content).with_context(|| format!("write {}", path.display()))?;
+            Ok(path)
+        };
+        self.files.iter().map(write).collect()
+    }
+
+    /// Prints which agent was measured, the tables and the notes. Then writes the files and prints their paths.
+    pub fn show(&self, agent: &Agent) -> Result<()> {
+        println!("\n{agent}\n\n{}", self.paragraphs.join("\n\n"));
+        for path in self.write()? {
+            println!("{}", path.display());
+        }
+        Ok(())
+    }
+}
+
+/// Lays out a table. In `head` and in each row, `|` separates the cells.
+pub fn table(head: &str, rows: impl IntoIterator<Item = String>) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(head.split('|'));
+    for row in rows {
+        table.add_row(row.split('|'));
+    }
+    table.trim_fmt()
+}
