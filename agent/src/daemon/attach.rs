@@ -16,7 +16,7 @@ use crate::network::Network;
 
 /// How long the assignments may take to bring what was granted.
 const FOLLOW: Duration = Duration::from_secs(10);
-/// How long a node's network may take to come up: a slow machine needs most of it for the kernel's check of the programs.
+/// How long a node's network may take to come up on a slow or overloaded machine.
 const NETWORK_START: Duration = Duration::from_secs(60);
 
 pub async fn attach(

@@ -75,6 +75,8 @@ impl Network {
                 drop(sender.send(Arc::new(flows)));
             }
             if watch.is_over() {
+                // The end of the old watch would also end a new watch on the same programs.
+                drop(watch);
                 match self.watch().await {
                     Ok(next) => watch = next,
                     Err(error) => {

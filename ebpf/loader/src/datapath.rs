@@ -118,7 +118,8 @@ impl fmt::Debug for Datapath {
 }
 
 impl Datapath {
-    /// Loads the programs, or takes over the pinned ones: maps are kept as they are, programs replaced in place.
+    /// Loads the programs, or takes over what an earlier agent pinned. Maps are kept as they are. Programs of the same build and
+    /// constants are kept, too; others are replaced in place.
     ///
     /// # Errors
     /// See [`DatapathError`]. What was pinned already stays and goes on forwarding.
@@ -200,7 +201,7 @@ impl Datapath {
     pub fn sync(&mut self, tables: &Tables) -> Result<SyncReport, DatapathError> {
         let mut report = SyncReport::default();
         if !self.has_ipv6 && need_ipv6(tables) {
-            object::load_v6(&mut self.object)?;
+            object::load_v6(&mut self.object, &self.pins)?;
             self.has_ipv6 = true;
         }
         let macs = macs(tables, &mut report);

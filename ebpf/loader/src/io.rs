@@ -7,6 +7,7 @@ pub mod cgroup;
 mod clsact;
 pub mod device;
 pub mod flows;
+mod kept;
 pub mod kernel;
 mod link;
 pub mod maps;

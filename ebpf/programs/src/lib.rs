@@ -1,11 +1,10 @@
 //! The logic of the eBPF programs, without the kernel, so that it can be tested anywhere. The programs themselves, one file
 //! for each place where packets come in: `bin/datapath/`.
 //!
-//! In reading order: [`packet`] is access to a packet, [`headers`] is what is known about a packet, [`family`] is what IPv4 and
-//! IPv6 do differently, [`parse`] reads headers, [`checksum`] and [`translate`] change them,
-//! [`answer`] and [`neighbour`] build replies, [`suspect`] finds invalid packets, [`mesh`]
-//! chooses a task, [`flood`] tells real clients from a SYN flood, [`pace`] chooses the packets for `skep flows`. [`sockets`] is about
-//! the node's own sockets, before there is a packet.
+//! In reading order: [`packet`] is access to a packet, [`headers`] is what is known about a packet, [`family`] is what IPv4 and IPv6
+//! do differently, [`parse`] reads headers, [`checksum`] and [`translate`] change them, [`answer`] and [`neighbour`] build replies,
+//! [`suspect`] finds invalid packets, [`mesh`] chooses a task, [`flood`] tells real clients from a SYN flood, [`pace`] chooses the
+//! packets for `skep flows`. [`sockets`] is about the node's own sockets, before there is a packet.
 #![no_std]
 
 pub mod answer;

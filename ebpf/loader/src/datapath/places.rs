@@ -157,7 +157,7 @@ impl Datapath {
     fn load_again(&mut self) -> Result<(), DatapathError> {
         self.object = object::load(&self.source(), &self.constants)?;
         if self.has_ipv6 {
-            object::load_v6(&mut self.object)?;
+            object::load_v6(&mut self.object, &self.pins)?;
         }
         self.hook = self.asked;
         self.take_over()

@@ -105,7 +105,7 @@ fn open(map: &'static str, source: MapError) -> DatapathError {
 }
 
 impl Watch {
-    /// The programs were replaced, so that nothing more comes. Begin again.
+    /// The data plane was closed or opened again. Drop this watch first, then begin another: both may use the same programs.
     pub fn is_over(&self) -> bool {
         self.life.strong_count() == 0
     }

@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use aya::Ebpf;
 use aya::pin::PinError;
 use aya::programs::links::{FdLink, LinkError};
-use aya::programs::{CgroupAttachMode, CgroupSockAddr, ProgramError};
+use aya::programs::{CgroupAttachMode, CgroupSockAddr, CgroupSockAddrAttachType as Call, ProgramError};
 use skep_plumbing::chain;
 
 use crate::io::bpffs::{self, BpffsError};
+use crate::io::kept;
 use crate::io::link::{self, UpdateError};
 
 #[derive(Debug, thiserror::Error)]
@@ -62,19 +63,20 @@ pub enum Group {
 impl Group {
     pub const ALL: [Group; 2] = [Group::Dial, Group::Guard];
 
-    const fn programs(self) -> &'static [&'static str] {
+    /// Names of the programs, and the system calls that they see.
+    const fn programs(self) -> &'static [(&'static str, Call)] {
         match self {
             // First what tells, so that nothing is dialed that would be told wrongly.
             Group::Dial => &[
-                "socket_recvmsg4",
-                "socket_recvmsg6",
-                "socket_getpeername4",
-                "socket_getpeername6",
-                "socket_sendmsg4",
-                "socket_connect6",
-                "socket_connect4",
+                ("socket_recvmsg4", Call::UDPRecvMsg4),
+                ("socket_recvmsg6", Call::UDPRecvMsg6),
+                ("socket_getpeername4", Call::GetPeerName4),
+                ("socket_getpeername6", Call::GetPeerName6),
+                ("socket_sendmsg4", Call::UDPSendMsg4),
+                ("socket_connect6", Call::Connect6),
+                ("socket_connect4", Call::Connect4),
             ],
-            Group::Guard => &["socket_bind4", "socket_bind6"],
+            Group::Guard => &[("socket_bind4", Call::Bind4), ("socket_bind6", Call::Bind6)],
         }
     }
 }
@@ -82,24 +84,36 @@ impl Group {
 /// Are programs of this node (or of an agent before this one) at work?
 pub fn is_attached(pins: &Path, group: Group) -> bool {
     let mut programs = group.programs().iter();
-    programs.any(|program| pin(pins, program).exists())
+    programs.any(|(program, _)| pin(pins, program).exists())
 }
 
 /// Puts the programs of a group into their pinned links, or makes and pins these. After an error some may be at work; the
 /// next call goes on from there.
 pub fn attach(object: &mut Ebpf, pins: &Path, group: Group) -> Result<(), CgroupError> {
     // All are verified before the first is at work.
-    for program in group.programs() {
-        let loaded = get(object, program)?;
-        if loaded.fd().is_err() {
-            let failed = |source| CgroupError::Load { program, source };
-            loaded.load().map_err(failed)?;
-        }
+    for &(program, call) in group.programs() {
+        load(object, pins, program, call)?;
     }
-    for program in group.programs() {
+    for (program, _) in group.programs() {
         attach_one(object, pins, program)?;
     }
     Ok(())
+}
+
+/// Takes the program if it is kept. Otherwise loads and keeps it.
+fn load(object: &mut Ebpf, pins: &Path, program: &'static str, call: Call) -> Result<(), CgroupError> {
+    let failed = |source| CgroupError::Load { program, source };
+    let (loaded, path) = (get(object, program)?, kept::path(pins, program));
+    if path.exists() {
+        *loaded = CgroupSockAddr::from_pin(path, call).map_err(failed)?;
+        return Ok(());
+    }
+    if loaded.fd().is_err() {
+        loaded.load().map_err(failed)?;
+    }
+    loaded
+        .pin(&path)
+        .map_err(|source| CgroupError::Pin { path, source })
 }
 
 fn attach_one(object: &mut Ebpf, pins: &Path, program: &'static str) -> Result<(), CgroupError> {

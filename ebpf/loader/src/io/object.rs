@@ -1,17 +1,20 @@
 //! Loads the embedded eBPF programs into the kernel, with their maps and constants. The programs for IPv6 are loaded separately, once
-//! a network or published port has IPv6.
+//! a network or published port has IPv6. Programs that an earlier agent of the same build loaded are used again: `kept.rs`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use aya::maps::{MapData, MapError, ProgramArray};
+use aya::pin::PinError;
 use aya::programs::{ProgramError, SchedClassifier};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
 use skep_plumbing::chain;
 
 use crate::core::sizes::{half_open_flows, samples};
+use crate::io::bpffs::BpffsError;
 use crate::io::flows::HALF_OPEN;
+use crate::io::kept;
 use crate::io::netns::{self, CookieError};
 
 /// What `cargo xtask build-ebpf` made.
@@ -28,6 +31,10 @@ pub enum ObjectError {
     Load(#[source] EbpfError),
     #[error(transparent)]
     Cookie(#[from] CookieError),
+    #[error(transparent)]
+    Bpffs(#[from] BpffsError),
+    #[error("pin program {program}: {}", chain(source))]
+    Pin { program: &'static str, source: PinError },
     #[error("the eBPF object has no {0}")]
     Missing(&'static str),
     #[error("have others go on in program {program}: {}", chain(source))]
@@ -92,7 +99,13 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     let half_open = half_open_flows(source.max_flows);
     // If the kernel does not say how many there are, there is still some room.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    // All that the loader is told below, apart from the size of `SAMPLES`, which no kept program uses.
+    let settings = format!("{:?}", (config, cookie, source.max_flows, gated, source.flows_of));
+    let lent = kept::begin(source.pins, source.object, &settings)?;
     let mut loader = EbpfLoader::new();
+    for (map, pin) in lent {
+        loader.map_pin_path(map, pin);
+    }
     loader
         .default_map_pin_directory(source.pins)
         .map_max_entries("FLOWS", source.max_flows)
@@ -128,23 +141,41 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
             loader.map_pin_path(map, own.unwrap_or_else(|| before.join(HALF_OPEN[0])));
         }
     }
-    let mut object = loader.load(source.object).map_err(ObjectError::Load)?;
+    let loaded = loader.load(source.object);
+    kept::end_loan(source.pins)?;
+    let mut object = loaded.map_err(ObjectError::Load)?;
     let names: Vec<&str> = Program::ALL.iter().map(|program| program.name()).collect();
-    load_all(&mut object, &names)?;
+    load_all(&mut object, source.pins, &names)?;
     continue_in(&mut object, Program::Overlay.name(), OVERLAY)?;
     Ok(object)
 }
 
 /// Loads those for IPv6: where nothing has it, they would only cost memory and the verifier's time.
-pub fn load_v6(object: &mut Ebpf) -> Result<(), ObjectError> {
+pub fn load_v6(object: &mut Ebpf, pins: &Path) -> Result<(), ObjectError> {
     let names: Vec<&str> = V6.iter().map(|(name, _)| *name).collect();
-    load_all(object, &names)?;
+    load_all(object, pins, &names)?;
     V6.iter()
         .try_for_each(|(name, slot)| continue_in(object, name, *slot))
 }
 
-/// Side by side: the kernel checks each of them for a second or so, on the core that asked.
-fn load_all(object: &mut Ebpf, names: &[&'static str]) -> Result<(), ObjectError> {
+/// Takes the programs that are kept, and loads and keeps the others.
+fn load_all(object: &mut Ebpf, pins: &Path, names: &[&'static str]) -> Result<(), ObjectError> {
+    let (pinned, missing): (Vec<&str>, Vec<&str>) =
+        names.iter().partition(|name| kept::path(pins, name).exists());
+    for program in pinned {
+        let found = SchedClassifier::from_pin(kept::path(pins, program));
+        *named(object, program)? = found.map_err(|source| ObjectError::Program { program, source })?;
+    }
+    load_side_by_side(object, &missing)?;
+    for program in missing {
+        let pinned = named(object, program)?.pin(kept::path(pins, program));
+        pinned.map_err(|source| ObjectError::Pin { program, source })?;
+    }
+    Ok(())
+}
+
+/// The kernel checks each program for about 50 ms, on the core that asked.
+fn load_side_by_side(object: &mut Ebpf, names: &[&'static str]) -> Result<(), ObjectError> {
     let mut programs: BTreeMap<String, &mut aya::programs::Program> = object
         .programs_mut()
         .map(|(name, program)| (name.to_string(), program))

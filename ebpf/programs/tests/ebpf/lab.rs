@@ -43,6 +43,11 @@ impl Node {
         self.datapath = Some(opened.unwrap_or_else(|error| panic!("{error}")));
     }
 
+    /// The node's next agent is of another build with the same layout, so it loads and replaces all programs.
+    pub fn rebuild(&mut self) {
+        self.build.object = [self.build.object, &[0]].concat().leak();
+    }
+
     /// Does something with the data plane, in the node's namespace.
     pub fn with<T: Send>(&mut self, action: impl FnOnce(&mut Datapath) -> T + Send) -> T {
         let datapath = self.datapath.as_mut().expect("open");
@@ -133,8 +138,7 @@ impl Lab {
         Self::build(count, count, hook, 8192, false)
     }
 
-    /// Two nodes, of which only the first has programs: the kernel checks them for a second. Enough for packets that tests hand to
-    /// them one by one.
+    /// Two nodes, of which only the first has programs. That is enough for tests that hand packets to the programs one by one.
     pub fn beside_a_peer() -> Self {
         Self::build(2, 1, hook_of_kernel(), 8192, false)
     }

@@ -11,6 +11,7 @@ mod forgery;
 mod ingress;
 mod ingress_cases;
 mod ipv6;
+mod kept;
 mod lab;
 mod leftovers;
 mod lifecycle;

@@ -210,9 +210,10 @@ fn datagrams_from_one_port_to_several_nodes_are_answered_by_each() {
 #[test]
 fn refusals_reach_the_socket_whose_port_the_task_does_not_see() {
     let lab = lab();
+    // One socket for all nodes: a program that another test is starting may hold a closed socket, and so its port, for a moment.
+    let socket = lab.client.run(|| UdpSocket::bind("0.0.0.0:40001")).expect("bind");
     for node in NODES {
         let error = lab.client.run(|| {
-            let socket = UdpSocket::bind("0.0.0.0:40001")?;
             socket.set_read_timeout(Some(PATIENCE))?;
             socket.connect((node_address(node), PORT + 1))?;
             socket.send(b"x")?;

@@ -134,8 +134,11 @@ fn told(run: &str, lost: &Lost) -> String {
 fn restart(hook: Hook) {
     let mut lab = lab(hook);
     compare("killed and started again", &mut lab, |lab| {
-        for _ in 0..3 {
+        for is_another_build in [true, false, true] {
             kill_all(lab);
+            if is_another_build {
+                lab.nodes.iter_mut().for_each(Node::rebuild);
+            }
             sleep(PAUSE);
             start_all(lab);
         }

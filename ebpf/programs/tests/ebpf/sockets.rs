@@ -482,6 +482,10 @@ fn programs_are_replaced_in_place_and_go_with_their_node() {
     let node = &mut lab.nodes[0];
     drop(node.datapath.take());
     node.open();
+    assert_eq!(links(node), before, "the same build keeps its programs");
+    drop(node.datapath.take());
+    node.rebuild();
+    node.open();
     let after = links(node);
     for (name, (link, program)) in &before {
         assert_eq!(after[name].0, *link, "{name} is another link");

@@ -113,3 +113,21 @@ fn who_watches_sees_senders_receivers_and_reasons() {
     send(&mut lab, Program::Container, veth, &from_here(VIP_NONE, TCP));
     assert_eq!(read(&mut watch).len(), 1);
 }
+
+/// The kept programs use maps without pins. The next agent must find those maps.
+#[test]
+fn an_agent_that_keeps_the_programs_can_watch() {
+    let mut lab = lab();
+    let uplink = lab.nodes[0].uplink;
+    drop(lab.nodes[0].datapath.take());
+    lab.nodes[0].open();
+    let mut watch = lab.nodes[0].with(|d| d.watch()).expect("a watch");
+    send(
+        &mut lab,
+        Program::Uplink,
+        uplink,
+        &client_frame(node_address(1), TCP, 8080),
+    );
+    let tasks: Vec<_> = read(&mut watch).iter().map(|seen| seen.task).collect();
+    assert_eq!(tasks, [Some(at(TASK, 80))]);
+}

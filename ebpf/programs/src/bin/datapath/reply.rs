@@ -51,7 +51,7 @@ fn make_and_send<A: Family>(skb: &mut Skb, work: &mut Work<A>, refusal: Code) ->
 }
 
 /// Tells the sender that nobody is there: RST for TCP, port unreachable otherwise. 0: the packet gets no answer.
-/// A function of its own, so that its stack is free again when the answer is sent.
+/// This is a separate function, so that its stack is free again when the answer is sent.
 #[inline(never)]
 fn make_refusal<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> u32 {
     let made = if work.headers.protocol == TCP && work.headers.form != FORM_ERROR {
@@ -62,7 +62,7 @@ fn make_refusal<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> u32 {
     u32::from(made.is_ok())
 }
 
-/// Tells the sender the largest packet that fits (RFC 1191). The result is as of [`make_refusal`].
+/// Tells the sender the largest packet that fits (RFC 1191). 0: the packet gets no answer.
 #[inline(never)]
 fn tell_mtu<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> u32 {
     let mtu = work.mtu.max(A::SMALLEST_MTU);

@@ -1,0 +1,129 @@
+//! Keeps loaded programs pinned, so that an agent that restarts with the same build and constants loads nothing.
+//!
+//! An empty directory beside the pins names the build and the constants of the pinned programs by a hash. A program that is loaded
+//! later (IPv6, `skep flows`) must share all maps with the kept ones, also the maps that have no pin.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use aya::maps::{MapData, MapError, MapInfo};
+use aya::pin::PinError;
+use aya::programs::{ProgramError, ProgramInfo};
+use ring::digest::{Context, SHA256};
+use skep_plumbing::chain;
+
+use crate::io::bpffs::{self, BpffsError};
+
+/// How the names of pins begin: of programs, of the directory with the hash, and of maps while they are lent.
+const PROGRAM: &str = "program_";
+const STAMP: &str = "build_";
+const LENT: &str = "lent_";
+
+/// The maps without a pin that attached programs use. `WATCH` must not keep a pin: the kernel clears it only when no handle is left.
+const UNPINNED: [&str; 13] = [
+    "BULK",
+    "FLOWS_BEFORE",
+    "FRAGMENTS_BEFORE",
+    "HALF_OPEN_BEFORE",
+    "HANDSHAKES",
+    "HEARD",
+    "KNOWN",
+    "PACKING",
+    "UDP_BEFORE",
+    "VIP_BEFORE",
+    "WATCH",
+    "WORK",
+    "WORK_V6",
+];
+/// The kernel keeps this many bytes of a map's name.
+const NAME_LENGTH: usize = 15;
+
+/// Why pinned programs cannot be used again.
+#[derive(Debug, thiserror::Error)]
+enum Unfit {
+    #[error(transparent)]
+    Bpffs(#[from] BpffsError),
+    #[error("read a pinned program: {}", chain(_0))]
+    Program(#[from] ProgramError),
+    #[error("open a map of a pinned program: {}", chain(_0))]
+    Map(#[from] MapError),
+    #[error("pin a map of a pinned program: {}", chain(_0))]
+    Pin(#[from] PinError),
+    #[error("a pinned program uses a map {0} that other programs would not share")]
+    Stray(String),
+}
+
+/// Where the program of this name is pinned, if it is kept.
+pub fn path(pins: &Path, program: &str) -> PathBuf {
+    pins.join(format!("{PROGRAM}{program}"))
+}
+
+/// Removes the pinned programs unless they are of this object and these settings. Attached programs go on working.
+///
+/// Returns the names and pins of the maps that the kept programs lend to a new object. Call [`end_loan`] once that is loaded.
+pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static str, PathBuf)>, BpffsError> {
+    let stamp = pins.join(stamp(object, settings));
+    // An agent may have died during a loan.
+    end_loan(pins)?;
+    if stamp.exists() {
+        match lend(pins) {
+            Ok(lent) => return Ok(lent),
+            Err(error) => tracing::warn!(error = %chain(&error), "the eBPF programs are loaded again"),
+        }
+    }
+    // In this order, no program is ever pinned beside the hash of another build.
+    named(pins, PROGRAM)?.try_for_each(|pin| bpffs::remove(&pin))?;
+    named(pins, STAMP)?.try_for_each(|old| bpffs::remove_directory(&old))?;
+    bpffs::prepare(&stamp)?;
+    Ok(Vec::new())
+}
+
+/// Removes the pins of the maps that [`begin`] lent.
+pub fn end_loan(pins: &Path) -> Result<(), BpffsError> {
+    named(pins, LENT)?.try_for_each(|pin| bpffs::remove(&pin))
+}
+
+fn stamp(object: &[u8], settings: &str) -> String {
+    let mut hash = Context::new(&SHA256);
+    hash.update(object);
+    hash.update(settings.as_bytes());
+    let hash = hash.finish();
+    let digits = hash.as_ref().iter().take(16).map(|byte| format!("{byte:02x}"));
+    format!("{STAMP}{}", digits.collect::<String>())
+}
+
+fn named(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item = PathBuf>, BpffsError> {
+    let names = bpffs::list(pins)?.into_iter();
+    Ok(names
+        .filter(move |name| name.starts_with(prefix))
+        .map(|name| pins.join(name)))
+}
+
+/// aya takes over a map only from a pin, so each unpinned map of the kept programs gets a pin for a moment.
+fn lend(pins: &Path) -> Result<Vec<(&'static str, PathBuf)>, Unfit> {
+    let mut ids = BTreeSet::new();
+    for pin in named(pins, PROGRAM)? {
+        ids.extend(ProgramInfo::from_pin(pin)?.map_ids()?.unwrap_or_default());
+    }
+    let mut lent = BTreeMap::new();
+    for id in ids {
+        let info = MapInfo::from_id(id)?;
+        let name = info.name_as_str().unwrap_or_default();
+        // The constants are part of the hash, and nobody writes them.
+        if name.starts_with(".rodata")
+            || MapInfo::from_pin(pins.join(name)).is_ok_and(|pinned| pinned.id() == id)
+        {
+            continue;
+        }
+        let mut unpinned = UNPINNED.into_iter();
+        match unpinned.find(|long| long.get(..NAME_LENGTH).unwrap_or(long) == name) {
+            Some(long) if !lent.contains_key(long) => {
+                let pin = pins.join(format!("{LENT}{long}"));
+                MapData::from_id(id)?.pin(&pin)?;
+                lent.insert(long, pin);
+            }
+            _ => return Err(Unfit::Stray(name.to_string())),
+        }
+    }
+    Ok(lent.into_iter().collect())
+}
