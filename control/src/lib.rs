@@ -47,7 +47,7 @@ pub use raft::propose::ControlError;
 pub use run::alone::force_new_cluster;
 pub use run::error::{JoinError, RunError, WAY_BACK};
 pub use run::files::Facts;
-pub use run::init::{InitParams, init};
+pub use run::init::{InitParams, init, new_keys};
 pub use run::join::{JoinParams, join};
 pub use run::promote::{demote, enter, promote};
 pub use run::restore::restore;

@@ -2,6 +2,8 @@
 //! the permanent tokens and those with an expiry or a number of uses. The token's format: `token.rs`.
 
 use ring::digest::{SHA256, digest};
+use skep_swarm::core::awaited;
+use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::*;
 
 use super::token;
@@ -36,6 +38,16 @@ pub fn invitation(cluster: &Cluster, presented: &str, now: Timestamp) -> Option<
     Some(Invitation {
         role: token.role(),
         join_token: token.id.clone(),
+    })
+}
+
+/// The id and role of the awaited node whose token was presented; `None` for every other text.
+pub fn awaited_node(state: &ClusterState, presented: &str) -> Option<(String, Role)> {
+    let manager_token = &state.cluster.as_ref()?.manager_token;
+    state.nodes.values().find_map(|node| {
+        let role = awaited::open_role(node)?;
+        let is_meant = token::same(presented, &awaited::join_token(manager_token, &node.id));
+        is_meant.then(|| (node.id.clone(), role))
     })
 }
 

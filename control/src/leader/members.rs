@@ -208,7 +208,11 @@ impl Members {
         self.remove_node(node_id).await
     }
 
+    /// An awaited node stays: its host may try again, and tasks wait for the volumes there.
     async fn remove_node(&self, node_id: &str) -> Result<(), MemberError> {
+        if self.node(node_id).is_some_and(|node| node.awaited_as.is_some()) {
+            return Ok(());
+        }
         let remove = RemoveNode {
             id: node_id.to_string(),
             force: true,

@@ -94,6 +94,28 @@ pub async fn init(
     }
 }
 
+/// A swarm's record with nothing but new keys, a new root certificate and new join tokens.
+///
+/// # Errors
+/// When the root certificate cannot be made.
+pub fn new_keys() -> Result<Cluster, RunError> {
+    Ok(with_keys(&Authority::make()?))
+}
+
+fn with_keys(authority: &Authority) -> Cluster {
+    Cluster {
+        root_ca_cert: authority.root_pem.clone(),
+        root_ca_key: authority.root_key_pem.clone(),
+        worker_token: token::make(&authority.root_pem, rand::random()),
+        manager_token: token::make(&authority.root_pem, rand::random()),
+        probe_key: rand::random::<[u8; 32]>().to_vec(),
+        mesh_seed: rand::random(),
+        seen_key: rand::random::<[u8; 32]>().to_vec(),
+        generation: FIRST_GENERATION,
+        ..Default::default()
+    }
+}
+
 fn first_command(
     identity: &Identity,
     authority: &Authority,
@@ -118,16 +140,8 @@ fn first_command(
         default_address_pools: params.default_address_pools,
         subnet_size: or(params.subnet_size, 24),
         data_path_port: or(params.data_path_port, 4789),
-        root_ca_cert: authority.root_pem.clone(),
-        root_ca_key: authority.root_key_pem.clone(),
-        worker_token: token::make(&authority.root_pem, rand::random()),
-        manager_token: token::make(&authority.root_pem, rand::random()),
-        probe_key: rand::random::<[u8; 32]>().to_vec(),
-        mesh_seed: rand::random(),
         level: params.newest_level,
-        seen_key: rand::random::<[u8; 32]>().to_vec(),
-        generation: FIRST_GENERATION,
-        ..Default::default()
+        ..with_keys(authority)
     };
     let data_path_address = if params.data_path_address.is_empty() {
         params.address.clone()

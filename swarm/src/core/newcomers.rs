@@ -8,7 +8,8 @@ use crate::model::*;
 /// How long a node that never opened a session stays after it was marked down.
 pub const PATIENCE: Nanos = 3600 * 1_000_000_000;
 
-/// The ids of the nodes to remove. `members` are the Raft ids of the managers in Raft, which are never removed here.
+/// The ids of the nodes to remove. `members` are the Raft ids of the managers in Raft, which are never removed here. Awaited nodes
+/// (`awaited.rs`) stay as well.
 ///
 /// The wait starts when a leader marks the node down. That time is in the state, so a new leader does not start the wait again. The time of
 /// the join is not used: it comes from any manager's clock, and a wrong clock could remove a node that is still joining.
@@ -20,7 +21,10 @@ pub fn overdue<'a>(
     let never_came =
         |node: &Node| !node.had_session && node.state() == NodeState::Down && node.down_since != 0;
     let nodes = state.nodes.values().filter(move |node| {
-        never_came(node) && !members.contains(&node.raft_id) && now - node.down_since >= PATIENCE
+        never_came(node)
+            && node.awaited_as.is_none()
+            && !members.contains(&node.raft_id)
+            && now - node.down_since >= PATIENCE
     });
     nodes.map(|node| node.id.as_str())
 }

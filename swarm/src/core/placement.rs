@@ -17,13 +17,18 @@ pub fn is_packed(spec: &ServiceSpec) -> bool {
 
 /// Whether running tasks may be moved to even out the spread. Packed services are uneven on purpose, and a task that stays with its data
 /// cannot move.
-pub fn is_rebalanced(spec: &ServiceSpec) -> bool {
-    label(spec, REBALANCE_LABEL) == "true" && !is_packed(spec) && !stays_with_data(spec)
+pub fn is_rebalanced(service: &Service) -> bool {
+    let spec = &service.spec;
+    label(spec, REBALANCE_LABEL) == "true" && !is_packed(spec) && !stays_with_data(service)
 }
 
 /// Whether a task must stay where its local volumes are.
-pub fn stays_with_data(spec: &ServiceSpec) -> bool {
-    label(spec, AFFINITY_LABEL) == "true" && has_local_data(&spec.task)
+pub fn stays_with_data(service: &Service) -> bool {
+    let is_asked = match label(&service.spec, AFFINITY_LABEL) {
+        "" => service.has_volume_affinity,
+        value => value == "true",
+    };
+    is_asked && has_local_data(&service.spec.task)
 }
 
 /// Checks the labels; the error is for the user.
@@ -52,13 +57,16 @@ fn label<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
 /// Whether the task has data that exists only on its node: a named volume of the local driver. A volume with driver options (an NFS export,
 /// a device) keeps its data elsewhere, and an anonymous volume is new for each task.
 pub fn has_local_data(task: &TaskSpec) -> bool {
-    task.container.mounts.iter().any(|mount| {
-        let driver = &mount.volume.driver;
-        mount.kind() == MountKind::Volume
-            && !mount.source.is_empty()
-            && matches!(driver.name.as_str(), "" | "local")
-            && driver.options.is_empty()
-    })
+    task.container.mounts.iter().any(is_local_volume)
+}
+
+/// Whether the mount is a named volume whose data exists only on the task's node.
+pub fn is_local_volume(mount: &Mount) -> bool {
+    let driver = &mount.volume.driver;
+    mount.kind() == MountKind::Volume
+        && !mount.source.is_empty()
+        && matches!(driver.name.as_str(), "" | "local")
+        && driver.options.is_empty()
 }
 
 #[cfg(test)]

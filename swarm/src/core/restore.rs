@@ -57,6 +57,10 @@ pub fn take_over(
     if cluster.next_level_since != 0 {
         cluster.next_level_since = now;
     }
+    // A swarm that comes from Docker Swarm has never run here, and needs no warning about the age of its data.
+    if node.awaited_as.take().is_some() {
+        cluster.restored = None;
+    }
     // The new Raft id stops the lost host's certificate from counting as a manager's.
     state.last_raft_id += 1;
     node.raft_id = state.last_raft_id;

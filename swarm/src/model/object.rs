@@ -185,6 +185,9 @@ pub struct Node {
     /// Overlay networks do not work between this node and most of the nodes that it tests. Since level 2.
     #[prost(bool, tag = "23")]
     pub is_cut_off: bool,
+    /// The node's role in the Docker swarm that it came from, until its host has joined and opened a session. Since level 4.
+    #[prost(enumeration = "Role", optional, tag = "24")]
+    pub awaited_as: Option<i32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Enumeration)]
@@ -301,6 +304,10 @@ pub struct Service {
     /// Set while the service has a schedule. Such a service has a `job` in every mode. Since level 3.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
+    /// The value of `skep.volume.affinity` while the spec has no such label. True for services that came from Docker Swarm. Since
+    /// level 4.
+    #[prost(bool, tag = "14")]
+    pub has_volume_affinity: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use super::guard::Caller;
 use super::{Desk, joining};
 use crate::ca::authority::{AuthorityError, KeyRequest, certify};
-use crate::ca::invitation::Invitation;
+use crate::ca::invitation::{Invitation, awaited_node};
 use crate::ca::token;
 use crate::raft::propose::ControlError;
 use crate::rpc::wire::service::ca_server::Ca;
@@ -99,10 +99,13 @@ impl Ca for Desk {
         let cluster = self.cluster()?;
         let key_request = KeyRequest::read(&request.csr_pem).map_err(signing)?;
         let node_id = joining::node_id(&request.csr_pem);
-        if let Some(raft_id) = self.created_before(&node_id, &key_request.key()) {
+        if let Some((node_id, raft_id)) = self.created_before(&node_id, &key_request.key()) {
             return self.issued(&key_request, &node_id, raft_id);
         }
-        let Invitation { role, join_token } = self.invited(&cluster, &caller, &request.token)?;
+        let state = self.group.state().borrow().clone();
+        let (awaited_id, awaited_as) = awaited_node(&state, &request.token).unzip();
+        let node_id = awaited_id.unwrap_or(node_id);
+        let Invitation { role, join_token } = self.invited(&cluster, &caller, &request.token, awaited_as)?;
         let node = Node {
             id: node_id.clone(),
             spec: NodeSpec {
@@ -125,6 +128,7 @@ impl Ca for Desk {
             trust_digest: root::digest(&cluster.root_ca_cert),
             issuer_digest: root::digest(root::signing(&cluster)),
             join_token,
+            awaited_as: awaited_as.map(i32::from),
             ..Default::default()
         };
         let applied = self

@@ -1,8 +1,8 @@
 //! Accepts or refuses a joining node by its token: the errors "invalid join token" and "too many nodes have joined from
 //! this address or with this token". The limits themselves: `core/joins.rs`. Also makes the new node's id.
 
-use skep_swarm::model::Cluster;
 use skep_swarm::model::id::object_id;
+use skep_swarm::model::{Cluster, Role};
 use tonic::{Extensions, Status};
 
 use super::Desk;
@@ -18,14 +18,20 @@ pub fn node_id(csr_pem: &str) -> String {
 }
 
 impl Desk {
-    /// What the caller may become by the token it shows.
+    /// What the caller may become by the token it shows. `awaited_as` is set if the token is that of an awaited node.
     pub(super) fn invited(
         &self,
         cluster: &Cluster,
         caller: &Extensions,
         text: &str,
+        awaited_as: Option<Role>,
     ) -> Result<Invitation, Status> {
-        let invitation = invitation(cluster, text, self.group.clock().now())
+        let awaited = awaited_as.map(|role| Invitation {
+            role,
+            join_token: String::new(),
+        });
+        let invitation = awaited
+            .or_else(|| invitation(cluster, text, self.group.clock().now()))
             .ok_or_else(|| Status::invalid_argument(token::InvalidToken.to_string()))?;
         let name = match invitation.join_token.as_str() {
             "" => role_name(invitation.role),
@@ -41,9 +47,12 @@ impl Desk {
         Ok(invitation)
     }
 
-    /// The Raft id of a node that was created for this key and did not hear of it. It takes no second use of its token.
-    pub(super) fn created_before(&self, node_id: &str, key: &[u8]) -> Option<u64> {
-        let node = self.group.state().borrow().nodes.get(node_id).cloned()?;
-        (!node.had_session && node.key == key).then_some(node.raft_id)
+    /// The id and Raft id of a node that was created for this key, but did not get the answer. The node takes no second use of its
+    /// token. An awaited node has another id than `node_id`.
+    pub(super) fn created_before(&self, node_id: &str, key: &[u8]) -> Option<(String, u64)> {
+        let state = self.group.state().borrow().clone();
+        let mut nodes = state.nodes.values();
+        let node = nodes.find(|node| (node.id == node_id || node.awaited_as.is_some()) && node.key == key)?;
+        (!node.had_session).then(|| (node.id.clone(), node.raft_id))
     }
 }

@@ -9,14 +9,17 @@ use std::sync::Arc;
 
 use super::entry::{Answer, At, in_sequence};
 use super::{join_token, probe_key, retire};
-use crate::core::level;
 use crate::core::newest::newest;
 use crate::core::refusal::{blocked, invalid, not_found, refuse};
 use crate::core::state::{ClusterState, REST, Rested};
+use crate::core::{awaited, level};
 use crate::model::*;
 
+/// A host that joins with the token of an awaited node takes that node's place, and gets its index, labels and availability.
 pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
-    if state.nodes.contains_key(&c.node.id) {
+    let former = state.nodes.get(&c.node.id).cloned();
+    let may_take = |former: &Node| c.node.awaited_as.is_some() && awaited::open_role(former).is_some();
+    if former.as_ref().is_some_and(|former| !may_take(former)) {
         return Err(refuse(
             Code::AlreadyExists,
             format!("node {} already exists", c.node.id),
@@ -32,7 +35,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
         }
     }
     join_token::take(state, at, &c.node.join_token)?;
-    state.last_node_index += 1;
+    state.last_node_index += u32::from(former.is_none());
     let mut node = Node {
         meta: at.created(),
         asked_version: at.index,
@@ -40,6 +43,15 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
         raft_id: 0,
         ..c.node.clone()
     };
+    if let Some(former) = former {
+        (node.index, node.meta.created_at) = (former.index, former.meta.created_at);
+        node.spec = NodeSpec {
+            role: node.spec.role,
+            // `docker swarm join --availability` can make the node less available.
+            availability: former.spec.availability.max(node.spec.availability),
+            ..former.spec.clone()
+        };
+    }
     if node.spec.role() == Role::Manager {
         state.last_raft_id += 1;
         node.raft_id = state.last_raft_id;
@@ -147,6 +159,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
         node.state = known as i32;
         // Only a session makes a node ready.
         node.had_session |= known == NodeState::Ready;
+        node.awaited_as = node.awaited_as.filter(|_| !node.had_session);
     }
     if let Some(description) = &c.description {
         node.description = Some(description.clone());

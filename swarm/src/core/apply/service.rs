@@ -64,6 +64,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
             last_execution: at.now,
         }),
         cron: None,
+        has_volume_affinity: false,
     };
     cron::settle(state, at, None, &mut service);
     service.ports = ports(state, &service)?;

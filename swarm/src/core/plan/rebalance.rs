@@ -22,7 +22,7 @@ pub fn rebalance<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, failure
     for (id, slots) in &services.0 {
         round.service_id = id;
         let service = round.state.services.get(*id);
-        if let Some(service) = service.filter(|s| s.cron.is_none() && placement::is_rebalanced(&s.spec))
+        if let Some(service) = service.filter(|s| s.cron.is_none() && placement::is_rebalanced(s))
             && is_quiet(round, service, slots)
         {
             asking.push((&**service, slots));

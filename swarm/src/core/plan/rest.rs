@@ -57,7 +57,7 @@ impl Rest {
         });
         // Rebalanced services are always planned, because they depend on the room that other services leave.
         let spreads = state.services.values();
-        let spreads = spreads.filter(|service| placement::is_rebalanced(&service.spec));
+        let spreads = spreads.filter(|service| placement::is_rebalanced(service));
         services.extend(spreads.map(|service| service.id.as_str()));
         News::Of(services)
     }

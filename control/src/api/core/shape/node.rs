@@ -4,7 +4,7 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use skep_swarm::core::{clock, reach, root};
+use skep_swarm::core::{awaited, clock, reach, root};
 use skep_swarm::model::{self, NodeSpec, Platform, Resources, Word};
 
 use super::cluster::tls_info;
@@ -22,6 +22,9 @@ pub struct NodeShape {
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
     manager_status: Option<ManagerStatus>,
+    /// Only for a node that came from Docker Swarm and whose host can join now: the role that the host gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    awaited_as: Option<&'static str>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -118,6 +121,7 @@ pub fn node_shape(
         id: node.id.clone(),
         meta: MetaShape::from(&node.meta),
         spec: node.spec.clone(),
+        awaited_as: awaited::open_role(node).map(Word::word),
         description: Description {
             hostname: description.hostname,
             platform: description.platform.unwrap_or_default(),

@@ -111,7 +111,7 @@ impl<'a> Ask<'a> {
             packed: service.is_some_and(|s| placement::is_packed(&s.spec)),
             task,
             constraints: constraint::parse_all(texts),
-            stays_with_data: service.is_some_and(|s| placement::stays_with_data(&s.spec)),
+            stays_with_data: service.is_some_and(|s| placement::stays_with_data(s)),
             avoids_cut_off: reach::needs_others(state, task) && !reach::is_split(state),
             penalties: failures.get(&(task.service_id.as_str(), task.spec_version)),
         }

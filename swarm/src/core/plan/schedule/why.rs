@@ -65,7 +65,7 @@ fn belongs(state: &ClusterState, pin: &str) -> Reason {
     let name = state.nodes.get(pin).map_or(pin, |node| node_name(node));
     reason(
         format!("the data of the task's local volumes is on {name}"),
-        format!("bring {name} back, or remove the label {AFFINITY_LABEL} of the service"),
+        format!("bring {name} back, or give the service the label {AFFINITY_LABEL}=false"),
     )
 }
 
