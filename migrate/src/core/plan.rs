@@ -1,0 +1,226 @@
+//! The text of `skep migrate plan`: what moves, which stacks belong together, where data lies, and what differs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_swarm::core::placement::{is_local_volume, stays_with_data};
+use skep_swarm::core::state::{ClusterState, networks_of, node_name};
+use skep_swarm::model::*;
+
+use super::firewall;
+use super::old::OldSwarm;
+use super::translate::Translated;
+
+const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+/// What differs after every move.
+const ALWAYS: [&str; 3] = [
+    "every task starts in a new container, and tasks and services get new addresses in the same subnets",
+    "certificates and join tokens are new",
+    "all other differences: /usr/share/doc/skep/docs/differences.md",
+];
+
+/// `rules` are those of this host's chain `DOCKER-USER` ([`firewall::rules`]).
+pub fn text(old: &OldSwarm, translated: &Translated, rules: &[String]) -> String {
+    let (state, notes) = (&translated.backup.state, &translated.notes);
+    let newest = jiff::Timestamp::from_second(old.newest / 1_000_000_000).unwrap_or_default();
+    let differences = notes.differences.iter().cloned().chain(ALWAYS.map(String::from));
+    let sections = [
+        ("Nodes", nodes(old, &translated.backup.node_id)),
+        (
+            "Stacks and services; those in one line share networks",
+            groups(state),
+        ),
+        ("Data, which stays on its host", data(old, state)),
+        ("Published ports", ports(state)),
+        ("What differs", differences.collect()),
+        (
+            "Rules of this host that will NOT close published ports any more",
+            firewall_lines(rules, state),
+        ),
+        ("UNCERTAIN", notes.doubts.clone()),
+        ("LEFT BEHIND", notes.left_behind.clone()),
+    ];
+    let mut text = format!(
+        "The swarm {}, as of its last change at {newest}.\nWhat moves: {}.",
+        old.cluster.id,
+        counts(state)
+    );
+    for (heading, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
+        text += &format!("\n\n{heading}:\n  {}", lines.join("\n  "));
+    }
+    text
+}
+
+fn counts(state: &ClusterState) -> String {
+    let specs = state
+        .services
+        .values()
+        .map(|service| &service.spec.task.container);
+    let logins = specs.filter(|spec| spec.registry_auth.is_some()).count();
+    let all = [
+        (state.services.len(), "service"),
+        (state.networks.len(), "network"),
+        (state.secrets.len(), "secret"),
+        (state.configs.len(), "config"),
+        (logins, "registry login"),
+    ];
+    let all = all.map(|(count, word)| format!("{count} {word}{}", if count == 1 { "" } else { "s" }));
+    all.join(", ")
+}
+
+fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
+    let line = |node: &Node| {
+        let mut facts = vec![
+            node.spec.role().word().to_string(),
+            node.spec.availability().word().to_string(),
+        ];
+        facts.extend((node.state() == NodeState::Down).then(|| "down".to_string()));
+        facts.extend(
+            node.spec
+                .labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value}")),
+        );
+        let own = if node.id == own_id { " (this host)" } else { "" };
+        format!("{}{own}: {}", node_name(node), facts.join(", "))
+    };
+    let mut lines: Vec<String> = old.nodes.iter().map(line).collect();
+    lines.sort();
+    if !old.nodes.iter().any(|node| node.id == own_id) {
+        lines.push("this host is none of them, and would be a new manager".to_string());
+    }
+    lines
+}
+
+/// Stacks, and services outside of stacks, that are connected through overlay networks.
+#[derive(Default)]
+struct Group<'a> {
+    members: BTreeSet<String>,
+    networks: BTreeSet<&'a str>,
+}
+
+fn groups(state: &ClusterState) -> Vec<String> {
+    let mut groups: Vec<Group> = Vec::new();
+    for service in state.services.values() {
+        let member = match service.spec.labels.get(STACK_LABEL) {
+            Some(stack) => format!("stack {stack}"),
+            None => format!("service {}", service.spec.name),
+        };
+        let networks = networks_of(&service.spec)
+            .iter()
+            .filter_map(|asked| state.networks.get(&asked.target));
+        let overlays = networks.filter(|network| !network.spec.is_node_local());
+        let mut own = Group {
+            members: BTreeSet::from([member]),
+            networks: overlays.map(|network| network.spec.name.as_str()).collect(),
+        };
+        let touches = |other: &mut Group| {
+            !other.members.is_disjoint(&own.members) || !other.networks.is_disjoint(&own.networks)
+        };
+        let touched: Vec<Group> = groups.extract_if(.., touches).collect();
+        for other in touched {
+            own.members.extend(other.members);
+            own.networks.extend(other.networks);
+        }
+        groups.push(own);
+    }
+    let line = |group: Group| match Vec::from_iter(group.networks).join(", ") {
+        networks if networks.is_empty() => Vec::from_iter(group.members).join(", "),
+        networks => format!("{} (on {networks})", Vec::from_iter(group.members).join(", ")),
+    };
+    let mut lines: Vec<String> = groups.into_iter().map(line).collect();
+    lines.sort();
+    lines
+}
+
+/// One line for each service with local volumes, and one for each with folders of the host that it can write to.
+fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
+    let mut lines = Vec::new();
+    for service in state.services.values() {
+        let sources = |is_meant: fn(&Mount) -> bool| {
+            let mounts = service
+                .spec
+                .task
+                .container
+                .mounts
+                .iter()
+                .filter(|mount| is_meant(mount));
+            Vec::from_iter(mounts.map(|mount| mount.source.as_str())).join(", ")
+        };
+        let (name, hosts) = (&service.spec.name, hosts(old, state, service));
+        let volumes = sources(is_local_volume);
+        if !volumes.is_empty() {
+            lines.push(format!(
+                "{name}: volume {volumes} on {hosts}{}",
+                pins(state, service)
+            ));
+        }
+        let folders = sources(|mount| mount.kind() == MountKind::Bind && !mount.read_only);
+        if !folders.is_empty() {
+            lines.push(format!(
+                "{name}: {folders} on {hosts}; only constraints keep tasks with such folders"
+            ));
+        }
+    }
+    lines.sort();
+    lines
+}
+
+/// The hosts where tasks of the service are known to have run.
+fn hosts(old: &OldSwarm, state: &ClusterState, service: &Service) -> String {
+    let tasks = old
+        .tasks
+        .iter()
+        .filter(|task| task.service_id == service.id && task.has_run());
+    let names: BTreeSet<&str> = tasks.map(|task| host(state, &task.node_id)).collect();
+    match (names.is_empty(), old.nodes.as_slice()) {
+        (false, _) => Vec::from_iter(names).join(", "),
+        (true, [only]) => node_name(only).to_string(),
+        (true, _) => "an unknown host, because no task has run lately".to_string(),
+    }
+}
+
+/// Which tasks of the service wait for which host.
+fn pins(state: &ClusterState, service: &Service) -> String {
+    let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
+    let pinned = tasks.filter(|task| !task.volume_node.is_empty() && stays_with_data(service));
+    let pins: BTreeMap<u64, &str> = pinned
+        .map(|task| (task.slot, host(state, &task.volume_node)))
+        .collect();
+    let pins = pins
+        .iter()
+        .map(|(slot, host)| format!("; task {slot} runs only on {host}"));
+    pins.collect()
+}
+
+fn host<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str {
+    state.nodes.get(node_id).map_or(node_id, |node| node_name(node))
+}
+
+fn ports(state: &ClusterState) -> Vec<String> {
+    let published = state
+        .services
+        .values()
+        .filter(|service| !service.ports.is_empty());
+    let line = |service: &std::sync::Arc<Service>| {
+        let ports = service.ports.iter().map(|port| match port.published_port {
+            0 => format!("any free port for {}", port.target_port),
+            number => format!("{number}/{}", port.protocol().word()),
+        });
+        format!("{}: {}", service.spec.name, Vec::from_iter(ports).join(", "))
+    };
+    let mut lines: Vec<String> = published.map(line).collect();
+    lines.sort();
+    lines
+}
+
+fn firewall_lines(rules: &[String], state: &ClusterState) -> Vec<String> {
+    let mut lines = rules.to_vec();
+    if firewall::is_unanswered(rules, state) {
+        lines.push(
+            "Say who may connect: --allow NETWORKS (or all) for every service, and --allow SERVICE=NETWORKS for exceptions."
+                .to_string(),
+        );
+    }
+    lines
+}

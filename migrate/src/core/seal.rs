@@ -1,0 +1,132 @@
+//! Opens the encrypted records of a manager's log and snapshots. Finds their keys in the manager's key file, with the unlock key if
+//! the swarm has autolock.
+//!
+//! In Swarm: swarmkit manager/deks.go and manager/encryption.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use poly1305::Poly1305;
+use poly1305::universal_hash::KeyInit;
+use salsa20::XSalsa20;
+use salsa20::cipher::{KeyIvInit, StreamCipher};
+use zeroize::Zeroizing;
+
+use super::wire::Message;
+
+pub const UNLOCK_PREFIX: &str = "SWMKEY-1-";
+/// PEM headers with the keys of the records. While a key is being rotated, either key may have sealed a record.
+const HEADERS: [&str; 2] = ["raft-dek:", "raft-dek-pending:"];
+/// The values of `MaybeEncryptedRecord.Algorithm`.
+const PLAIN: u64 = 0;
+const SECRETBOX: u64 = 1;
+const FERNET: u64 = 2;
+
+type Key = Zeroizing<[u8; 32]>;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum KeyError {
+    #[error("this swarm locks its managers: its unlock key is needed")]
+    Locked,
+    #[error("this is no unlock key: an unlock key is {UNLOCK_PREFIX} followed by 43 characters")]
+    NoUnlockKey,
+    #[error(
+        "the unlock key does not open these files. If the key was rotated while this manager was down, try the earlier key"
+    )]
+    WrongUnlockKey,
+    #[error(
+        "certificates/swarm-node.key has no valid key for the log: the file is damaged, or is that of a worker"
+    )]
+    Damaged,
+    #[error("this swarm runs in FIPS mode, whose files Skep cannot read")]
+    Fips,
+}
+
+/// The keys of one manager's records.
+pub struct Keys(Vec<Key>);
+
+impl Keys {
+    /// `unlock_key` is ignored if the manager is not locked.
+    ///
+    /// # Errors
+    /// When the file gives no key.
+    pub fn read(key_file: &[u8], unlock_key: Option<&str>) -> Result<Keys, KeyError> {
+        let text = Zeroizing::new(String::from_utf8_lossy(key_file).into_owned());
+        let mut failure = KeyError::Damaged;
+        let mut keys = Vec::new();
+        for line in text.lines() {
+            let value = HEADERS.iter().find_map(|header| line.strip_prefix(header));
+            match value.map(|value| header_key(value.trim(), unlock_key)) {
+                Some(Ok(key)) => keys.push(key),
+                Some(Err(error)) => failure = error,
+                None => {}
+            }
+        }
+        if keys.is_empty() {
+            Err(failure)
+        } else {
+            Ok(Keys(keys))
+        }
+    }
+
+    /// The content of a `MaybeEncryptedRecord`. `None` if the record is damaged, or none of the keys sealed it.
+    pub fn open(&self, record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+        let mut record = Message::parse(record)?;
+        let (algorithm, sealed, nonce) = (record.number(1), record.bytes(2), record.bytes(3));
+        let mut keys = self.0.iter().filter(|_| algorithm == SECRETBOX);
+        keys.find_map(|key| open_secretbox(key, nonce, sealed))
+    }
+}
+
+/// Whether the record is sealed in the way of FIPS mode.
+pub fn is_fips(record: &[u8]) -> bool {
+    Message::parse(record).is_some_and(|mut record| record.number(1) == FERNET)
+}
+
+/// An unlock key as users write it.
+pub fn unlock_text(key: &[u8]) -> String {
+    format!("{UNLOCK_PREFIX}{}", STANDARD_NO_PAD.encode(key))
+}
+
+fn header_key(value: &str, unlock_key: Option<&str>) -> Result<Key, KeyError> {
+    let bytes = Zeroizing::new(STANDARD.decode(value).map_err(|_| KeyError::Damaged)?);
+    let mut record = Message::parse(&bytes).ok_or(KeyError::Damaged)?;
+    match record.number(1) {
+        PLAIN => key(record.bytes(2)).ok_or(KeyError::Damaged),
+        SECRETBOX => {
+            let encoded = unlock_key
+                .ok_or(KeyError::Locked)?
+                .trim()
+                .strip_prefix(UNLOCK_PREFIX);
+            let decoded = encoded.and_then(|encoded| STANDARD_NO_PAD.decode(encoded).ok());
+            let unlock_key = decoded
+                .and_then(|bytes| key(&bytes))
+                .ok_or(KeyError::NoUnlockKey)?;
+            let opened = Keys(vec![unlock_key]).open(&bytes);
+            key(&opened.ok_or(KeyError::WrongUnlockKey)?).ok_or(KeyError::Damaged)
+        }
+        FERNET => Err(KeyError::Fips),
+        _ => Err(KeyError::Damaged),
+    }
+}
+
+fn key(bytes: &[u8]) -> Option<Key> {
+    bytes.try_into().ok().map(Zeroizing::new)
+}
+
+/// NaCl's `crypto_secretbox_open`: the first 32 bytes of the XSalsa20 stream are the key of a Poly1305 tag, which precedes the text.
+/// The tag is compared in variable time, because only local files are opened.
+fn open_secretbox(key: &Key, nonce: &[u8], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+    let (tag, text) = sealed.split_first_chunk::<16>()?;
+    let mut stream = XSalsa20::new_from_slices(key.as_slice(), nonce).ok()?;
+    let mut tag_key = Zeroizing::new([0; 32]);
+    stream.apply_keystream(tag_key.as_mut_slice());
+    let expected = Poly1305::new_from_slice(tag_key.as_slice())
+        .ok()?
+        .compute_unpadded(text);
+    if expected[..] != tag[..] {
+        return None;
+    }
+    let mut plain = Zeroizing::new(text.to_vec());
+    stream.apply_keystream(&mut plain);
+    Some(plain)
+}

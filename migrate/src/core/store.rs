@@ -1,0 +1,289 @@
+//! Rebuilds swarmkit's store from one manager's files: the newest readable snapshot, and then the entries of the log. Decides which
+//! entries count, and says what is damaged or uncertain.
+//!
+//! An entry counts if the manager knew that the entry was committed, or if the swarm had no other manager. Later entries may or may not
+//! have reached a majority. etcd writes the commit index to disk only with the next entry, so the last change of a healthy swarm is
+//! often among them. In Swarm: swarmkit api/snapshot.proto and api/raft.proto.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use zeroize::Zeroizing;
+
+use super::seal::{self, KeyError, Keys};
+use super::wal::{self, Log};
+use super::wire::Message;
+
+/// Values of `StoreActionKind`.
+const CREATE: u64 = 1;
+const REMOVE: u64 = 3;
+/// Values of `raftpb.ConfChangeType`.
+const ADD_MEMBER: u64 = 0;
+const REMOVE_MEMBER: u64 = 1;
+
+#[derive(Clone)]
+pub struct File {
+    pub name: String,
+    pub bytes: Vec<u8>,
+}
+
+/// The files of one manager. Logs and snapshots are sorted from the oldest to the newest.
+#[derive(Clone)]
+pub struct Files {
+    pub key_file: Vec<u8>,
+    pub logs: Vec<File>,
+    pub snapshots: Vec<File>,
+}
+
+/// What happens to changes that may never have been committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unconfirmed {
+    Leave,
+    Take,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoreError {
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error("no swarm can be read from these files: {}. Try the folder of another manager", .0.join("; "))]
+    Empty(Vec<String>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Cluster,
+    Node,
+    Network,
+    Secret,
+    Config,
+    Service,
+    Task,
+    Volume,
+    Resource,
+    Extension,
+}
+
+/// Each kind with its word, its field in a `StoreSnapshot`, and its field in a `StoreAction`.
+const KINDS: [(Kind, &str, u64, u64); 10] = [
+    (Kind::Cluster, "swarm", 5, 6),
+    (Kind::Node, "node", 1, 2),
+    (Kind::Network, "network", 3, 5),
+    (Kind::Secret, "secret", 6, 7),
+    (Kind::Config, "config", 9, 10),
+    (Kind::Service, "service", 2, 3),
+    (Kind::Task, "task", 4, 4),
+    (Kind::Volume, "cluster volume", 10, 11),
+    (Kind::Resource, "resource", 7, 8),
+    (Kind::Extension, "extension", 8, 9),
+];
+
+impl Kind {
+    pub fn word(self) -> &'static str {
+        let found = KINDS.iter().find(|(kind, ..)| *kind == self);
+        found.map_or("", |(_, word, ..)| word)
+    }
+}
+
+/// The objects of the old swarm, as protobuf messages.
+#[derive(Default)]
+pub struct Store {
+    /// By kind and id.
+    pub objects: BTreeMap<(Kind, String), Zeroizing<Vec<u8>>>,
+    /// The id of the manager whose files were read; empty if the log does not say it.
+    pub node_id: String,
+    pub doubts: Vec<String>,
+    /// The Raft ids of the managers.
+    members: BTreeSet<u64>,
+    /// Index and term of the last entry that was read.
+    index: u64,
+    term: u64,
+}
+
+impl Store {
+    /// # Errors
+    /// When the keys cannot be had, or so much is damaged that not even the swarm's own record is left.
+    pub fn read(
+        files: &Files,
+        unlock_key: Option<&str>,
+        unconfirmed: Unconfirmed,
+    ) -> Result<Store, StoreError> {
+        let keys = Keys::read(&files.key_file, unlock_key)?;
+        let mut log = Log::default();
+        for file in &files.logs {
+            log.read(&file.name, &file.bytes);
+        }
+        if log.entries.values().any(|entry| seal::is_fips(entry.sealed)) {
+            return Err(KeyError::Fips.into());
+        }
+        let mut store = Store::default();
+        for file in files.snapshots.iter().rev() {
+            match store.load(&file.bytes, &keys) {
+                Ok(()) => break,
+                Err(reason) => store.doubts.push(format!("the snapshot {} {reason}", file.name)),
+            }
+        }
+        store.doubts.append(&mut log.damage);
+        if log.node_id.is_empty() {
+            store
+                .doubts
+                .push("there is no log, or its beginning is missing".to_string());
+        }
+        store.replay(&log, &keys, unconfirmed);
+        store.node_id = log.node_id;
+        if !store.objects.keys().any(|(kind, _)| *kind == Kind::Cluster) {
+            store.doubts.push("the swarm's own record is missing".to_string());
+            return Err(StoreError::Empty(store.doubts));
+        }
+        Ok(store)
+    }
+
+    fn load(&mut self, file: &[u8], keys: &Keys) -> Result<(), &'static str> {
+        const DAMAGED: &str = "is damaged";
+        let snapshot = wal::snapshot(file).ok_or(DAMAGED)?;
+        let plain = keys
+            .open(snapshot.sealed)
+            .ok_or("does not open with the key in swarm-node.key")?;
+        let mut content = Message::parse(&plain).ok_or(DAMAGED)?;
+        let mut objects = Message::parse(content.bytes(3)).ok_or(DAMAGED)?;
+        let members = content.message(2, "", |members| members.list(1, "", |member| member.number(1)));
+        self.members = members.into_iter().collect();
+        (self.index, self.term) = (snapshot.index, snapshot.term);
+        for (kind, _, tag, _) in KINDS {
+            for object in objects.all_bytes(tag) {
+                self.objects
+                    .insert((kind, id(object)), Zeroizing::new(object.to_vec()));
+            }
+        }
+        if objects.has_rest() {
+            self.doubt_unknown_kind();
+        }
+        Ok(())
+    }
+
+    fn replay(&mut self, log: &Log, keys: &Keys, unconfirmed: Unconfirmed) {
+        let mut is_certain = true;
+        for (index, entry) in log.entries.range(self.index.saturating_add(1)..) {
+            if *index - 1 != self.index {
+                break;
+            }
+            // A manager that was given a snapshot may still have entries of an earlier leader.
+            if entry.term < self.term {
+                return;
+            }
+            is_certain &= *index <= log.commit || self.members.len() == 1;
+            let rule = (!is_certain).then_some(unconfirmed);
+            let applied = keys
+                .open(entry.sealed)
+                .and_then(|plain| match entry.changes_members {
+                    true => self.change_members(&plain),
+                    false => self.change_objects(&plain, rule),
+                });
+            if applied.is_none() {
+                let text = format!("entry {index} of the log does not open with the key in swarm-node.key");
+                self.doubts.push(text);
+                break;
+            }
+            (self.index, self.term) = (*index, entry.term);
+        }
+        let last = log
+            .entries
+            .keys()
+            .next_back()
+            .map_or(0, |last| *last)
+            .max(log.commit);
+        if last > self.index {
+            self.doubts.push(format!(
+                "the log can be followed only up to entry {} of {last}: all later changes are missing",
+                self.index
+            ));
+        }
+    }
+
+    fn change_members(&mut self, change: &[u8]) -> Option<()> {
+        let mut change = Message::parse(change)?;
+        match (change.number(2), change.number(3)) {
+            (ADD_MEMBER, id) => self.members.insert(id),
+            (REMOVE_MEMBER, id) => self.members.remove(&id),
+            _ => false,
+        };
+        Some(())
+    }
+
+    /// `unconfirmed` is `None` for an entry that is known to be committed.
+    fn change_objects(&mut self, request: &[u8], unconfirmed: Option<Unconfirmed>) -> Option<()> {
+        for action in Message::parse(request)?.all_bytes(2) {
+            let mut action = Message::parse(action)?;
+            let Some((kind, _, _, tag)) = KINDS.into_iter().find(|(.., tag)| action.has(*tag)) else {
+                self.doubt_unknown_kind();
+                continue;
+            };
+            let (verb, object) = (action.number(1), action.bytes(tag));
+            let key = (kind, id(object));
+            if let Some(rule) = unconfirmed.filter(|_| self.is_by_user(&key, verb, object)) {
+                self.doubt_unconfirmed(kind, verb, object, rule);
+                if rule == Unconfirmed::Leave {
+                    continue;
+                }
+            }
+            match verb {
+                REMOVE => self.objects.remove(&key),
+                _ => self.objects.insert(key, Zeroizing::new(object.to_vec())),
+            };
+        }
+        Some(())
+    }
+
+    /// Whether an action changes settings. Other actions record what the managers saw, which is true even if it was never committed.
+    fn is_by_user(&self, key: &(Kind, String), verb: u64, object: &[u8]) -> bool {
+        let is_same = |known: &Zeroizing<Vec<u8>>| field(known, 3) == field(object, 3);
+        key.0 != Kind::Task && (verb == REMOVE || !self.objects.get(key).is_some_and(is_same))
+    }
+
+    fn doubt_unconfirmed(&mut self, kind: Kind, verb: u64, object: &[u8], rule: Unconfirmed) {
+        let change = match verb {
+            CREATE => "creation",
+            REMOVE => "removal",
+            _ => "last update",
+        };
+        let outcome = match rule {
+            Unconfirmed::Leave => "The change is left out; --with-unconfirmed takes it",
+            Unconfirmed::Take => "The change is taken",
+        };
+        self.doubt(format!(
+            "{}: this manager does not know whether a majority confirmed its {change}. {outcome}",
+            title(kind, object)
+        ));
+    }
+
+    fn doubt_unknown_kind(&mut self) {
+        self.doubt("the swarm has objects of a kind that this version of Skep does not know".to_string());
+    }
+
+    fn doubt(&mut self, text: String) {
+        if !self.doubts.contains(&text) {
+            self.doubts.push(text);
+        }
+    }
+}
+
+fn field(message: &[u8], tag: u64) -> &[u8] {
+    Message::parse(message).map_or(&[], |mut message| message.bytes(tag))
+}
+
+fn id(object: &[u8]) -> String {
+    String::from_utf8_lossy(field(object, 1)).into_owned()
+}
+
+/// An object's kind and name, such as `service web`. An object without a name is called by its id.
+pub fn title(kind: Kind, object: &[u8]) -> String {
+    let name = match kind {
+        Kind::Node => field(field(object, 4), 1),
+        Kind::Resource | Kind::Extension => field(field(object, 3), 1),
+        _ => field(field(field(object, 3), 1), 1),
+    };
+    match (kind, name) {
+        (Kind::Cluster, _) => "the swarm".to_string(),
+        (_, []) => format!("{} {}", kind.word(), id(object)),
+        _ => format!("{} {}", kind.word(), String::from_utf8_lossy(name)),
+    }
+}

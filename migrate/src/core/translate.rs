@@ -1,0 +1,226 @@
+//! Builds Skep's state from the old swarm. Every object passes the checks and the `apply` of a request to the API, so all invariants
+//! hold, and what Skep refuses is named. Ids are kept. Decides which old node this host is. Services: `translate/services.rs`.
+//!
+//! The result is what `skep restore` takes: this host is the only manager, and all other nodes are awaited
+//! (`swarm/src/core/awaited.rs`).
+
+mod builder;
+mod history;
+mod services;
+
+use std::sync::Arc;
+
+use skep_swarm::core::backup::Backup;
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::core::{awaited, level};
+use skep_swarm::model::*;
+
+pub use self::builder::Start;
+use self::builder::{Builder, builtin};
+use super::notes::Notes;
+use super::old::OldSwarm;
+
+/// The drivers that Skep knows. Each node makes its own network with any other driver.
+const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
+
+pub struct Translated {
+    pub backup: Backup,
+    pub notes: Notes,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TranslateError {
+    #[error("Skep refuses {what}: {reason}")]
+    Refused { what: String, reason: String },
+    #[error("--allow names the service {0}, which the old swarm does not have")]
+    NoService(String),
+}
+
+/// The old node that has this host name or id. A host that joined several times has several nodes: the one in use is preferred.
+pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
+    let named = old
+        .nodes
+        .iter()
+        .filter(|node| node.id == name || node_name(node) == name);
+    named.max_by_key(|node| {
+        let is_up = node.state() != NodeState::Down;
+        (node.id == old.read_from, is_up, node.meta.created_at)
+    })
+}
+
+/// # Errors
+/// When Skep refuses the swarm's settings or a node, or `start.allowed` is wrong. Other objects that Skep refuses are left behind.
+pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateError> {
+    let mut builder = Builder {
+        old,
+        start,
+        state: ClusterState::default(),
+        now: start.now,
+        notes: old.notes.clone(),
+    };
+    let is_known = |name: &&String| old.services.iter().any(|service| service.spec.name == **name);
+    let mut named = start
+        .allowed
+        .iter()
+        .filter_map(|allowed| allowed.service.as_ref());
+    if let Some(name) = named.find(|name| !is_known(name)) {
+        return Err(TranslateError::NoService(name.clone()));
+    }
+    builder.swarm()?;
+    builder.networks();
+    builder.payloads();
+    builder.services();
+    builder.plain_containers();
+    builder.await_nodes()?;
+    let backup = Backup {
+        made_at: old.newest,
+        node_id: start.node_id.clone(),
+        state: builder.state,
+    };
+    let notes = builder.notes;
+    Ok(Translated { backup, notes })
+}
+
+impl Builder<'_> {
+    /// Applies a change without which there can be no swarm. `id` is that of the object.
+    fn require(&mut self, id: &str, change: Change) -> Result<(), TranslateError> {
+        let what = self.title(id);
+        self.apply(change)
+            .map_err(|reason| TranslateError::Refused { what, reason })
+    }
+
+    /// Creates the swarm and its nodes. All nodes are ready and active at first, so that they can be given the history of their tasks.
+    fn swarm(&mut self) -> Result<(), TranslateError> {
+        let (old, own_id) = (self.old, &self.start.node_id);
+        let mut cluster = Cluster {
+            id: old.cluster.id.clone(),
+            spec: old.cluster.spec.clone(),
+            default_address_pools: old.cluster.default_address_pools.clone(),
+            default_address_pools_set: old.cluster.default_address_pools_set,
+            subnet_size: old.cluster.subnet_size,
+            data_path_port: old.cluster.data_path_port,
+            unlock_key: old.cluster.unlock_key.clone(),
+            level: level::NEWEST,
+            ..self.start.keys.clone()
+        };
+        self.allow(None, &mut cluster.spec.labels);
+        let new_host = Node {
+            id: own_id.clone(),
+            ..Node::default()
+        };
+        let own = old.nodes.iter().find(|node| node.id == *own_id);
+        // The old ingress network replaces this one.
+        let id = "ingress".to_string();
+        let init = InitCluster {
+            cluster,
+            node: ready(own.unwrap_or(&new_host), Role::Manager),
+            ingress_network_id: id.clone(),
+            ingress_subnet: String::new(),
+        };
+        self.require(&old.cluster.id, Change::InitCluster(init))?;
+        self.require(&old.cluster.id, Change::RemoveNetwork(RemoveNetwork { id }))?;
+        for node in old.nodes.iter().filter(|node| node.id != *own_id) {
+            let create = CreateNode {
+                node: ready(node, Role::Worker),
+            };
+            self.require(&node.id, Change::CreateNode(create))?;
+        }
+        Ok(())
+    }
+
+    fn networks(&mut self) {
+        let old = self.old;
+        for network in old.networks.iter().filter(|network| builtin(network).is_none()) {
+            let (id, spec) = (network.id.clone(), network.spec.clone());
+            if let Err(reason) = self.apply(Change::CreateNetwork(CreateNetwork { id, spec })) {
+                self.leave_behind(&network.id, &reason);
+                continue;
+            }
+            if let Some(made) = self.state.networks.get_mut(&network.id) {
+                Arc::make_mut(made).meta.created_at = network.meta.created_at;
+            }
+            let driver = &network.spec.driver;
+            if !DRIVERS.contains(&driver.as_str()) {
+                self.notes.doubts.push(format!(
+                    "{}: each node makes its own network with the plugin {driver}, and the managers give out no addresses",
+                    self.title(&network.id)
+                ));
+            }
+        }
+    }
+
+    fn payloads(&mut self) {
+        for (kind, payload) in &self.old.payloads {
+            let create = CreatePayload {
+                kind: (*kind).into(),
+                id: payload.id.clone(),
+                spec: payload.spec.clone(),
+            };
+            if let Err(reason) = self.apply(Change::CreatePayload(create)) {
+                self.leave_behind(&payload.id, &reason);
+            }
+            let stored = match kind {
+                PayloadKind::Secret => &mut self.state.secrets,
+                PayloadKind::Config => &mut self.state.configs,
+            };
+            if let Some(made) = stored.get_mut(&payload.id) {
+                Arc::make_mut(made).meta.created_at = payload.meta.created_at;
+            }
+        }
+    }
+
+    fn plain_containers(&mut self) {
+        for task in self.old.tasks.iter().filter(|task| task.is_wanted()) {
+            if let Some(container) = &task.plain_container {
+                self.notes.left_behind.push(format!(
+                    "container {container:.12} on {}: it belongs to no service and loses the network {}. Create it again after the move",
+                    self.title(&task.node_id),
+                    task.networks.join(", ")
+                ));
+            }
+        }
+    }
+
+    /// Gives the nodes their availability back. All but this host are down until their hosts join.
+    fn await_nodes(&mut self) -> Result<(), TranslateError> {
+        for old in &self.old.nodes {
+            let Some(node) = self.state.nodes.get(&old.id) else {
+                continue;
+            };
+            let update = UpdateNode {
+                id: old.id.clone(),
+                version: node.meta.version,
+                spec: NodeSpec {
+                    role: node.spec.role,
+                    ..old.spec.clone()
+                },
+            };
+            self.require(&old.id, Change::UpdateNode(update))?;
+            if old.id != self.start.node_id {
+                let report = ReportNode {
+                    id: old.id.clone(),
+                    state: Some(NodeState::Down.into()),
+                    message: Some(awaited::MESSAGE.to_string()),
+                    ..ReportNode::default()
+                };
+                self.require(&old.id, Change::ReportNode(report))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn ready(old: &Node, role: Role) -> Node {
+    Node {
+        spec: NodeSpec {
+            role: role.into(),
+            availability: Availability::Active.into(),
+            ..old.spec.clone()
+        },
+        awaited_as: Some(old.spec.role),
+        state: NodeState::Ready.into(),
+        manager_address: String::new(),
+        newest_level: level::NEWEST,
+        ..old.clone()
+    }
+}

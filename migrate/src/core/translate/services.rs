@@ -1,0 +1,120 @@
+//! Creates the services, with the published ports that the old swarm chose, and with the spec that a rollback returns to. A service
+//! stays with the data of its local volumes.
+
+use std::sync::Arc;
+
+use skep_swarm::core::check;
+use skep_swarm::core::payload::references;
+use skep_swarm::core::state::networks_of;
+use skep_swarm::model::*;
+
+use super::builder::{Builder, builtin};
+use crate::core::old::OldService;
+
+impl Builder<'_> {
+    pub(super) fn services(&mut self) {
+        let mut services: Vec<&OldService> = self.old.services.iter().collect();
+        services.sort_by_key(|service| &service.spec.name);
+        for service in services {
+            if let Err(reason) = self.service(service) {
+                self.leave_behind(&service.id, &reason);
+                continue;
+            }
+            let title = self.title(&service.id);
+            if service.is_being_updated {
+                self.notes.doubts.push(format!(
+                    "{title}: its update or rollback is not finished. All its tasks start with the newest settings"
+                ));
+            }
+            if let Err(reason) = self.history(service) {
+                let text = format!("{title}: Skep cannot remember where its tasks ran: {reason}");
+                self.notes.doubts.push(text);
+            }
+        }
+    }
+
+    fn service(&mut self, old: &OldService) -> Result<(), String> {
+        let (id, spec) = (old.id.clone(), self.spec(&old.spec));
+        let networks = networks_of(&spec).iter().map(|network| &network.target);
+        let payloads = references(&spec.task.container).map(|(_, reference)| &reference.id);
+        if let Some(missing) = networks.chain(payloads).find(|id| !self.has(id)) {
+            return Err(format!("it needs {}, which is left behind", self.title(missing)));
+        }
+        // A service keeps a published port through an update that leaves the choice to the swarm.
+        let create = CreateService {
+            id: id.clone(),
+            spec: with_chosen_ports(&spec, &old.ports),
+        };
+        let has_chosen_ports = create.spec != spec;
+        self.apply(Change::CreateService(create))?;
+        if has_chosen_ports {
+            self.apply(Change::UpdateService(UpdateService {
+                id: id.clone(),
+                version: self.state.index,
+                spec,
+                rollback: false,
+            }))?;
+        }
+        // A rollback checks the previous spec only against the state.
+        let is_valid = |spec: &ServiceSpec| {
+            let (id, spec) = (id.clone(), spec.clone());
+            check::change(&Change::CreateService(CreateService { id, spec })).is_ok()
+        };
+        let previous_spec = old
+            .previous_spec
+            .as_ref()
+            .map(|spec| self.spec(spec))
+            .filter(is_valid);
+        if let Some(service) = self.state.services.get_mut(&id).map(Arc::make_mut) {
+            service.meta.created_at = old.created_at;
+            service.previous_spec = previous_spec;
+            service.has_volume_affinity = true;
+        }
+        Ok(())
+    }
+
+    fn has(&self, id: &str) -> bool {
+        let state = &self.state;
+        let is_payload = state.secrets.contains_key(id) || state.configs.contains_key(id);
+        is_payload || state.networks.contains_key(id) || predefined_name(id).is_some()
+    }
+
+    fn spec(&self, old: &ServiceSpec) -> ServiceSpec {
+        let mut spec = old.clone();
+        for asked in spec.networks.iter_mut().chain(&mut spec.task.networks) {
+            let network = self
+                .old
+                .networks
+                .iter()
+                .find(|network| network.id == asked.target);
+            if let Some(builtin) = network.and_then(builtin) {
+                asked.target = builtin.id;
+            }
+        }
+        self.allow(Some(&old.name), &mut spec.labels);
+        spec
+    }
+}
+
+/// The spec with the published ports of `allocated` where the spec leaves the choice to the swarm.
+fn with_chosen_ports(spec: &ServiceSpec, allocated: &[PortConfig]) -> ServiceSpec {
+    let mut spec = spec.clone();
+    let Some(endpoint) = &mut spec.endpoint else {
+        return spec;
+    };
+    let mut chosen = allocated.to_vec();
+    chosen.retain(|port| !endpoint.ports.contains(port));
+    for port in &mut endpoint.ports {
+        let is_for = |known: &PortConfig| {
+            *port
+                == PortConfig {
+                    published_port: 0,
+                    ..known.clone()
+                }
+        };
+        if let Some(at) = chosen.iter().position(is_for) {
+            *port = chosen.remove(at);
+        }
+    }
+    spec
+}

@@ -1,0 +1,117 @@
+//! Reads etcd's file formats: the write-ahead log, and the frame around a snapshot. The contents stay sealed.
+//!
+//! A log is a series of records, each with its length before it, and then zeros. Each record has the CRC-32C of all records so far.
+//! In etcd: server/storage/wal/decoder.go and server/etcdserver/api/snap/snapshotter.go.
+
+use std::collections::BTreeMap;
+
+use super::wire::Message;
+
+/// Types of records.
+const METADATA: u64 = 1;
+const ENTRY: u64 = 2;
+const STATE: u64 = 3;
+const CRC: u64 = 4;
+
+/// An entry of the Raft log.
+pub struct Entry<'a> {
+    pub term: u64,
+    /// Whether the entry adds or removes a manager. Otherwise the entry changes objects.
+    pub changes_members: bool,
+    pub sealed: &'a [u8],
+}
+
+/// What the log files of one manager contain.
+#[derive(Default)]
+pub struct Log<'a> {
+    /// The id of the node that wrote the files.
+    pub node_id: String,
+    /// By index.
+    pub entries: BTreeMap<u64, Entry<'a>>,
+    /// The highest index that the manager knew to be committed when it last wrote to its disk.
+    pub commit: u64,
+    /// The damage that was found, in words.
+    pub damage: Vec<String>,
+}
+
+impl<'a> Log<'a> {
+    /// Adds the next file. A damaged record is skipped, because a snapshot may make the record unnecessary.
+    pub fn read(&mut self, name: &str, file: &'a [u8]) {
+        let end = file
+            .iter()
+            .rposition(|byte| *byte != 0)
+            .map_or(0, |last| last + 1);
+        let (mut at, mut crc, mut first_damage) = (0, 0, None);
+        while at < end {
+            let Some((record, length)) = frame(&file[at..]) else {
+                first_damage.get_or_insert(at);
+                break;
+            };
+            if self.add(record, &mut crc).is_none() {
+                first_damage.get_or_insert(at);
+            }
+            at += length;
+        }
+        if let Some(at) = first_damage {
+            let text = format!("the log {name} is damaged or cut off at byte {at} of {end}");
+            self.damage.push(text);
+        }
+    }
+
+    /// `None` if the record is damaged.
+    fn add(&mut self, record: &'a [u8], crc: &mut u32) -> Option<()> {
+        let mut record = Message::parse(record)?;
+        let (kind, stored_crc, data) = (record.number(1), record.small(2), record.bytes(3));
+        let before = std::mem::replace(crc, stored_crc);
+        if kind != CRC && crc32c::crc32c_append(before, data) != stored_crc {
+            return None;
+        }
+        let mut data = Message::parse(data)?;
+        match kind {
+            METADATA => self.node_id = data.text(2),
+            ENTRY => {
+                let entry = Entry {
+                    changes_members: data.flag(1),
+                    term: data.number(2),
+                    sealed: data.bytes(4),
+                };
+                // A new leader overwrites entries that were never committed.
+                let index = data.number(3);
+                self.entries.split_off(&index);
+                self.entries.insert(index, entry);
+            }
+            STATE => self.commit = self.commit.max(data.number(3)),
+            _ => {}
+        }
+        Some(())
+    }
+}
+
+/// The first record in `bytes`, and the number of bytes that it takes with its length and padding.
+fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
+    let (head, rest) = bytes.split_first_chunk::<8>()?;
+    let length = usize::try_from(u64::from_le_bytes(*head) & (u64::MAX >> 8)).ok()?;
+    let padding = usize::from(if head[7] & 0x80 == 0 { 0 } else { head[7] & 7 });
+    let record = rest.get(..length).filter(|record| !record.is_empty())?;
+    Some((record, head.len() + length + padding))
+}
+
+/// The state of the swarm at one index of the log.
+pub struct Snapshot<'a> {
+    pub index: u64,
+    pub term: u64,
+    pub sealed: &'a [u8],
+}
+
+/// `None` if the file is damaged.
+pub fn snapshot(file: &[u8]) -> Option<Snapshot<'_>> {
+    let mut file = Message::parse(file)?;
+    let (crc, data) = (file.small(1), file.bytes(2));
+    let mut snapshot = Message::parse(data).filter(|_| crc32c::crc32c(data) == crc)?;
+    let mut metadata = Message::parse(snapshot.bytes(2))?;
+    Some(Snapshot {
+        index: metadata.number(2),
+        term: metadata.number(3),
+        sealed: snapshot.bytes(1),
+    })
+}

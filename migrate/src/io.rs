@@ -1,0 +1,3 @@
+//! Talks to the outside world: the folder of a manager of Docker Swarm.
+
+pub mod folder;

@@ -1,0 +1,262 @@
+//! Compares the translation with what Docker's API said of the same swarm, and checks that nothing is dropped without a note.
+
+use prost::encoding::{bytes, uint64};
+use serde_json::{Value, from_value, json};
+use skep_swarm::model::*;
+
+use super::*;
+use crate::core::store::Kind;
+use crate::core::translate::TranslateError;
+use crate::core::wire::Message;
+use crate::core::{firewall, plan};
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap()
+}
+
+#[test]
+fn services_are_what_dockers_api_showed() {
+    for recording in Recording::all() {
+        let Translated { backup, notes } = moved(&recording.old(), "host1");
+        let shown = recording.api("services");
+        assert_eq!(
+            backup.state.services.len(),
+            list(&shown).len() - 1,
+            "{recording:?}: {notes:?}"
+        );
+        assert_eq!(
+            notes.left_behind,
+            [
+                "service windows: Skep does not support the isolation of Windows containers; the whole service is left behind"
+            ]
+        );
+        assert_eq!(notes.doubts, [""; 0], "{recording:?}");
+        for shown in list(&shown)
+            .iter()
+            .filter(|shown| shown["Spec"]["Name"] != "windows")
+        {
+            let mut service = Service::clone(&backup.state.services[text(&shown["ID"])]);
+            let mut expected: ServiceSpec = from_value(shown["Spec"].clone()).unwrap();
+            if expected.name == "everywhere" {
+                expected.task.networks[0].target = predefined("host").unwrap().id;
+            }
+            let login = service.spec.task.container.registry_auth.take();
+            assert_eq!(login.is_some(), expected.name == "shop_web", "{recording:?}");
+            assert_eq!(service.spec, expected, "{recording:?}");
+            let previous = service
+                .previous_spec
+                .map(|spec| serde_json::to_value(spec).unwrap());
+            let expected: Option<ServiceSpec> = from_value(shown["PreviousSpec"].clone()).unwrap();
+            assert_eq!(previous, expected.map(|spec| serde_json::to_value(spec).unwrap()));
+            let ports: Option<Vec<PortConfig>> = from_value(shown["Endpoint"]["Ports"].clone()).unwrap();
+            let mut ports = ports.unwrap_or_default();
+            ports.sort();
+            service.ports.sort();
+            assert_eq!(service.ports, ports, "{recording:?}");
+        }
+    }
+}
+
+#[test]
+fn networks_keep_their_ids_subnets_and_options() {
+    for recording in Recording::all() {
+        let state = moved(&recording.old(), "host1").backup.state;
+        let shown = recording.api("networks");
+        assert_eq!(state.networks.len(), list(&shown).len(), "{recording:?}");
+        for shown in list(&shown) {
+            let network = &state.networks[text(&shown["Id"])];
+            let (spec, mut options) = (&network.spec, json!(network.spec.options));
+            if let Some(vnis) = shown["Options"].get(VNI_OPTION) {
+                options[VNI_OPTION] = vnis.clone();
+            }
+            let found = json!({
+                "Name": spec.name, "Driver": spec.driver, "Labels": spec.labels, "Options": options, "EnableIPv6": spec.ipv6,
+                "Internal": spec.internal, "Attachable": spec.attachable, "Ingress": spec.ingress,
+            });
+            for (key, value) in found.as_object().unwrap() {
+                let is_empty = shown[key].is_null() && *value == json!({});
+                assert!(is_empty || shown[key] == *value, "{key} of {shown}: {value}");
+            }
+            let subnets: Option<Vec<IpamConfig>> = from_value(shown["IPAM"]["Config"].clone()).unwrap();
+            let (mut subnets, mut found) = (subnets.unwrap_or_default(), network.ipam.clone());
+            subnets.sort();
+            found.sort();
+            assert_eq!(found, subnets, "{recording:?}");
+        }
+    }
+}
+
+#[test]
+fn secrets_and_configs_are_the_same_byte_by_byte() {
+    for recording in Recording::all() {
+        let state = moved(&recording.old(), "host1").backup.state;
+        for (page, stored) in [("secrets", &state.secrets), ("configs", &state.configs)] {
+            let shown = recording.api(page);
+            assert_eq!(stored.len(), list(&shown).len(), "{recording:?}");
+            for shown in list(&shown) {
+                let mut expected: PayloadSpec = from_value(shown["Spec"].clone()).unwrap();
+                match expected.name.as_str() {
+                    "bytes" => expected.data = (0..=255).collect(),
+                    "later" => expected.data = "after the snapshot".into(),
+                    _ => {}
+                }
+                assert!(
+                    stored[text(&shown["ID"])].spec == expected,
+                    "{recording:?}: {expected:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn the_swarm_and_its_nodes_keep_their_ids_and_settings() {
+    for recording in Recording::all() {
+        let state = moved(&recording.old(), "host1").backup.state;
+        let (cluster, shown) = (state.cluster.as_ref().unwrap(), recording.api("swarm"));
+        assert_eq!(cluster.id, text(&shown["ID"]));
+        assert_eq!(cluster.spec, from_value(shown["Spec"].clone()).unwrap());
+        assert_eq!(
+            json!([
+                cluster.default_address_pools,
+                cluster.subnet_size,
+                cluster.data_path_port
+            ]),
+            json!([
+                shown["DefaultAddrPool"],
+                shown["SubnetSize"],
+                shown["DataPathPort"]
+            ])
+        );
+        assert_eq!(
+            cluster.unlock_key,
+            recording.unlock_key().unwrap_or_default().trim()
+        );
+        let shown = recording.api("nodes");
+        assert_eq!(state.nodes.len(), list(&shown).len());
+        for shown in list(&shown) {
+            let node = &state.nodes[text(&shown["ID"])];
+            let spec = NodeSpec {
+                role: node.awaited_as.unwrap(),
+                ..node.spec.clone()
+            };
+            assert_eq!(spec, from_value(shown["Spec"].clone()).unwrap());
+            let name = text(&shown["Description"]["Hostname"]);
+            assert_eq!(node.address, name.replace("host", "192.168.90."));
+            assert_eq!(node.state() == NodeState::Down, name != "host1");
+        }
+    }
+}
+
+/// Adds `extra` to the message at `path` inside of `message`.
+fn with_extra(message: &[u8], path: &[u32], extra: &[u8]) -> Vec<u8> {
+    let Some((tag, rest)) = path.split_first() else {
+        return [message, extra].concat();
+    };
+    let inner = Message::parse(message).unwrap().bytes((*tag).into());
+    let mut changed = message.to_vec();
+    // Of two fields with one number, the last counts.
+    bytes::encode(*tag, &with_extra(inner, rest, extra), &mut changed);
+    changed
+}
+
+/// The translation after the object with this title got a number in a field of the message at `path`.
+fn with_field(kind: Kind, title: &str, path: &[u32], tag: u32, number: u64) -> Translated {
+    let recording = Recording::of("debian-12", "one");
+    let mut store = recording.open(&recording.files()).unwrap();
+    let mut extra = Vec::new();
+    uint64::encode(tag, &number, &mut extra);
+    for object in store.objects.values_mut() {
+        if crate::core::store::title(kind, object) == title {
+            **object = with_extra(object, path, &extra);
+        }
+    }
+    let mut translated = moved(&OldSwarm::read(&store), "host1");
+    translated
+        .notes
+        .left_behind
+        .retain(|note| !note.starts_with("service windows"));
+    translated
+}
+
+#[test]
+fn a_setting_of_a_newer_engine_is_named() {
+    let newer = with_field(Kind::Service, "service db", &[3, 2, 1], 99, 1);
+    assert_eq!(
+        newer.notes.left_behind,
+        [
+            "service db: this version of Skep does not know one of its settings (Spec, TaskTemplate, ContainerSpec, field 99); \
+          only this setting is left behind"
+        ]
+    );
+    assert!(newer.backup.state.service_named("db").is_some());
+    let unset = with_field(Kind::Service, "service db", &[3, 2, 1], 99, 0);
+    assert!(!unset.notes.has_losses());
+    let other_condition = with_field(Kind::Service, "service db", &[3, 2, 4], 1, 7);
+    assert!(
+        other_condition.notes.left_behind[0]
+            .ends_with("RestartPolicy, field 1); the whole service is left behind")
+    );
+    assert!(other_condition.backup.state.service_named("db").is_none());
+}
+
+#[test]
+fn a_service_is_left_behind_with_its_secret() {
+    assert_eq!(
+        with_field(Kind::Secret, "secret bytes", &[3], 4, 1)
+            .notes
+            .left_behind,
+        [
+            "secret bytes: Skep does not support secret drivers; the whole secret is left behind",
+            "service shop_web: it needs secret bytes, which is left behind"
+        ]
+    );
+}
+
+const SAVED: &str =
+    "-A FORWARD -j DOCKER-USER\n-A DOCKER-USER -s 10.0.0.0/8 -j RETURN\n-A DOCKER-USER -i eth0 -j DROP\n";
+
+#[test]
+fn rules_in_docker_user_need_an_answer_for_all_services() {
+    assert_eq!(
+        firewall::rules("-A DOCKER-USER -j RETURN\n-A INPUT -j DROP\n"),
+        [""; 0]
+    );
+    let (old, rules) = (Recording::of("debian-12", "one").old(), firewall::rules(SAVED));
+    let with = |options: &[&str]| {
+        let allowed = options.iter().map(|text| text.parse().unwrap()).collect();
+        let start = Start {
+            allowed,
+            ..start(&old, "host1")
+        };
+        translate(&old, &start).map(|translated| translated.backup.state)
+    };
+    assert!(firewall::is_unanswered(&rules, &with(&[]).unwrap()));
+    assert!(firewall::is_unanswered(&rules, &with(&["shop_web=all"]).unwrap()));
+    let state = with(&["10.0.0.0/8", "shop_web=all"]).unwrap();
+    assert!(!firewall::is_unanswered(&rules, &state));
+    assert_eq!(
+        state.cluster.as_ref().unwrap().spec.labels["skep.ingress.allow"],
+        "10.0.0.0/8"
+    );
+    assert_eq!(
+        state.service_named("shop_web").unwrap().spec.labels["skep.ingress.allow"],
+        "all"
+    );
+    assert_eq!(
+        with(&["shop=all"]).err(),
+        Some(TranslateError::NoService("shop".to_string()))
+    );
+    assert!("web=everybody".parse::<firewall::Allowed>().is_err());
+}
+
+#[test]
+fn the_plan_says_what_moves() {
+    let mut old = Recording::of("debian-12", "three").old();
+    (old.cluster.id, old.newest) = ("ID".to_string(), 0);
+    insta::assert_snapshot!(plan::text(&old, &moved(&old, "host1"), &firewall::rules(SAVED)));
+}
