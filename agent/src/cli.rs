@@ -24,6 +24,7 @@ pub mod ingress;
 pub mod licences;
 pub mod manuals;
 pub mod metrics;
+pub mod migrate;
 mod output;
 pub mod ps;
 pub mod restore;
@@ -138,6 +139,11 @@ pub enum Command {
     Backup(backup::Options),
     /// Bring a swarm back from a backup, with this host as its only manager
     Restore(restore::Options),
+    /// Move a swarm of Docker's own Swarm mode to Skep, also from the files of a dead one
+    Migrate {
+        #[command(subcommand)]
+        command: migrate::MigrateCommand,
+    },
     /// Finish an upgrade of the swarm to a new version of Skep
     Upgrade {
         #[command(subcommand)]

@@ -52,8 +52,8 @@ pub fn for_containers(agent: &Path, engine: &Path) -> Sockets {
 /// Why Skep does not work beside an Engine that is in Swarm mode.
 pub fn in_swarm_mode(socket: &Path) -> String {
     format!(
-        "the Docker Engine at {0} is in Swarm mode, which Skep replaces. Take it out first: docker -H unix://{0} swarm leave \
-         (--force on a manager). On the last manager, this deletes all services, secrets and configs of that swarm. How to move: \
+        "the Docker Engine at {} is in Swarm mode, which Skep replaces. `skep migrate plan` shows how to move it. Do not \
+         leave that swarm before: on the last manager, this deletes all services, secrets and configs. More: \
          /usr/share/doc/skep/docs/move.md",
         socket.display()
     )

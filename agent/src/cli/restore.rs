@@ -62,15 +62,24 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         say!("{name} is whole, and the key opens it: {}", summary(&backup));
         return Ok(());
     }
-    let request = RestoreRequest {
-        key: key.text(),
-        addresses: options.addresses.into(),
-    };
-    let body = [serde_json::to_vec(&request)?, vec![b'\n'], file].concat();
-    let address = manager_address(&post_slowly("restore", body.into()).await?)?;
+    let address = send(file, &key, options.addresses.into()).await?;
     say!("Restored {}", summary(&backup));
     say!("{}", next_steps(&backup, &address));
     Ok(())
+}
+
+/// Has the agent restore a backup. Returns the new manager's `host:port`.
+pub(super) async fn send(
+    file: Vec<u8>,
+    key: &BackupKey,
+    addresses: AddressOptions,
+) -> anyhow::Result<String> {
+    let request = RestoreRequest {
+        key: key.text(),
+        addresses,
+    };
+    let body = [serde_json::to_vec(&request)?, vec![b'\n'], file].concat();
+    manager_address(&post_slowly("restore", body.into()).await?)
 }
 
 /// # Errors

@@ -122,7 +122,8 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn data_root() -> PathBuf {
+/// Where Docker's settings put its images, containers and swarm.
+pub fn data_root() -> PathBuf {
     let settings = fs::read_to_string(SETTINGS).unwrap_or_default();
     let settings: Value = serde_json::from_str(&settings).unwrap_or_default();
     PathBuf::from(settings["data-root"].as_str().unwrap_or("/var/lib/docker"))

@@ -1,7 +1,7 @@
 //! Basic tests on three nodes with the stock docker CLI. They share one swarm and run in order: `points` (first service),
 //! `users`, `limits` (errors), `relay` (plain docker commands), `doctor`, `reach` (faults of the network between hosts), `alerts`,
-//! `restarts` of agents, `faults`, `causes` of alerts. `lone` (locked managers, a lost quorum, then `recovery`) and `life` (one node) have
-//! clusters of their own. More by topic: `tests/tests/swarm/`.
+//! `restarts` of agents, `faults`, `causes` of alerts. `lone` (locked managers, a lost quorum, then `recovery`), `life` (one node) and
+//! `rescue` (from Docker Swarm) have clusters of their own. More by topic: `tests/tests/swarm/`.
 
 mod alerts;
 mod causes;
@@ -14,6 +14,7 @@ mod points;
 mod reach;
 mod recovery;
 mod relay;
+mod rescue;
 mod restarts;
 mod users;
 
@@ -41,6 +42,7 @@ fn main() -> ExitCode {
         points::AFTER,
         lone::TESTS,
         life::TESTS,
+        rescue::TESTS,
     ]
     .concat();
     suite::run(build, &tests)

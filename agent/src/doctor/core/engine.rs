@@ -63,8 +63,8 @@ pub fn judge(info: &EngineInfo, is_before: bool) -> Vec<Finding> {
         found.push(Finding::error(
             "docker-swarm",
             "the Docker Engine is in Swarm mode, which Skep replaces",
-            "docker swarm leave, with --force on a manager. On the last manager this deletes all services, configs and secrets: save \
-             them first",
+            "skep migrate plan shows how to move this swarm. Do not leave it before: on the last manager, docker swarm leave \
+             deletes all services, configs and secrets",
         ));
     } else if !info.live_restore && !is_before {
         found.push(no_live_restore());

@@ -1,0 +1,117 @@
+//! `skep migrate`: the commands that move a Docker swarm to Skep. This file has `plan` and `rescue`.
+//! `status`: `migrate/progress.rs`. Reading and translating the old swarm: the crate `skep-migrate`.
+
+mod progress;
+mod reading;
+
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use skep_migrate::core::translate::node_named;
+
+use self::reading::{Consent, Reader, Source, docker_folder};
+use super::restore::Addresses;
+use crate::io::system::hostname;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum MigrateCommand {
+    /// Show what would move, and what would differ. Changes nothing, and needs no agent
+    Plan {
+        /// A manager's /var/lib/docker/swarm, or a copy of it [default: that of this host]
+        #[arg(value_name = "DIR")]
+        folder: Option<PathBuf>,
+        #[command(flatten)]
+        source: Source,
+    },
+    /// Show how far a move is: which services run, and how the other hosts join
+    Status,
+    /// Make a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
+    Rescue {
+        /// A copy of a manager's /var/lib/docker/swarm
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// The old node whose place this host takes, by name or id [default: the node with this host's name, else none]
+        #[arg(long = "as", value_name = "NODE")]
+        node: Option<String>,
+        #[command(flatten)]
+        source: Source,
+        #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
+        addresses: Addresses,
+    },
+}
+
+/// # Errors
+/// When the old swarm cannot be read, the user does not agree, or a step fails.
+pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
+    match command {
+        MigrateCommand::Plan { folder, source } => plan(folder, source).await,
+        MigrateCommand::Status => status().await,
+        MigrateCommand::Rescue {
+            folder,
+            node,
+            source,
+            consent,
+            addresses,
+        } => rescue(folder, node, source, consent, addresses).await,
+    }
+}
+
+async fn plan(folder: Option<PathBuf>, source: Source) -> anyhow::Result<()> {
+    let is_own = folder.is_none();
+    let folder = match folder {
+        Some(folder) => folder,
+        None => docker_folder().await,
+    };
+    let mut reader = Reader::new(source).await?;
+    let old = reader.read(&folder)?;
+    let name = if is_own {
+        old.read_from.clone()
+    } else {
+        hostname()?
+    };
+    let translated = reader.translate(&old, node_named(&old, &name))?;
+    say!("{}\n", reader.plan(&old, &translated));
+    say!("Nothing was changed. The steps of a move: /usr/share/doc/skep/docs/move.md");
+    Ok(())
+}
+
+async fn rescue(
+    folder: PathBuf,
+    node: Option<String>,
+    source: Source,
+    consent: Consent,
+    addresses: Addresses,
+) -> anyhow::Result<()> {
+    ensure!(
+        !reading::is_in_docker_swarm(&docker_folder().await),
+        "this host is still in a Docker swarm. Copy that folder to a safe place, run `docker swarm leave --force` and \
+         `skep docker-socket take`, and then give the copy to `skep migrate rescue`"
+    );
+    let mut reader = Reader::new(source).await?;
+    let old = reader.read(&folder)?;
+    let own = node_named(&old, &node.clone().map_or_else(hostname, Ok)?);
+    if let Some(name) = node {
+        ensure!(
+            own.is_some(),
+            "the old swarm has no node {name}: `skep migrate plan DIR` lists them"
+        );
+    }
+    let translated = reader.translate(&old, own)?;
+    let question =
+        "The services start on this host. If the old swarm still runs somewhere, they then run twice. Go on?";
+    reader.agree(&old, &translated, &consent, question)?;
+    reading::hand_over(&translated.backup, addresses.into()).await?;
+    say!("This host is the only manager now.\n");
+    progress::show().await
+}
+
+async fn status() -> anyhow::Result<()> {
+    let folder = docker_folder().await;
+    if reading::is_in_docker_swarm(&folder) {
+        say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
+        return Ok(());
+    }
+    progress::show().await
+}

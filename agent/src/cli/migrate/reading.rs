@@ -1,0 +1,181 @@
+//! What the commands of `skep migrate` share: reading the old swarm with its unlock key, asking the user, and giving the result to
+//! the agent as a backup to restore.
+
+use std::io::{IsTerminal, stdin};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use skep_control::{AddressOptions, Clock, new_keys};
+use skep_migrate::core::firewall::{self, Allowed};
+use skep_migrate::core::old::OldSwarm;
+use skep_migrate::core::plan;
+use skep_migrate::core::seal::KeyError;
+use skep_migrate::core::store::{Store, StoreError, Unconfirmed};
+use skep_migrate::core::translate::{Start, Translated, translate};
+use skep_migrate::io::folder;
+use skep_swarm::core::backup::{Backup, BackupKey};
+use skep_swarm::model::Node;
+use skep_swarm::model::id::object_id;
+
+use crate::cli::restore;
+use crate::docker_socket::{of_engine, switch};
+use crate::doctor::io::firewall::saved;
+use crate::io::docker::Engine;
+
+#[derive(Debug, clap::Args)]
+pub struct Source {
+    /// Read the unlock key of a swarm with autolock from this file, instead of from standard input
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Also take the last changes that a majority of the old managers may not have confirmed
+    #[arg(long)]
+    with_unconfirmed: bool,
+    /// Who may connect to published ports, in place of rules in DOCKER-USER: `all`, or networks separated by commas. Can be repeated
+    #[arg(long, value_name = "[SERVICE=]NETWORKS")]
+    allow: Vec<Allowed>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Consent {
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Go on although the plan lists something as uncertain or left behind
+    #[arg(long)]
+    accept_losses: bool,
+}
+
+/// Where this host's Docker Engine keeps its swarm.
+pub async fn docker_folder() -> PathBuf {
+    let root = match Engine::new(of_engine(None)).info().await {
+        Ok(info) => info.data_root,
+        // An Engine that is stopped has the folder in its settings.
+        Err(_) => switch::data_root(),
+    };
+    root.join("swarm")
+}
+
+/// Whether an Engine with this folder starts in Swarm mode.
+pub fn is_in_docker_swarm(folder: &Path) -> bool {
+    folder.join("docker-state.json").exists()
+}
+
+pub struct Reader {
+    source: Source,
+    /// The user is asked only once.
+    unlock_key: Option<String>,
+    /// This host's rules in `DOCKER-USER`.
+    rules: Vec<String>,
+}
+
+impl Reader {
+    pub async fn new(source: Source) -> anyhow::Result<Reader> {
+        ensure!(
+            nix::unistd::geteuid().is_root(),
+            "only root can read the old swarm and the firewall: use sudo"
+        );
+        let read = |path: &PathBuf| {
+            std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+        };
+        Ok(Reader {
+            unlock_key: source.key_file.as_ref().map(read).transpose()?,
+            rules: firewall::rules(&saved().await?.concat()),
+            source,
+        })
+    }
+
+    pub fn read(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
+        eprintln!("reading {}", path.display());
+        let files = folder::read(path)?;
+        let unconfirmed = match self.source.with_unconfirmed {
+            true => Unconfirmed::Take,
+            false => Unconfirmed::Leave,
+        };
+        let mut store = Store::read(&files, self.unlock_key.as_deref(), unconfirmed);
+        if let Err(StoreError::Key(KeyError::Locked)) = store {
+            let key = answer("This swarm locks its managers. Enter its unlock key (SWMKEY-1-...):")?;
+            ensure!(
+                !key.is_empty(),
+                "{}: enter it, or use --key-file",
+                KeyError::Locked
+            );
+            store = Store::read(&files, Some(self.unlock_key.insert(key).as_str()), unconfirmed);
+        }
+        Ok(OldSwarm::read(
+            &store.with_context(|| path.display().to_string())?,
+        ))
+    }
+
+    /// `own` is the old node that this host is.
+    pub fn translate(&self, old: &OldSwarm, own: Option<&Node>) -> anyhow::Result<Translated> {
+        let start = Start {
+            keys: new_keys()?,
+            node_id: own.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
+            allowed: self.source.allow.clone(),
+            now: Clock::default().now(),
+        };
+        Ok(translate(old, &start)?)
+    }
+
+    pub fn plan(&self, old: &OldSwarm, translated: &Translated) -> String {
+        plan::text(old, translated, &self.rules)
+    }
+
+    /// Shows the plan, and fails unless the user has agreed to all of it.
+    pub fn agree(
+        &self,
+        old: &OldSwarm,
+        translated: &Translated,
+        consent: &Consent,
+        question: &str,
+    ) -> anyhow::Result<()> {
+        say!("{}\n", self.plan(old, translated));
+        self.check(translated, consent)?;
+        confirm(consent.yes, question)
+    }
+
+    /// Fails if the move would open ports or lose something, and the options do not allow that.
+    pub fn check(&self, translated: &Translated, consent: &Consent) -> anyhow::Result<()> {
+        ensure!(
+            !firewall::is_unanswered(&self.rules, &translated.backup.state),
+            "the rules in DOCKER-USER would no longer close published ports: say with --allow who may connect"
+        );
+        ensure!(
+            consent.accept_losses || !translated.notes.has_losses(),
+            "the plan lists something as uncertain or left behind: mend that, or use --accept-losses"
+        );
+        Ok(())
+    }
+}
+
+/// Fails unless `yes` is set or the user answers with yes.
+pub fn confirm(yes: bool, question: &str) -> anyhow::Result<()> {
+    ensure!(
+        yes || matches!(answer(&format!("{question} [y/N]"))?.as_str(), "y" | "Y" | "yes"),
+        "nothing was changed. The option --yes goes on without a question"
+    );
+    Ok(())
+}
+
+fn answer(question: &str) -> anyhow::Result<String> {
+    if stdin().is_terminal() {
+        eprintln!("{question}");
+    }
+    let mut line = String::new();
+    stdin().read_line(&mut line).context("read the answer")?;
+    Ok(line.trim().to_string())
+}
+
+/// Has the agent start the swarm. The backup and its key exist only in memory.
+pub async fn hand_over(backup: &Backup, addresses: AddressOptions) -> anyhow::Result<()> {
+    say!("starting the swarm in Skep");
+    let key = BackupKey::new(rand::random());
+    restore::send(backup.seal(&key, rand::random())?, &key, addresses).await?;
+    let cluster = backup.state.cluster.as_ref();
+    if cluster.is_some_and(|cluster| !cluster.unlock_key.is_empty()) {
+        say!(
+            "This swarm still locks its managers. Check that you have the key that `docker swarm unlock-key` shows."
+        );
+    }
+    Ok(())
+}

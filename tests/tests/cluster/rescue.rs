@@ -1,0 +1,125 @@
+//! Tests `skep migrate plan`, `rescue` and `status` with a real Docker swarm of two managers, on a cluster of its own.
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use skep_tests::suite::Test;
+use skep_tests::{Cluster, Node, swarm, until};
+
+use super::PATIENCE;
+
+pub const TESTS: &[Test<Cluster>] = &[("a_docker_swarm_is_rescued", a_docker_swarm_is_rescued)];
+
+const COPY: &str = "/run/old-swarm";
+/// Appends its secret to a file in its volume at each start.
+const DATABASE: &str = "docker service create --quiet --detach --name db --secret password --network back --stop-grace-period 0s \
+    --mount type=volume,source=data,target=/data busybox sh -c 'cat /run/secrets/password >>/data/seen; sleep 9999'";
+const NODES: &str = "{{.ID}} {{.Description.Hostname}} {{.Spec.Role}} {{.Spec.Labels}} {{.Status.State}}";
+
+/// In these scripts, `docker` reaches the node's Engine.
+fn sh(node: &Node, script: &str) -> Result<String> {
+    node.exec(&["sh", "-ec", script])?.ok()
+}
+
+fn has_seen(node: &Node, expected: &str) -> Result<()> {
+    until("the secret in the volume", PATIENCE, || {
+        let seen = sh(node, "cat /var/lib/docker/volumes/data/_data/seen")?;
+        ensure!(seen == expected, "{seen:?}");
+        Ok(Some(()))
+    })?;
+    Ok(())
+}
+
+/// Makes a Docker swarm whose database runs on the second node, copies the first node's folder, and ends the swarm. Returns what the
+/// swarm said of its nodes.
+fn old_swarm(cluster: &Cluster) -> Result<String> {
+    let (one, two) = (cluster.node(1), cluster.node(2));
+    for node in [one, two] {
+        node.stop_agent(Signal::SIGTERM)?;
+        sh(
+            node,
+            r#"sed -i 's/"live-restore": true/"live-restore": false/' /etc/docker/daemon.json"#,
+        )?;
+        node.restart_dockerd()?;
+    }
+    sh(
+        one,
+        &format!(
+            "docker swarm init --availability pause --advertise-addr {}",
+            one.address()
+        ),
+    )?;
+    let token = sh(one, "docker swarm join-token --quiet manager")?;
+    sh(
+        two,
+        &format!("docker swarm join --token {token} {}", one.address()),
+    )?;
+    sh(
+        one,
+        "printf swordfish | docker secret create password -; docker network create -d overlay back",
+    )?;
+    sh(one, DATABASE)?;
+    has_seen(two, "swordfish")?;
+    sh(
+        one,
+        &format!("docker node update --label-add disk=big {}", two.name()),
+    )?;
+    until("Docker's managers know that the task runs", PATIENCE, || {
+        let state = sh(one, "docker service ps --format '{{.CurrentState}}' db")?;
+        Ok(state.starts_with("Running").then_some(()))
+    })?;
+    sh(
+        one,
+        &format!("docker node update --availability active {}", one.name()),
+    )?;
+    let nodes = one
+        .engine(&["node", "inspect", "--format", NODES, one.name(), two.name()])?
+        .ok()?;
+    let plan = one.skep(&["migrate", "plan", "--with-unconfirmed"])?;
+    ensure!(
+        plan.contains(&format!("task 1 runs only on {}", two.name())),
+        "{plan}"
+    );
+    sh(
+        one,
+        &format!("cp -a --sparse=always /var/lib/docker/swarm {COPY}"),
+    )?;
+    for node in [two, one] {
+        sh(node, "docker swarm leave --force")?;
+        node.start_agent()?;
+    }
+    Ok(nodes)
+}
+
+fn a_docker_swarm_is_rescued(_: &Cluster) -> Result<()> {
+    let cluster = Cluster::builder("rescue").nodes(2).build()?;
+    let (one, two) = (cluster.node(1), cluster.node(2));
+    let nodes = old_swarm(&cluster)?;
+    // Whether the last change counts as confirmed depends on when etcd wrote to its disk.
+    one.skep(&[
+        "migrate",
+        "rescue",
+        COPY,
+        "--yes",
+        "--with-unconfirmed",
+        "--accept-losses",
+    ])?;
+    let status = until("the database waits for its volume", PATIENCE, || {
+        let status = one.skep(&["migrate", "status"])?;
+        ensure!(status.contains("no data of the task's local volumes"), "{status}");
+        Ok(Some(status))
+    })?;
+    let line = status
+        .0
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("docker swarm join "));
+    let line = format!("swarm join {}", line.context("no line to join with")?);
+    let join: Vec<&str> = line.split(' ').collect();
+    two.docker_ok(&join)?;
+    swarm::wait_for_nodes(one, 2, PATIENCE)?;
+    has_seen(two, "swordfishswordfish")?;
+    let now = one.docker_ok(&["node", "inspect", "--format", NODES, one.name(), two.name()])?;
+    ensure!(now == nodes, "before:\n{nodes}\nnow:\n{now}");
+    let status = one.skep(&["migrate", "status"])?;
+    ensure!(!status.contains("docker swarm join"), "{status}");
+    Ok(())
+}
