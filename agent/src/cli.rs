@@ -235,14 +235,10 @@ pub enum NetCommand {
 /// When the agent cannot be reached or does not know the page.
 pub async fn query(page: &str, format: Format) -> anyhow::Result<()> {
     let answer = ask::ask(page).await?;
-    let text = match format {
-        Format::Json => serde_json::to_string_pretty(&answer)?,
-        Format::Table => match page {
-            "net/drops" => show::drops(&answer),
-            "net/flows" => show::flows(&answer),
-            _ => show::tunnel(&answer),
-        },
+    let table = match page {
+        "net/drops" => show::drops,
+        "net/flows" => show::flows,
+        _ => show::tunnel,
     };
-    say!("{text}");
-    Ok(())
+    format.print(&answer, table)
 }

@@ -40,7 +40,7 @@ pub enum CronCommand {
 /// When the agent cannot be reached, or refuses.
 pub async fn run(command: CronCommand) -> anyhow::Result<()> {
     match command {
-        CronCommand::Ls(output) => print(&ask("cron").await?, output.output, services),
+        CronCommand::Ls(output) => output.output.print(&ask("cron").await?, services),
         CronCommand::Run { service, replace } => {
             let path = format!("cron/{}/run", escape(&service));
             let started = tell(Method::POST, &path, Some(&json!({"replace": replace}))).await?;
@@ -50,7 +50,7 @@ pub async fn run(command: CronCommand) -> anyhow::Result<()> {
         }
         CronCommand::History { service, output } => {
             let runs = ask(&format!("cron/{}", escape(&service))).await?;
-            print(&runs, output.output, history)
+            output.output.print(&runs, history)
         }
         CronCommand::On { timezone } => switch(true, timezone).await,
         CronCommand::Off => switch(false, None).await,
@@ -60,16 +60,7 @@ pub async fn run(command: CronCommand) -> anyhow::Result<()> {
 async fn switch(is_on: bool, timezone: Option<String>) -> anyhow::Result<()> {
     let body = json!({"reads_swarm_cronjob": is_on, "timezone": timezone});
     let answer = tell(Method::POST, "cron", Some(&body)).await?;
-    print(&answer, Format::Table, services)
-}
-
-fn print(answer: &Value, format: Format, table: fn(&Value) -> String) -> anyhow::Result<()> {
-    let text = match format {
-        Format::Json => serde_json::to_string_pretty(answer)?,
-        Format::Table => table(answer),
-    };
-    say!("{text}");
-    Ok(())
+    Format::Table.print(&answer, services)
 }
 
 fn services(answer: &Value) -> String {

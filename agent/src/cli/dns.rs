@@ -9,9 +9,9 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use super::Output;
 use super::ask::{ask, escape, tell};
 use super::show::{list, table, text};
-use super::{Format, Output};
 
 const PAGE: &str = "dns/zones";
 /// How long a new zone may take until all nodes answer for it.
@@ -48,12 +48,7 @@ pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
         ZoneCommand::Add { name } => add(&name).await,
         ZoneCommand::Ls(output) => {
             let answer = ask(PAGE).await?;
-            let text = match output.output {
-                Format::Json => serde_json::to_string_pretty(&answer)?,
-                Format::Table => shown(&answer),
-            };
-            say!("{text}");
-            Ok(())
+            output.output.print(&answer, shown)
         }
         ZoneCommand::Rm { name } => {
             let removed = tell(Method::DELETE, &format!("{PAGE}/{}", escape(&name)), None).await?;

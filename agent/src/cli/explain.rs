@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
+use super::Output;
 use super::ask::{ask, escape};
 use super::show::{list, text};
-use super::{Format, Output};
 
 /// Nodes that are shown.
 const NODES: usize = 10;
@@ -22,12 +22,7 @@ pub struct Options {
 /// When the agent cannot be reached, or there is no such service or task.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     let answer = ask(&format!("explain/{}", escape(&options.reference))).await?;
-    let text = match options.output.output {
-        Format::Json => serde_json::to_string_pretty(&answer)?,
-        Format::Table => page(&answer),
-    };
-    say!("{text}");
-    Ok(())
+    options.output.output.print(&answer, page)
 }
 
 fn page(answer: &Value) -> String {

@@ -9,7 +9,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::ask::{ask, escape, tell};
-use super::{Format, Output, show};
+use super::{Output, show};
 
 /// How long a move may take until the node holds the address: it must have been seen to answer for some seconds.
 const MOVE_DEADLINE: Duration = Duration::from_secs(20);
@@ -75,7 +75,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
         IngressCommand::Ls(output) => {
             let addresses = held().await?;
-            print(&addresses, output.output, show::ingress)
+            output.output.print(&addresses, show::ingress)
         }
         IngressCommand::Move {
             address,
@@ -91,7 +91,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
                 networks = vec!["all".to_string()];
             }
             let answer = allow(&networks).await?;
-            print(&answer, output.output, show::allowed)
+            output.output.print(&answer, show::allowed)
         }
         IngressCommand::Address { command } => match command {
             AddressCommand::Add {
@@ -101,20 +101,11 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
             } => add(&address, interface.as_deref(), &nodes).await,
             AddressCommand::Ls(output) => {
                 let addresses = ask("ingress/addresses").await?;
-                print(&addresses, output.output, show::ingress_addresses)
+                output.output.print(&addresses, show::ingress_addresses)
             }
             AddressCommand::Rm { addresses } => remove(&addresses).await,
         },
     }
-}
-
-fn print(answer: &Value, format: Format, table: fn(&Value) -> String) -> anyhow::Result<()> {
-    let text = match format {
-        Format::Json => serde_json::to_string_pretty(answer)?,
-        Format::Table => table(answer),
-    };
-    say!("{text}");
-    Ok(())
 }
 
 /// The addresses as this node sees them held, written as clients write them: without prefix length.
@@ -213,7 +204,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::cli::{Cli, Command, Format};
 
     fn parse(line: &str) -> Result<IngressCommand, String> {
         let words = ["skep", "ingress"].into_iter().chain(line.split(' '));

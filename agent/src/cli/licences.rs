@@ -12,11 +12,7 @@ const PARTS: &str = include_str!(concat!(env!("OUT_DIR"), "/parts.tsv"));
 /// When the list cannot be printed as JSON.
 pub fn run(format: Format) -> anyhow::Result<()> {
     let parts: Vec<Value> = PARTS.lines().filter_map(part).collect();
-    match format {
-        Format::Json => say!("{}", serde_json::to_string_pretty(&parts)?),
-        Format::Table => say!("{}", show::licences(&parts)),
-    }
-    Ok(())
+    format.print(parts.as_slice(), show::licences)
 }
 
 fn part(line: &str) -> Option<Value> {

@@ -8,7 +8,6 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::Format;
 use super::Output;
 use super::ask::{ask, tell};
 use super::show::{joined_words, list, text};
@@ -51,11 +50,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         Some(MetricsCommand::Off) => switch(None, None).await?,
     }
     let answer = ask("metrics").await?;
-    match options.output.output {
-        Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
-        Format::Table => say!("{}", shown(&answer)),
-    }
-    Ok(())
+    options.output.output.print(&answer, shown)
 }
 
 /// Returns when this node has heard of it.

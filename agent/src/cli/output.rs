@@ -1,6 +1,7 @@
 //! The option `--output` of the commands that print a table or JSON.
 
 use clap::ValueEnum;
+use serde::Serialize;
 
 #[derive(Debug, clap::Args)]
 pub struct Output {
@@ -12,4 +13,19 @@ pub struct Output {
 pub enum Format {
     Table,
     Json,
+}
+
+impl Format {
+    /// Prints the answer as JSON, or as the text that `table` makes of the answer.
+    pub(super) fn print<T: Serialize>(
+        self,
+        answer: T,
+        table: impl FnOnce(T) -> String,
+    ) -> anyhow::Result<()> {
+        match self {
+            Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
+            Format::Table => say!("{}", table(answer)),
+        }
+        Ok(())
+    }
 }

@@ -23,12 +23,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         "containers"
     };
     let containers = ask(page).await?;
-    let text = match options.output {
-        Format::Json => serde_json::to_string_pretty(&containers)?,
-        Format::Table => table(containers),
-    };
-    say!("{text}");
-    Ok(())
+    options.output.print(containers, table)
 }
 
 /// Ids and names as short as commands take them.

@@ -6,7 +6,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::ask::{ask, escape, tell};
-use super::{Format, Output, show};
+use super::{Output, show};
 
 const PAGE: &str = "swarm/tokens";
 
@@ -43,12 +43,7 @@ pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
         TokenCommand::Manager(limits) => create("manager", &limits).await,
         TokenCommand::Ls(output) => {
             let tokens = ask(PAGE).await?;
-            let text = match output.output {
-                Format::Json => serde_json::to_string_pretty(&tokens)?,
-                Format::Table => show::join_tokens(&tokens),
-            };
-            say!("{text}");
-            Ok(())
+            output.output.print(&tokens, show::join_tokens)
         }
         TokenCommand::Rm { ids } => {
             for id in ids {

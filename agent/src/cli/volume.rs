@@ -4,9 +4,9 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use super::Output;
 use super::ask::{ask, escape, tell};
 use super::show::{list, rows_of, text};
-use super::{Format, Output};
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
@@ -29,10 +29,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::Ls(output) => {
             let volumes = ask("volumes").await?;
-            match output.output {
-                Format::Json => say!("{}", serde_json::to_string_pretty(&volumes)?),
-                Format::Table => say!("{}", table(volumes)),
-            }
+            output.output.print(volumes, table)?;
         }
         VolumeCommand::Inspect { volume } => {
             let found = ask(&format!("volumes/{}", escape(&volume))).await?;
