@@ -14,7 +14,7 @@
 //! - [`setting`]: a setting, and where it comes from.
 //! - [`sockets`]: which TCP connections a container has.
 //! - [`backoff`]: how long to wait before the next try.
-//! - [`causes`]: how users read an error.
+//! - [`causes`], [`time`]: how users read an error, and a point in time.
 //! - [`room`]: whether the disk has room for what the node must store.
 //! - [`role`]: the next step for the node's certificate and manager.
 //! - [`address`]: which address a node joins a swarm with.
@@ -43,6 +43,7 @@ pub mod role;
 pub mod room;
 pub mod setting;
 pub mod sockets;
+pub mod time;
 pub mod zones;
 
 pub use skep_swarm::core::finding;

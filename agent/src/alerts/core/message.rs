@@ -1,11 +1,11 @@
 //! The JSON of an alert. Its field `text` is for people, in the form that Slack and Mattermost expect. Its field `alerts` is for
 //! programs.
 
-use jiff::Timestamp;
 use serde::Serialize;
 
 use super::memory::{Due, Known};
 use crate::core::finding::Severity;
+use crate::core::time::time;
 
 /// Alerts in one text; more of them are counted.
 const LINES: usize = 15;
@@ -90,11 +90,6 @@ fn line(alert: &Alert) -> String {
             alert.text, alert.since, alert.remedy
         ),
     }
-}
-
-/// RFC 3339, of Unix seconds.
-pub fn time(unix_s: i64) -> String {
-    Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
 }
 
 /// Chats take `<!channel>` for an order to wake everybody, and errors of containers may have anything in them.

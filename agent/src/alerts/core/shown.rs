@@ -7,9 +7,9 @@ use skep_swarm::core::faults::Fault;
 use skep_swarm::core::state::ClusterState;
 
 use super::memory::{Known, key};
-use super::message::time;
 use super::webhook::{Stored, host, stored};
 use crate::core::finding::{Finding, Severity};
+use crate::core::time::time;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use skep_swarm::core::gateway::gateway;
@@ -13,6 +12,7 @@ use super::names::title;
 use super::settings::{Policy, is_staging, policy};
 use super::stock::{ByName, IMPORTED, Known, Order, Stock, Stored, stock};
 use super::wanted::{Wish, table, wanted};
+use crate::core::time::time;
 
 /// Why a name has no order although certificates are ordered.
 const WAITS: &str = "it waits for its turn: orders are limited, and need a running gateway";
@@ -152,10 +152,6 @@ fn order(order: &Order) -> Row {
         next: has_failed.then(|| time(progress.next_at)),
         ..Row::default()
     }
-}
-
-fn time(unix_s: i64) -> String {
-    Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use crate::certificates::core::stock::{ACME, IMPORTED};
 use crate::cli::ask::{ask, request};
 use crate::cli::show::{list, table, text};
 use crate::cli::{Format, Output};
+use crate::core::time::time;
 
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
@@ -86,10 +87,6 @@ fn read(path: &Path) -> anyhow::Result<String> {
 
 fn has_expired(certificate: &Certificate) -> bool {
     certificate.not_after <= Timestamp::now().as_second()
-}
-
-fn time(unix_s: i64) -> String {
-    Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
 }
 
 /// Stores the certificate, and then removes those that it replaces. Gateways hear of both in this order, so none is ever without one.

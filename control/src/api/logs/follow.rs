@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_swarm::core::state::{ClusterState, has_ended};
-use skep_swarm::model::{Task, TaskState, Timestamp};
+use skep_swarm::model::{Task, TaskState};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::gather::{Gather, Selector};
 use crate::api::core::log::Rewriter;
 use crate::api::core::query::Query;
+use crate::api::events::now;
 use crate::rpc::orders::LogError;
 
 /// Before a log that ended or broke off is read again. It doubles while nothing comes of it.
@@ -171,11 +172,6 @@ fn will_pass(error: &LogError) -> bool {
         LogError::NodeAway(_) | LogError::Broken(_) | LogError::NoLeader => true,
         LogError::Unreadable(_) => false,
     }
-}
-
-fn now() -> Timestamp {
-    let now = jiff::Timestamp::now().as_nanosecond();
-    Timestamp::try_from(now).unwrap_or(Timestamp::MAX)
 }
 
 /// This manager ends before the logs do.

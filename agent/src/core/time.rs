@@ -1,0 +1,8 @@
+//! How users read a point in time.
+
+use jiff::Timestamp;
+
+/// Unix seconds as RFC 3339. A value outside the calendar is shown as a number.
+pub fn time(unix_s: i64) -> String {
+    Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
+}
