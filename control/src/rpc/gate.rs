@@ -14,16 +14,9 @@ use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOw
 use tonic::transport::server::Connected;
 
 /// All connections of this node, both directions. While it is shut, none is made and none works.
+#[derive(Default)]
 pub struct Gate {
     token: Mutex<CancellationToken>,
-}
-
-impl Default for Gate {
-    fn default() -> Gate {
-        Gate {
-            token: Mutex::new(CancellationToken::new()),
-        }
-    }
 }
 
 impl Gate {
