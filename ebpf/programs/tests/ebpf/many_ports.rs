@@ -104,6 +104,12 @@ fn memory(lab: &Lab) -> u64 {
     bytes
 }
 
+/// Linux 6.1 reports the size of a full map, whatever the map holds. Kernels with tcx report what is in use.
+fn takes_little_memory(lab: &Lab) {
+    let bytes = memory(lab);
+    assert!(bytes < 32_000_000 || hook_of_kernel() == Hook::Clsact, "{bytes}");
+}
+
 fn has_table(lab: &Lab, port: u16) -> bool {
     let map: HashMap<_, PublishedKey, PublishedValue> =
         Map::HashMap(pinned(lab, "PUBLISHED")).try_into().expect("typed");
@@ -161,7 +167,7 @@ fn in_one_service(lab: &mut Lab) {
             assert_eq!(node, Some(ranked(&entry, SOURCE)[0]));
         }
     }
-    assert!(memory(lab) < 32_000_000);
+    takes_little_memory(lab);
     assert_eq!(sync(lab), SyncReport::default());
 }
 
@@ -170,7 +176,7 @@ fn in_as_many_services(lab: &mut Lab) {
     lab.tables.published = (0..PORTS).map(one).collect();
     lab.tables.published_v6 = lab.tables.published.iter().map(in_ipv6).collect();
     sync(lab);
-    assert!(memory(lab) < 32_000_000);
+    takes_little_memory(lab);
     // A service grows beyond all others, and takes a table from one of them.
     let port = FIRST + 4;
     assert!(!has_table(lab, port));
