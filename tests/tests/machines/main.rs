@@ -1,11 +1,12 @@
 //! Tests on three real Debian machines with systemd, apt and plain `docker`. They tell one story, as docs/move.md does, so they
 //! run in order: a host in Docker's own Swarm mode moves to Skep (`moving`), a swarm is made, restarts, upgrades and power cuts
-//! (`living`), removal (`moving` again).
+//! (`living`), removal (`moving` again), and `skep migrate run` (`in_place`).
 //!
 //! The packages come from `cargo xtask test machines`: this version, and the same program as an older version, which knows only the
 //! swarm's previous level.
 
 mod firewall;
+mod in_place;
 mod inventory;
 mod living;
 mod moving;
@@ -42,7 +43,7 @@ impl Stage {
 }
 
 fn main() -> ExitCode {
-    let tests: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
+    let tests: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK, in_place::TESTS].concat();
     suite::run(build, &tests)
 }
 
