@@ -11,7 +11,7 @@ fn explained(page: &str) -> BTreeSet<String> {
     rows.map(|(name, _)| name.to_string()).collect()
 }
 
-/// Names in the source: what stands first in `Finding::error(...)`, `Finding::warning(...)`, or behind `id:`.
+/// Names in the source: what stands first in `Finding::error(...)`, `Finding::warning(...)` or a row of `Part::advice`, or behind `id:`.
 fn names(source: &str) -> BTreeSet<String> {
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
     let is_name = |text: &&str| {
@@ -20,7 +20,7 @@ fn names(source: &str) -> BTreeSet<String> {
                 .chars()
                 .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
     };
-    let starts = ["error(", "warning(", "id:"].into_iter();
+    let starts = ["error(", "warning(", "id:", "=> Some(("].into_iter();
     let found = starts.flat_map(|start| source.split(start).skip(1));
     let quoted = found.filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
     // Those of `network/core/reach/words.rs`.
