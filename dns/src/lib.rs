@@ -1,6 +1,5 @@
-//! The DNS server of each node: answers containers from a table of names, and forwards the rest. How a name
-//! is looked up: `core/answer.rs`; which names there are: `agent/src/core/names.rs`; time limits for
-//! forwarding: `io/upstream.rs`.
+//! The DNS server of each node: answers containers from a table of names, and forwards the rest. `core/answer.rs` looks names up,
+//! `agent/src/core/names.rs` decides which names exist, and `io/upstream.rs` has the timeouts for forwarding.
 //!
 //! The crate knows nothing of services or Raft: the agent hands over whole tables. In reading order:
 //! - [`table`]: the data an answer is made from;

@@ -1,5 +1,5 @@
-//! The DNS server for clients outside of the swarm: starts and stops it, and opens and closes its sockets as addresses come and go.
-//! Sets how soon a port that is in use is tried again.
+//! Starts and stops the DNS server for clients outside the swarm. Opens and closes sockets as addresses come and go, and retries ports
+//! that are in use.
 //!
 //! This server has its own thread. Containers are answered by a separate server on the agent's threads, so outside clients cannot slow
 //! them down.

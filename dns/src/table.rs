@@ -1,5 +1,5 @@
-//! The data that DNS answers are made from: the clients, their networks, and the names of each network. Which names
-//! are put in: `agent/src/core/names.rs`. How they are looked up: `core/answer.rs`.
+//! The data that DNS answers are made from: the clients, their networks, and the names of each network. `agent/src/core/names.rs`
+//! fills the table, and `core/answer.rs` looks names up in it.
 //!
 //! Whole tables are handed over; nothing is edited.
 

@@ -1,5 +1,5 @@
-//! The swarm's zones: names and ports of services for clients outside of the swarm, in zones that all nodes answer for. Which names there
-//! are: `agent/src/core/zones.rs`. What is answered: `core/authority.rs`. Names for containers are in `table.rs`.
+//! The swarm's DNS zones, which give outside clients the names and ports of services. All nodes serve these zones.
+//! `agent/src/core/zones.rs` fills them, and `core/authority.rs` answers from them. Names for containers are in `table.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! Tests that both servers still answer while queries come with forged senders of the local network, for which nobody answers ARP.
-//! Needs root, and makes network namespaces of its own, which end with the tests.
+//! Tests that both servers still answer while queries arrive from forged local addresses that do not answer ARP. Needs root, and makes
+//! network namespaces of its own, which end with the tests.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;

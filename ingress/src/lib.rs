@@ -1,6 +1,6 @@
-//! The gateway: takes HTTP and HTTPS requests on every node and passes them to the tasks of services, by the labels that their
-//! stacks have. How a label is read: `core/labels.rs`; which router gets a request: `core/table.rs`; limits against slow or greedy
-//! clients: `io/limits.rs`.
+//! The gateway: takes HTTP and HTTPS requests on every node and passes them to the tasks of services, as their labels say.
+//! `core/labels.rs` reads the labels, `core/table.rs` finds the router for a request, and `io/limits.rs` limits slow or greedy
+//! clients.
 //!
 //! The crate knows nothing of Docker or Raft: the node's agent tells a running gateway all it has to know ([`feed`]). In
 //! reading order:

@@ -1,6 +1,5 @@
-//! The probes' decisions, as pure functions: `core/judge.rs` says which nodes are dead, `core/lease.rs` who
-//! holds an ingress address, `core/withdrawn.rs` which tasks have ended, and `core/message.rs` has the
-//! packets.
+//! The probes' decisions, as pure functions: `core/judge.rs` says which nodes are dead, `core/lease.rs` who holds an ingress address,
+//! `core/withdrawn.rs` which tasks have ended, and `core/message.rs` has the packets.
 //!
 //! Time is an argument.
 

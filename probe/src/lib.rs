@@ -1,11 +1,9 @@
-//! Probes: small UDP packets by which nodes notice that another node is dead, and agree on who holds an ingress
-//! address. How soon a dead node is noticed: `core/judge/patience.rs`. Who gets an address, and when:
-//! `core/lease/owner.rs`.
+//! Probes: small UDP packets by which nodes notice that another node is dead, and agree on who holds an ingress address.
+//! `core/judge/patience.rs` decides how soon a dead node is noticed, and `core/lease/owner.rs` decides who gets an address and when.
 //!
-//! A dead node is noticed in two ways: quickly by these probes, and slowly by the managers. Probes move no task. A node
-//! that several peers miss is marked, look-ups skip its tasks, and the mark goes when it answers again. Marks are each
-//! node's own opinion and are not stored anywhere. Leases need no manager either: the managers only say who may hold an
-//! address and whose majority decides.
+//! A dead node is noticed in two ways: quickly by these probes, and slowly by the managers. Probes move no task. A node is marked when
+//! several peers miss it. Look-ups skip its tasks until it answers again. Marks are each node's own opinion and are not stored
+//! anywhere. Leases need no manager either: the managers only say who may hold an address and which nodes vote.
 //!
 //! - [`core::message`]: the bytes of a datagram, signed with the swarm's key ([`core::keys`]). Every datagram is a
 //!   probe, and may carry more;

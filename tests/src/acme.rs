@@ -1,4 +1,4 @@
-//! An ACME server for tests: Let's Encrypt's own `pebble`, with a DNS server that leads all names of the world to one address.
+//! An ACME server for tests: Let's Encrypt's own `pebble`, with a DNS server that resolves every name to one address.
 //!
 //! Like the real server, `pebble` connects to that address to validate names. It signs certificates that nobody trusts.
 

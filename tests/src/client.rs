@@ -1,5 +1,5 @@
-//! Sends requests from a client outside the swarm, and says how each fared: which server answered, after how long, or which
-//! error. Decides which failures are forgiven when a node is killed. Long connections: `session.rs`.
+//! Sends requests from a client outside the swarm, and reports each result: the server that answered and the time taken, or the error.
+//! Decides which failures are tolerated when a node is killed. See `session.rs` for long connections.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};

@@ -1,5 +1,5 @@
-//! Builds a test cluster (nodes, switch, client) and removes it. Also which `skep` binary runs on it, and how many runs keep
-//! their logs in `target/clusters`. A single node: `node.rs`.
+//! Builds a test cluster (nodes, switch, client) and removes it. Chooses the `skep` binary, and limits how many runs keep their logs
+//! in `target/clusters`. See `node.rs` for a single node.
 
 use std::fs;
 use std::path::{Path, PathBuf};

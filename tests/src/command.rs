@@ -1,4 +1,4 @@
-//! Runs commands with a deadline and captures their output. Also what the error of a failed command shows.
+//! Runs commands with a deadline and captures their output. Also builds the error message for a failed command.
 
 use std::fmt;
 use std::io::{BufRead, BufReader, Read};

@@ -1,5 +1,5 @@
-//! Makes the test images `busybox` and `skep-test` without a registry, and the folder from which a test's own registry serves
-//! images. Which files an image has is decided here.
+//! Builds the test images `busybox` and `skep-test` without a registry, and chooses their files. Also fills the folder from which a
+//! test's own registry serves images.
 //!
 //! `busybox:latest` is Debian's static busybox with all its applets; `skep-test:latest` is the same with skep-testbox,
 //! serving on port 80.

@@ -1,5 +1,5 @@
-//! The network between the nodes of a test cluster: its addresses, the switch, and what can go wrong there. A cable is
-//! pulled, two nodes cannot reach each other, packets with a foreign source address are dropped.
+//! Sets up the addresses and the switch of a test cluster, and injects faults. It can pull a cable, separate two nodes, or drop
+//! packets with a foreign source address.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};

@@ -1,5 +1,5 @@
-//! One node of a test cluster: starts, restarts, kills and cuts it off, with its dockerd (`daemon.json`) and agent. Also how
-//! long a docker command may take in tests. The commands themselves: `node/commands.rs`.
+//! One node of a test cluster, with its dockerd (`daemon.json`) and agent. Starts, restarts, kills and disconnects the node. Also sets
+//! the timeout for docker commands, which `node/commands.rs` runs.
 
 mod commands;
 

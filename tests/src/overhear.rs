@@ -1,5 +1,5 @@
-//! Listens on the switch of a test cluster and counts the packets in which an answer of the test server can be read. It shows
-//! whether a network is encrypted. The program that listens: `tests/testbox/src/overhear.rs`.
+//! Listens on the switch of a test cluster and counts the packets in which an answer of the test server can be read. It shows whether
+//! a network is encrypted. See `tests/testbox/src/overhear.rs` for the program that listens.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! An image registry with a password for the tests, and `docker login` with it. The server: `tests/testbox/src/registry.rs`.
+//! An image registry with a password for the tests, and `docker login` with it. See `tests/testbox/src/registry.rs` for the server.
 
 use std::fs;
 use std::path::PathBuf;

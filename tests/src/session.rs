@@ -1,5 +1,5 @@
-//! Starts long connections, new connections at a fixed rate, and constant questions to an address, and says how they fared:
-//! errors, the longest wait, another task that answered. The programs: `tests/testbox/src/{session,websocket,connect,answers}.rs`.
+//! Opens long-lived connections, opens new connections at a fixed rate, and keeps querying an address. Reports errors, the longest
+//! wait, and whether another task answered. The programs are `tests/testbox/src/{session,websocket,connect,answers}.rs`.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Runs tests that share one cluster, in order, and always removes it at the end. Also which tests the command line selects, and
-//! what is printed about a failure.
+//! Runs tests in order on a shared cluster, and always removes the cluster at the end. Also selects tests by the command line, and
+//! prints failures.
 //!
 //! libtest never drops statics, so a shared cluster would outlive its tests there. The output looks like libtest's; arguments
 //! are substrings of the names to run.

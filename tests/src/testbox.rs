@@ -1,5 +1,4 @@
-//! Builds `skep-testbox`, the static program that runs inside test nodes and images. Its commands:
-//! `tests/testbox/src/main.rs`.
+//! Builds `skep-testbox`, the static program that runs inside test nodes and images. See `tests/testbox/src/main.rs` for its commands.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,7 +1,7 @@
-//! Which third-party tools the tests use and in which versions (Docker's Python SDK, Ansible, dockerode, schemathesis, playwright), and
-//! how `cargo xtask setup` installs them.
+//! Lists the third-party tools of the tests with their versions (Docker's Python SDK, Ansible, dockerode, schemathesis, playwright),
+//! and installs them for `cargo xtask setup`.
 //!
-//! They go into the target directory. Of the machine's own programs, only Python and Node are used.
+//! The tools go into the target directory. They need only Python and Node from the machine.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Finds out which nodes answer ARP for an address, and for how long two of them did at the same time. The program that
-//! listens: `tests/testbox/src/arp.rs`.
+//! Finds out which nodes answer ARP for an address, and for how long two of them did at the same time. See `tests/testbox/src/arp.rs`
+//! for the program that listens.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,5 +1,5 @@
-//! WireGuard key pairs (X25519): makes private keys, and the public key of each. When a node's keys are
-//! replaced: `agent/src/network/core/tunnel.rs`.
+//! WireGuard key pairs (X25519): makes private keys, and the public key of each. See `agent/src/network/core/tunnel.rs` for when a
+//! node's keys are replaced.
 
 use std::fmt;
 

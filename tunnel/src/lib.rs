@@ -1,5 +1,5 @@
-//! WireGuard devices for encrypted networks: the kernel's, or a process for each where the kernel has no
-//! WireGuard. Which peers and keys a device gets: `agent/src/network/core/tunnel.rs`.
+//! WireGuard devices for encrypted networks. They are kernel devices, or one process per device if the kernel lacks WireGuard. See
+//! `agent/src/network/core/tunnel.rs` for which peers and keys a device gets.
 //!
 //! In reading order:
 //! - [`key`]: key pairs;

@@ -1,4 +1,5 @@
-//! WireGuard devices of the kernel, if it has any. Needs root, and makes a network namespace of its own, which ends with the test.
+//! Tests kernel WireGuard devices, if the kernel supports them. Needs root, and makes a network namespace of its own, which ends with
+//! the test.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

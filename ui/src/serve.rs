@@ -1,5 +1,5 @@
-//! Serves the live page: TLS, HTTP, and their limits. How many connections there may be, and for how long: `serve/visit.rs`.
-//! What a path of the API may be asked for: `core/gate.rs`.
+//! Serves the live page: TLS, HTTP, and their limits. `serve/visit.rs` limits the number and lifetime of connections, and
+//! `core/gate.rs` decides which API requests are allowed.
 
 use std::convert::Infallible;
 use std::io;

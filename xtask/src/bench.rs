@@ -1,6 +1,6 @@
-//! `cargo xtask bench`: measures how long a release build takes to create a service and to replace a killed task, compared with
-//! plain `docker run`. Also the agent's memory and the eBPF programs. Comparisons with Swarm, keepalived and others:
-//! `bench/control.rs`, `bench/gateway.rs`, `bench/ingress.rs`, `bench/net.rs`.
+//! `cargo xtask bench`: measures how long a release build takes to create a service and to replace a killed task, compared with plain
+//! `docker run`. Also measures the agent's memory and the eBPF programs. `bench/control.rs`, `bench/gateway.rs`, `bench/ingress.rs`
+//! and `bench/net.rs` compare Skep with Swarm, keepalived and others.
 
 mod agent;
 mod awake;

@@ -1,5 +1,5 @@
-//! `cargo xtask lint`: the project's own rules (`lint/tidy.rs`), which crate may depend on which (`lint/arrows.rs`), that no files
-//! import each other (`lint/circles.rs`), format, clippy, and licences of dependencies. Needs no network once `setup` has run.
+//! `cargo xtask lint`: checks the project's own rules (`lint/tidy.rs`), dependencies between crates (`lint/arrows.rs`), import cycles
+//! (`lint/circles.rs`), formatting, clippy, and the licences of dependencies. Needs no network once `setup` has run.
 
 mod arrows;
 mod circles;

@@ -1,5 +1,5 @@
-//! The commands of `cargo xtask` and their options. They are the only way to build and test. What a command does is in the file
-//! with its name.
+//! The commands of `cargo xtask` and their options. They are the only way to build and test. Each command is implemented in the file
+//! of the same name.
 
 mod ahead;
 mod bench;

@@ -1,7 +1,7 @@
 //! `cargo xtask package`: makes the Debian package, and, from the same files, an archive with `install.sh` for other distributions.
 //! This file generates the files that the repository does not contain: man pages, completions, licence texts (`package/licences.rs`).
-//! The list of all files and the dependencies: `agent/Cargo.toml` (`package.metadata.deb`); what installing and removing does:
-//! `packaging/`.
+//! `agent/Cargo.toml` lists all files and dependencies (`package.metadata.deb`). `packaging/` has the steps for installation and
+//! removal.
 
 mod licences;
 

@@ -1,5 +1,5 @@
-//! `cargo xtask test`: which tests belong to which layer (unit, pages, ebpf, node, cluster, swarm, web, oracle, ingress,
-//! machines), in which order they run, and the summary of what failed.
+//! `cargo xtask test`: assigns the tests to layers (unit, pages, ebpf, node, cluster, swarm, web, oracle, ingress, machines), runs
+//! them in order, and summarizes the failures.
 
 use std::fs;
 use std::path::PathBuf;

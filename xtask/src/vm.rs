@@ -1,10 +1,10 @@
 //! `cargo xtask vm`: runs the eBPF and node tests on the distribution's cloud kernel, in a virtual machine. Also says which
 //! tests are left out there.
 //!
-//! On Debian 12 that kernel is Linux 6.1, the oldest that Skep runs on, with WireGuard and without tcx.
+//! On Debian 12, that kernel is Linux 6.1, the oldest version that Skep supports. It has WireGuard but no tcx.
 //!
-//! The guest's root folder is this machine's, read through virtiofs; the guest's writes stay in its memory. Without KVM the guest is
-//! slow: the tests then show whether things work, but not how fast they are.
+//! The guest's root folder is this machine's root folder, read through virtiofs; the guest's writes stay in its memory. Without KVM
+//! the guest is slow: the tests then show whether things work, but not how fast they are.
 
 mod kernel;
 mod machine;

@@ -1,6 +1,5 @@
-//! Looks up a name for a container: in which networks and in which order, the form `name.network`, the order
-//! of several addresses, and the TTL. Also decides which names are forwarded to other servers. Which names there
-//! are, and which containers may ask other servers: `agent/src/core/names.rs`.
+//! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which names are forwarded to
+//! other servers. `agent/src/core/names.rs` decides which names exist and which containers may ask other servers.
 //!
 //! Names are looked up as moby's resolver does (daemon/libnetwork: `Sandbox.ResolveName`): the whole name in
 //! every network of the client in order, then `name.network` split at each dot from the right.

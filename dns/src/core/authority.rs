@@ -1,5 +1,5 @@
-//! Answers clients outside of the swarm from its zones: which records a name has, for how long they may be kept, and the answer for a
-//! name or type that does not exist (RFC 2308). Nothing outside of the zones is answered.
+//! Answers clients outside the swarm from the swarm's zones, and from nothing else. Chooses the records and their TTL, and builds the
+//! answer for a name or type that does not exist (RFC 2308).
 
 use std::net::IpAddr;
 

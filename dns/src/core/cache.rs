@@ -1,5 +1,5 @@
-//! Keeps answers of other name servers, also the answer that a name does not exist. Decides for how long at
-//! most, and how many records an answer may have. Replies from the node's own table: `replies.rs`.
+//! Caches answers of other name servers, including negative answers. Limits how long an answer is cached and how many records it may
+//! have. `replies.rs` caches replies from the node's own table.
 //!
 //! The cache only absorbs repeated questions, such as one name that many containers ask for in the same second. Entries live for
 //! seconds.

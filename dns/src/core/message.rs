@@ -1,5 +1,5 @@
-//! Reads a DNS query and writes the reply: error codes such as REFUSED or NOTIMP, how large a reply over UDP
-//! may be, and what is cut off. Which addresses are in it: `answer.rs` for containers, `authority.rs` for clients outside.
+//! Parses a DNS query and writes the reply. Sets error codes such as REFUSED or NOTIMP, and truncates replies that are too large for
+//! UDP. `answer.rs` chooses the addresses for containers, and `authority.rs` chooses them for outside clients.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,4 @@
-//! How many questions a client outside of the swarm may ask, and what happens to questions above that limit. For IPv6, a client is a
-//! /64.
+//! Limits how many queries a client outside the swarm may send, and handles the excess. An IPv6 /64 counts as one client.
 //!
 //! The sender of a datagram may be forged. Datagrams therefore have a quota of their own, and cannot use up a client's quota for TCP.
 

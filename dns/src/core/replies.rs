@@ -1,5 +1,4 @@
-//! Keeps replies that were made from the node's own table, until the table changes, and limits their number. Answers of other name
-//! servers: `cache.rs`.
+//! Caches a limited number of replies from the node's own table until the table changes. `cache.rs` caches answers of other servers.
 //!
 //! Tasks ask for the same few names again and again. The same question of the same client gets the same reply.
 

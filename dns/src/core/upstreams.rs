@@ -1,5 +1,4 @@
-//! Reads from the text of resolv.conf which name servers questions are forwarded to, and how many of these servers are used. How they
-//! are asked: `io/upstream.rs`.
+//! Parses resolv.conf to find the upstream name servers, and limits how many are used. `io/upstream.rs` queries them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

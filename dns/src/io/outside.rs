@@ -1,5 +1,5 @@
-//! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858). How many connections there may
-//! be, and the errors for ports that are in use. What is answered: `core/authority.rs`; how often: `core/quota.rs`.
+//! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858). Limits the number of
+//! connections, and reports ports that are in use. `core/authority.rs` makes the answers, and `core/quota.rs` limits their rate.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};

@@ -1,7 +1,7 @@
 //! Gives the servers' UDP sockets room for replies that wait for ARP or neighbour discovery.
 //!
 //! The kernel keeps a datagram for an absent neighbour for 3 s, and counts it against the socket's send buffer all that time. With the
-//! default buffer, 100 queries a second with forged senders of the local network leave no room for any other reply.
+//! default buffer, 100 queries a second from forged local addresses leave no room for any other reply.
 
 use std::io;
 use std::os::fd::AsFd;

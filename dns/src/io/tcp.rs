@@ -1,5 +1,4 @@
-//! Takes DNS queries of containers over TCP: how many connections there may be, in total and from one client. When an idle connection
-//! is closed: `frames.rs`.
+//! Serves DNS queries of containers over TCP. Limits the connections in total and per client. `frames.rs` closes idle connections.
 //!
 //! A connection may carry several queries, answered in order (RFC 7766).
 

@@ -1,5 +1,5 @@
-//! Takes DNS queries over UDP: how long a query may be, and how many are answered in a row. How large a reply
-//! may be: `core/message.rs`.
+//! Serves DNS queries over UDP. Limits the size of a query and how many are answered in a row. `core/message.rs` limits the reply
+//! size.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Forwards questions to other name servers: how long it waits for each, how often it asks them, and how many questions may be
-//! under way, in total and from one container. How long answers are kept: `core/cache.rs`.
+//! Forwards queries to other name servers, with timeouts and retries. Limits the pending queries in total and per container.
+//! `core/cache.rs` decides how long answers are cached.
 //!
 //! Each question has its own connected socket, so the kernel drops answers from other senders. A random port, a random id and a random
 //! mix of cases in the name make an answer hard to guess (RFC 5452; draft-vixie-dnsext-dns0x20).

@@ -1,5 +1,5 @@
-//! All reasons why a packet is dropped, with the texts that `skep net drops` shows, such as "flow table full". Which packets
-//! are dropped is decided in `ebpf/programs/src/`.
+//! All reasons why a packet is dropped, with the texts that `skep net drops` shows, such as "flow table full". The code in
+//! `ebpf/programs/src/` decides which packets are dropped.
 
 macro_rules! drop_reasons {
     ($($(#[$doc:meta])* $name:ident = $value:literal, $text:literal;)*) => {

@@ -1,13 +1,13 @@
-//! The layout of the flow table: one entry per translated flow, found from both directions, and the ports of fragmented
-//! packets. How long an idle flow lives: `state.rs`. How many flows fit: `ebpf/loader/src/core/sizes.rs`.
+//! The layout of the flow table. Each translated flow has one entry, which packets of both directions find. Also stores the ports of
+//! fragmented packets. `state.rs` has the idle timeouts, and `ebpf/loader/src/core/sizes.rs` decides how many flows fit.
 //!
-//! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed: exact, without collisions, and
-//! independent of the list of tasks. Replies find it, too, because the task's endpoint names its service's VIP.
+//! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed: exact, without collisions, and independent
+//! of the list of tasks. Replies find the flow too, because the task's endpoint names its service's VIP.
 //!
-//! A mesh flow is stored on the task's node. Its replies know only the translated tuple, so that is its key; packets from the
-//! client try the ranks of their row. A client may use one port towards several nodes at once, and all may lead to one task.
-//! The task then sees the later flow with another client port ([`crate::hash::stand_in_port`]), which packets from the client
-//! try as well.
+//! A mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry only that tuple. A packet from the
+//! client finds the flow by trying each task in its row. A client may connect from one port to several nodes at once, and all these
+//! connections may reach one task. The later flow then gets a substitute client port ([`crate::hash::stand_in_port`]). Look-ups for
+//! packets from the client try that port as well.
 
 use crate::Address;
 

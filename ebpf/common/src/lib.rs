@@ -1,8 +1,8 @@
 //! What kernel and user space share: the layouts of the eBPF maps with their version number, and the few functions both must
 //! agree on ([`hash`], [`ranking`], [`state`]).
 //!
-//! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order carry the
-//! suffix `_be`. Whoever changes a type raises [`LAYOUT`], because each layout has a pin directory of its own.
+//! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order carry the suffix `_be`.
+//! Raise [`LAYOUT`] when you change a type, because each layout has a pin directory of its own.
 #![no_std]
 
 mod address;

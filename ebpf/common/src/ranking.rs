@@ -1,6 +1,6 @@
-//! Computes one row of a published port's table from its tasks. The loader fills tables with such rows, and the programs compute
-//! the row for each packet to a port that has no table. All nodes of all versions must get equal rows. What the columns mean:
-//! `ebpf/loader/src/core/rows.rs`.
+//! Computes one row of a published port's table from its tasks. The loader fills tables with such rows, and the programs compute the
+//! row for each packet to a port that has no table. All nodes of all versions must get equal rows. See `ebpf/loader/src/core/rows.rs`
+//! for what the columns mean.
 
 use crate::hash::weight;
 use crate::{COLUMNS, NO_TASK, RANKS, Row, TASK_DRAINING, TaskValue};

@@ -1,5 +1,5 @@
-//! The layout of the programs' report about one packet, for `skep flows`. Which packets are reported: `ebpf/programs/src/pace.rs`. The
-//! names behind the addresses: `agent/src/network/core/talk.rs`.
+//! The layout of a packet report for `skep flows`. `ebpf/programs/src/pace.rs` chooses the packets to report, and
+//! `agent/src/network/core/talk.rs` turns their addresses into names.
 
 use crate::Address;
 

@@ -1,5 +1,5 @@
-//! What kernel and user space share about the sockets of a node's own processes: how many dialed addresses a socket
-//! remembers, the addresses that stand for dedicated ingress addresses, and the mark of the agent's own sockets. The rules:
+//! Types and constants for the sockets of a node's own processes, shared by kernel and user space. They include a socket's list of
+//! dialed addresses, the placeholders for dedicated ingress addresses, and the mark on the agent's own sockets. The rules are in
 //! `ebpf/programs/src/sockets.rs`.
 
 use crate::Address;

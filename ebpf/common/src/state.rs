@@ -1,5 +1,4 @@
-//! When a TCP or UDP flow counts as established or closed, in which table it waits until then, and after how long an idle flow is
-//! forgotten.
+//! Decides when a TCP or UDP flow counts as established or closed, which table holds it until then, and when an idle flow expires.
 //!
 //! Anybody can forge a packet from an outside client. So such a packet counts only if it has a number that a stranger does not know. A
 //! task's packets always count, because the task's node has checked the sender.

@@ -1,6 +1,6 @@
-//! The layout of the eBPF maps that user space writes (networks, endpoints, nodes, ingress addresses, published ports and who
-//! may connect to them), and how many tasks all published ports may have together. The maps themselves: `ebpf/programs/src/bin/datapath/maps.rs`. What
-//! is written into them: `ebpf/loader/src/core/contents.rs`.
+//! The layout of the eBPF maps that user space writes: networks, endpoints, nodes, ingress addresses, published ports and allowed
+//! clients. Also limits the total number of tasks behind published ports. `ebpf/programs/src/bin/datapath/maps.rs` declares the maps,
+//! and `ebpf/loader/src/core/contents.rs` computes their contents.
 
 use crate::Address;
 

@@ -1,5 +1,5 @@
-//! Numbers for what a program did with a packet (passed, redirected, dropped), as tests and the packet counters read them.
-//! Reasons for drops: `drop_reason.rs`.
+//! Numbers for what a program did with a packet (passed, redirected, dropped), as tests and the packet counters read them. See
+//! `drop_reason.rs` for reasons for drops.
 
 /// `cb[0]`: handed to the node's stack.
 pub const VERDICT_PASS: u32 = 1;

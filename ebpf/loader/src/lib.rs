@@ -1,7 +1,7 @@
 //! The user-space half of the data plane: loads the eBPF programs, attaches them to interfaces, and fills their maps.
 //!
-//! In reading order: [`tables`] is what a caller says, `core` turns it into map contents without touching anything,
-//! `io` is the kernel, and [`Datapath`] ties them together.
+//! In reading order: [`tables`] is the caller's input, `core` turns it into map contents without side effects, `io` talks to the
+//! kernel, and [`Datapath`] ties them together.
 
 mod core;
 mod datapath;

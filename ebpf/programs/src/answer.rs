@@ -1,5 +1,6 @@
-//! Builds the bytes of answers: TCP resets, ARP replies, and the checksum of ICMP errors. Which refused packets are answered,
-//! and how the answer gets back: `bin/datapath/reply.rs`. Type and code of ICMP errors: `family/ipv4.rs`, `family/ipv6.rs`.
+//! Builds the bytes of answers: TCP resets, ARP replies, and the checksum of ICMP errors. `bin/datapath/reply.rs` decides which
+//! refused packets are answered, and sends the answer back. `family/ipv4.rs` and `family/ipv6.rs` choose the type and code of ICMP
+//! errors.
 
 use crate::checksum::{finish, pseudo, sum};
 use crate::family::{Complaint, Ip};

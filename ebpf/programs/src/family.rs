@@ -1,5 +1,5 @@
-//! The common interface for IPv4 and IPv6 packets, which differ in headers, ICMP and checksums. The code is in `family/ipv4.rs`
-//! and `family/ipv6.rs`. What differs in tables and routes: `bin/datapath/family.rs`.
+//! The common interface for IPv4 and IPv6 packets, which differ in headers, ICMP and checksums. The code is in `family/ipv4.rs` and
+//! `family/ipv6.rs`. See `bin/datapath/family.rs` for what differs in tables and routes.
 
 mod ipv4;
 mod ipv6;

@@ -1,5 +1,5 @@
-//! How a SYN flood is recognised, when it is over, and how long a client that finished a handshake is let in at once. Where a
-//! client's first SYN is dropped during a flood: `bin/datapath/flood.rs`.
+//! Decides when a SYN flood begins and ends, and how long a client is admitted at once after it has finished a handshake.
+//! `bin/datapath/flood.rs` drops a client's first SYN during a flood.
 //!
 //! An attacker sends each SYN only once, with a false source address. A real client that gets no answer sends its SYN again after a
 //! second (RFC 6298, 2.1). So during a flood, a first SYN is dropped and a second one let in. This costs one look-up in a table,

@@ -1,5 +1,5 @@
-//! What the programs know about an IP packet, and the protocol numbers. Decides which packets can open a connection. Reading
-//! the headers: `parse.rs`.
+//! What the programs know about an IP packet, and the protocol numbers. Decides which packets can open a connection. See `parse.rs`
+//! for reading the headers.
 
 use skep_ebpf_common::state::Segment;
 pub use skep_ebpf_common::state::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN};

@@ -1,5 +1,5 @@
-//! The logic of the eBPF programs, without the kernel, so that it can be tested anywhere. The programs themselves, one file
-//! for each place where packets come in: `bin/datapath/`.
+//! The logic of the eBPF programs, without the kernel, so that it can be tested anywhere. The programs themselves are in
+//! `bin/datapath/`, with one file for each place where packets come in.
 //!
 //! In reading order: [`packet`] is access to a packet, [`headers`] is what is known about a packet, [`family`] is what IPv4 and IPv6
 //! do differently, [`parse`] reads headers, [`checksum`] and [`translate`] change them, [`answer`] and [`neighbour`] build replies,

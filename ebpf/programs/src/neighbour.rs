@@ -1,5 +1,5 @@
-//! Reads and writes the messages of IPv6 neighbour discovery (RFC 4861). Which questions of containers are answered:
-//! `bin/datapath/neighbour.rs`.
+//! Reads and writes the messages of IPv6 neighbour discovery (RFC 4861). See `bin/datapath/neighbour.rs` for which questions of
+//! containers are answered.
 
 use skep_ebpf_common::Address;
 

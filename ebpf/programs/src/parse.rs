@@ -1,5 +1,5 @@
-//! Reads the headers of a packet: Ethernet, ARP, ports, TCP flags, and the packet that an ICMP error is about. The result:
-//! `headers.rs`. IP headers and fragments: `family/ipv4.rs`, `family/ipv6.rs`.
+//! Reads the headers of a packet: Ethernet, ARP, ports, TCP flags, and the packet that an ICMP error is about. The result type is in
+//! `headers.rs`. `family/ipv4.rs` and `family/ipv6.rs` parse IP headers and fragments.
 
 use crate::family::Ip;
 use crate::headers::{FORM_ERROR, FORM_LATER_FRAGMENT, FORM_OVERLAPPING, Headers, TCP, TCP_ACK, Tuple, UDP};

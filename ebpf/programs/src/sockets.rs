@@ -1,5 +1,5 @@
-//! Decides which connections of a node's own processes lead to a published port, and which ports these processes may not
-//! bind. DNS resolvers and older listeners keep their ports. The programs that ask this: `bin/datapath/sockets.rs`.
+//! Decides which connections of a node's own processes lead to a published port, and which ports these processes may not bind. DNS
+//! resolvers and older listeners keep their ports. The programs in `bin/datapath/sockets.rs` apply these rules.
 
 use skep_ebpf_common::{Address, DIALED_SLOTS, Dialed, DialedValue, LocalAddressValue};
 

@@ -1,6 +1,5 @@
-//! Decides which packets are invalid, whoever sent them: from or to a loopback address, from a multicast address, from an
-//! address to itself, or a fragment that overwrites the TCP header. Forged senders in containers:
-//! `bin/datapath/container.rs`.
+//! Finds packets that are invalid whoever sent them: packets from or to a loopback address, from a multicast address or from an
+//! address to itself, and fragments that overwrite the TCP header. `bin/datapath/container.rs` checks containers for forged senders.
 
 use skep_ebpf_common::DropReason;
 

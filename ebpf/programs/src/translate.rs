@@ -1,7 +1,7 @@
 //! Rewrites addresses and ports (NAT) in a packet, or in the packet that an ICMP error quotes, and corrects the checksums.
 //!
-//! Checksums are only updated, never computed anew: packets between veths have none yet (CHECKSUM_PARTIAL), and large ones
-//! are segmented later.
+//! Checksums are only updated, never recomputed, because packets between veths have no checksum yet (CHECKSUM_PARTIAL), and large
+//! packets are segmented later.
 
 use crate::family::Ip;
 use crate::headers::{FORM_ERROR, FORM_LATER_FRAGMENT, Headers, TCP, Tuple, UDP};

@@ -1,4 +1,4 @@
-//! Which answers the middleware `compress` compresses, and how their heads change.
+//! Decides which answers the `compress` middleware compresses, and adjusts their headers.
 
 use http::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, VARY,

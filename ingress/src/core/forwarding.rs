@@ -1,7 +1,6 @@
-//! The headers by which a task learns who asked: `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host`, `X-Real-Ip` and so on.
-//! These headers are removed from a request unless it comes from a trusted proxy (setting `skep.gateway.trusted-ips`). Also: which
-//! headers end at the gateway because `Connection` names them (hop-by-hop, RFC 9110, 7.6.1), and how the cookies of HTTP/2 become one
-//! header.
+//! Sets the headers that tell a task about the client: `X-Forwarded-For`, `X-Forwarded-Proto`, `X-Forwarded-Host`, `X-Real-Ip` and so
+//! on. These headers are removed from a request unless it comes from a trusted proxy (setting `skep.gateway.trusted-ips`). This file
+//! also removes the hop-by-hop headers that `Connection` names (RFC 9110, 7.6.1), and joins HTTP/2 cookies into one header.
 
 use std::net::IpAddr;
 

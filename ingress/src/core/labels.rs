@@ -1,7 +1,7 @@
 //! Reads the labels of a service: `traefik.*` as Traefik's provider for Swarm does, and `skep.http.*`, which has the same grammar.
 //!
-//! [`Asked`] holds what one service asks for. `table/` combines that with the other services. For "there is no such label" see
-//! `labels/sort.rs`, for labels of Traefik v1 `labels/v1.rs`.
+//! [`Asked`] holds what one service asks for. `table/` combines that with the other services. `labels/sort.rs` reports "there is no
+//! such label", and `labels/v1.rs` handles labels of Traefik v1.
 
 mod names;
 mod options;

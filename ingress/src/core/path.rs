@@ -1,11 +1,11 @@
 //! Normalizes the path of a request, so that nobody gets around a rule with `/%61dmin`, `//admin`, `/x/../admin`, `/x/..%2fadmin` or
 //! `/ADMIN`.
 //!
-//! Traefik decodes what need not be encoded, then resolves `..`, `.` and `//`, and rules and tasks both see the result
-//! (`pkg/server/server_entrypoint_tcp.go`: `normalizePath`, `sanitizePath`). [`clean`] does the same. Traefik goes no further: a path
-//! with an encoded slash, or in upper case, bypasses the router of `/admin`, and a server that reads it as `/admin` answers without the
-//! password. Here, [`clean`] refuses `..` behind an encoded slash, and a router that guards its service also takes every path that some
-//! server may read as one of its own ([`Reading::loose`]).
+//! Traefik decodes needlessly encoded characters, then resolves `..`, `.` and `//`. Rules and tasks both see the result
+//! (`pkg/server/server_entrypoint_tcp.go`: `normalizePath`, `sanitizePath`). [`clean`] does the same. Traefik goes no further, so a
+//! path with an encoded slash or in upper case bypasses the router of `/admin`. A server that reads this path as `/admin` then answers
+//! without a password. Here, [`clean`] refuses `..` after an encoded slash. In addition, a router that guards its service matches
+//! every path that some server might read as a guarded path ([`Reading::loose`]).
 
 use std::borrow::Cow;
 use std::cell::OnceCell;

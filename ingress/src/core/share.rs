@@ -1,4 +1,4 @@
-//! Decides who gives way when the gateway is full: the connections and requests that have waited longest. Clients within their share
+//! Chooses what to evict when the gateway is full: the connections and requests that have waited longest. Clients within their share
 //! are spared.
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! Which labels there are, and which of them the gateway supports. Both the label parser and the table in `docs/gateway.md` use the
+//! Describes the known labels and whether the gateway supports them. Both the label parser and the table in `docs/gateway.md` use the
 //! list in `supported/list.rs`, so they always agree.
 
 mod list;

@@ -1,5 +1,5 @@
-//! The access log: one JSON object per request and line on stdout (setting `skep.gateway.access-log`). It never keeps a request
-//! waiting: if nobody reads fast enough, lines are dropped, and the next line says how many (`dropped`).
+//! The access log: one line of JSON on stdout for each request (setting `skep.gateway.access-log`). It never keeps a request waiting:
+//! if nobody reads fast enough, lines are dropped, and the next line says how many (`dropped`).
 
 use std::io::Write;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! Requests that the gateway itself makes, over connections that it keeps: to authentication services (`forwardauth`), and for
-//! the pages of other services that take the place of an error (`errors`).
+//! Sends the gateway's own requests over reused connections. They go to authentication services (`forwardauth`) and to services that
+//! provide error pages (`errors`).
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

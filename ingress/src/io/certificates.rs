@@ -1,4 +1,4 @@
-//! The certificates of the feed, and which of them a name gets.
+//! Holds the certificates from the feed, and chooses the certificate for a host name.
 
 use std::collections::HashMap;
 use std::sync::Arc;

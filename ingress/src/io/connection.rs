@@ -1,5 +1,5 @@
-//! A client's connection, as pingora reads and writes it, with the time limits that pingora lacks: for the whole head of a
-//! request (slow-header attacks, slowloris), for a client that does not take its answer, and for the time between requests.
+//! Wraps a client's connection for pingora, and adds the timeouts that pingora lacks. They cover the whole head of a request
+//! (slow-header attacks, slowloris), a client that does not read its answer, and the time between requests.
 //!
 //! The connection also keeps requests apart: pingora sees the bytes of one request at a time, and pipelined bytes wait. An idle
 //! connection has no buffers.

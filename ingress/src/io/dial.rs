@@ -1,9 +1,9 @@
-//! Connections to tasks. They are reused, and a task may close a connection just as a request is sent on it. The gateway must then know
-//! whether the task can have seen the request. If not, the request may be sent again, whatever its method.
+//! Connections to tasks. They are reused, and a task may close a connection just as a request is sent on it. The gateway must then
+//! know whether the task may have seen the request. If not, the request may be sent again, whatever its method.
 //!
 //! TCP has the answer. The segment that closes a connection (FIN) acknowledges all that had arrived before it. If it acknowledges
 //! nothing of the request, the task had closed the connection before the request came. A reset (RST) proves nothing: the task may have
-//! read the request, and have been killed then.
+//! been killed after it read the request.
 
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

@@ -1,9 +1,8 @@
-//! The connection to the node's agent, which tells the gateway its routes, tasks and certificates, and hears what the gateway has
-//! counted.
+//! The connection to the node's agent. The agent sends routes, tasks and certificates, and receives the gateway's counters.
 //!
-//! The agent sends, whenever something changes, four bytes with a length (big-endian) and then a [`Feed`] as JSON. The gateway answers
-//! with a [`Word`] once it has applied the feed, and sends further words with its counters in between. While the agent is away, the
-//! gateway keeps its last feed.
+//! Whenever something changes, the agent sends a four-byte length (big-endian) and then a [`Feed`] as JSON. The gateway answers with a
+//! [`Word`] once it has applied the feed, and sends further words with its counters in between. While the agent is away, the gateway
+//! keeps its last feed.
 
 use std::convert::Infallible;
 use std::io;

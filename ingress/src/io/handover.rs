@@ -1,4 +1,4 @@
-//! How the supervisor hands the listening sockets to a worker, and learns that it is ready.
+//! How the supervisor hands the listening sockets to a worker, and learns that the worker is ready.
 //!
 //! The worker's standard input is one end of a Unix socket. The supervisor sends one message on it: a letter for each socket (`h` HTTP,
 //! `s` HTTPS), with the sockets themselves beside it (SCM_RIGHTS). The worker sends `r` when it has taken its first connections. Old

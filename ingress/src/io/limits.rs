@@ -1,5 +1,5 @@
-//! Limits against slow and greedy clients: how many connections and HTTP/2 requests one address may have, how long a client may
-//! take for what it has to do, and how much memory there is for all clients together (see [`super::room`]).
+//! Limits against slow and greedy clients: connections and HTTP/2 requests per address, timeouts, and the total memory for all clients
+//! (see [`super::room`]).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

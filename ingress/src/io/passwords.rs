@@ -1,4 +1,4 @@
-//! The queue for checking passwords. A bcrypt hash takes up to half a second, so only one is checked for each core at a time.
+//! The queue for checking passwords. A bcrypt hash takes up to half a second, so each core checks only one password at a time.
 //!
 //! Clients take turns: each client has one check in the queue, and its other checks wait behind that one. Clients that recently sent a
 //! wrong password share half of the cores. A newcomer therefore waits for about one check, however many addresses are guessing.

@@ -1,6 +1,6 @@
-//! What happens to a request, in the order in which pingora calls: checks and forwarding headers, the router and its
-//! middlewares, the task, the answer, the counters and the access log. Status codes of the gateway itself are Traefik's: no
-//! router 404, no task 503, a task that refuses or breaks off 502, one that is too slow 504.
+//! Handles a request, in the order of pingora's callbacks: checks and forwarding headers, the router and its middlewares, the task,
+//! the answer, the counters and the access log. The gateway uses Traefik's status codes: 404 if no router matches, 503 if there is no
+//! task, 502 if the task refuses or breaks off, and 504 if the task is too slow.
 
 use std::os::fd::RawFd;
 use std::sync::Arc;

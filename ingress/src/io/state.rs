@@ -1,5 +1,5 @@
-//! What all threads of a worker share: the state made of the last feed, which is replaced as a whole and read without a lock,
-//! and the limits.
+//! The state that all threads of a worker share: the limits, and the data built from the last feed. That data is replaced as a whole
+//! and read without a lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! The tasks behind the gateway: how many requests each has open, which ones refuse connections, and which one gets the next
-//! request.
+//! The tasks behind the gateway: how many requests each has open, which ones refuse connections, and which one gets the next request.
 
 use std::collections::HashMap;
 use std::fmt::Write;

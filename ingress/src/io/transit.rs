@@ -1,6 +1,6 @@
-//! Finds out when a body is stuck in the gateway, because the client or the task takes nothing, and plans memory for it then.
+//! Detects a body that is stuck in the gateway because the client or the task stops reading, and reserves memory for that body.
 //!
-//! pingora goes on reading until its queues are full, and does not say what is in them. So each part of a body is followed until it is
+//! pingora goes on reading until its queues are full, and does not say what is in them. So each part of a body is tracked until it is
 //! dropped. If a part is still there after the sender has had its turn, the queues are filling up. A quiet WebSocket or stream of
 //! events has no such part, and costs little.
 

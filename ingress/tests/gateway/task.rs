@@ -1,4 +1,4 @@
-//! Tasks: HTTP servers on loopback addresses of their own, which tell what they were asked.
+//! The tasks of these tests: HTTP servers that report the requests they receive. Each has its own loopback address.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Workers come and go; clients do not notice.
+//! Tests that clients do not notice when workers are replaced.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

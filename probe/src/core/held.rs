@@ -1,5 +1,5 @@
-//! Who holds an ingress address, since when and why, with the texts that users see: "first holder", "lease of
-//! ... ended", "handed over by ...". Who gets an address: `lease/owner.rs`.
+//! Records an ingress address's holder, with the time and the reason. Users see the reason as text: "first holder", "lease of ...
+//! ended", "handed over by ...". See `lease/owner.rs` for who gets an address.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -1,8 +1,8 @@
-//! Distinguishes dead nodes from silent ones whose host still runs. On such a host, only the agent was killed or is being replaced, and
-//! the tasks go on. Decides how long a sign of a running host stays valid.
+//! Distinguishes dead nodes from silent ones whose host still runs. On a running host, only the agent was killed or is being replaced,
+//! and the tasks continue. Decides how long a sign of a running host stays valid.
 //!
-//! If nobody listens on a port, the host's kernel answers a datagram to it (ICMP port unreachable). A host that shuts down does
-//! so for a moment, too, so only several refusals in a row count for longer.
+//! A host's kernel refuses a datagram to a port on which nobody listens (ICMP port unreachable). A host that is shutting down briefly
+//! does the same. The host therefore counts as running for a longer time only after several refusals in a row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,12 +1,13 @@
-//! Decides which nodes are dead: how often they are probed, how the nodes vote on it, and how long their reports count.
-//! How long a node may be silent: `judge/patience.rs`.
+//! Decides which nodes are dead. Sets how often nodes are probed, how they vote, and how long their reports stay valid.
+//! `judge/patience.rs` decides how long a node may be silent.
 //!
 //! Times are durations since any fixed moment.
 //!
-//! A peer is *heard* when it acknowledges a further datagram that this node sent a moment ago. This takes a round trip, so a link that
+//! A peer is *heard* when it acknowledges a recent datagram from this node for the first time. This takes a round trip, so a link that
 //! works in one direction only counts as broken on both sides, and a replayed datagram proves nothing. A peer that was not heard for
-//! longer than its [`Patience`] is *missed*; nodes tell each other whom they miss. Each peer has observers, which probe it. It is
-//! *marked* (not alive) when most of the observers that this node hears miss it, and this node, if it probes the peer, misses it too.
+//! longer than its [`Patience`] is *missed*; nodes tell each other whom they miss. Each peer has observers, which probe it. This node
+//! *marks* a peer as not alive when a majority misses the peer. Only the observers that this node hears count for the majority. If
+//! this node probes the peer itself, it must miss the peer too.
 
 pub mod observers;
 pub mod patience;

@@ -1,5 +1,5 @@
-//! The keys that probe packets are signed with: the first key signs, and all keys are accepted while a new key is introduced. When the
-//! key is replaced: `control/src/leader/probe_key.rs`.
+//! The keys that probe packets are signed with: the first key signs, and all keys are accepted while a new key is introduced. See
+//! `control/src/leader/probe_key.rs` for when the key is replaced.
 
 use std::fmt::{self, Debug, Formatter};
 

@@ -1,17 +1,17 @@
-//! Leases of ingress addresses, which ensure that only one node holds an address at a time. How long a lease lasts: `lease/observer.rs`.
-//! Which node gets an address, and when another node takes over: `lease/owner.rs`.
+//! Leases of ingress addresses, which ensure that only one node holds an address at a time. `lease/observer.rs` sets how long a lease
+//! lasts. `lease/owner.rs` decides which node gets an address and when another node takes over.
 //!
 //! Nodes agree on the holder without the managers. Time and messages are arguments.
 //!
-//! A holder claims its address again and again. An observer grants it to one node at a time, for [`LEASE`] from the receipt of a claim.
-//! A node holds an address while a majority of the observers is bound by grants to it. The holder counts the lease from the *sending*
-//! of its claims, minus [`MARGIN`]. It therefore stops holding before the grants expire, even if packets are lost or late. Two
-//! majorities share an observer, so two nodes never hold the address at once. Clocks need not show the same time, only run at the same
-//! speed.
+//! A holder claims its address again and again. An observer grants it to one node at a time, for [`LEASE`] from the receipt of a
+//! claim. A node holds an address while a majority of the observers has unexpired grants to that node. The holder counts the lease
+//! from the *sending* of its claims, minus [`MARGIN`]. It therefore stops holding before the grants expire, even if packets are lost
+//! or late. Two majorities share an observer, so two nodes never hold the address at once. Clocks need not show the same time, only
+//! run at the same speed.
 //!
-//! An observer that restarts has forgotten its grants. For one lease it grants nothing, except to a node that claims an
-//! unexpired grant of it again. An observer that is newly appointed waits for one lease, too, because the old observers'
-//! grants may still be in force. It grants at once only to a node that holds the address.
+//! An observer that restarts has forgotten its grants. For one lease period, it grants only to a node that renews one of this
+//! observer's unexpired grants. An observer that is newly appointed also waits for one lease period, because the old observers' grants
+//! may still be in force. It grants at once only to a node that holds the address.
 //!
 //! **Two observers** have no majority when one is gone. A node that misses the other one holds the address alone if the outside world
 //! confirms that this node is still connected ([`World::may_hold`]). If both nodes hold it, the worse-ranked node gives up as soon as

@@ -1,5 +1,4 @@
-//! The format of a probe packet: its fields, version, signature and largest size. What a packet can carry beyond
-//! that: `message/part.rs`.
+//! The format of a probe packet: its fields, version, signature and largest size. See `message/part.rs` for the optional parts.
 //!
 //! A datagram is an envelope, parts of several kinds, and an HMAC-SHA256 over all of it.
 //!

@@ -1,5 +1,5 @@
-//! Decides what a node sends to the others, and how often: changes at once and repeatedly, everything else regularly.
-//! Puts all that into packets. Who is dead is decided in `judge.rs`, who holds an ingress address in `lease.rs`.
+//! Decides what a node sends to the others, and builds the packets. Changes are sent at once and repeated; everything else is sent at
+//! regular intervals. `judge.rs` decides who is dead, and `lease.rs` decides who holds an ingress address.
 //!
 //! This file combines all of a node's probe logic, with one clock and one outbox.
 

@@ -1,5 +1,5 @@
 //! Detects network faults between two nodes from their probe packets: packets pass in one direction only, NAT changes their source
-//! address, or two hosts send as the same node. How long a node must be silent before this is reported: `judge.rs`.
+//! address, or two hosts send as the same node. See `judge.rs` for how long a node must be silent before this is reported.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

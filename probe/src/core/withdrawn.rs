@@ -1,5 +1,5 @@
-//! Nodes tell each other which of their tasks have ended, so that the others can skip them before the managers do.
-//! Here these lists are split into packets and put together again.
+//! Nodes tell each other which of their tasks have ended, so that the others can skip them before the managers do. This file splits
+//! these lists into packets and reassembles them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

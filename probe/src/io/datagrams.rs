@@ -1,5 +1,5 @@
-//! Sends and receives the probes' UDP packets. Packets that have arrived can be read even before the async runtime has noticed them, so
-//! that a process that was stopped for a moment does not consider other nodes dead. The port: `socket.rs`.
+//! Sends and receives the probes' UDP packets. Packets that have arrived can be read even before the async runtime has noticed them,
+//! so that a process that was stopped for a moment does not consider other nodes dead. See `socket.rs` for the port.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -1,5 +1,4 @@
-//! The scheduling priority of the probes' thread: ahead of everything else where that is allowed, so that a
-//! busy node is not taken for dead.
+//! Gives the probes' thread the highest scheduling priority where that is allowed, so that a busy node is not mistaken for a dead one.
 
 use std::io;
 

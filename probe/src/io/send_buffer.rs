@@ -1,7 +1,7 @@
 //! Gives the probes' sockets room for the datagrams to dead nodes.
 //!
-//! The kernel keeps a datagram for a neighbour that does not answer ARP for 3 s, and counts it against the socket's send buffer all
-//! that time. The default buffer is full with the probes for nine dead nodes, and then no probe leaves for the living nodes either.
+//! If a neighbour does not answer ARP, the kernel keeps datagrams to it for 3 s and counts them against the socket's send buffer. The
+//! probes for nine dead nodes fill the default buffer, which then blocks the probes for live nodes too.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -1,5 +1,5 @@
-//! The callbacks that run at once when a node is marked as dead or an ingress address changes its holder. The agent implements them:
-//! `agent/src/ingress/io/sink.rs`.
+//! The callbacks that run at once when a node is marked as dead or an ingress address changes its holder.
+//! `agent/src/ingress/io/sink.rs` implements them.
 //!
 //! The calls come on the probes' own thread.
 

@@ -1,5 +1,5 @@
-//! Runs the probes: receives packets, has them judged, sends what is due and publishes the results. Logs that "this
-//! node stood still". How often nodes are probed, and when one is dead: `core/judge.rs`.
+//! Runs the probes: receives packets, has them judged, sends what is due and publishes the results. Logs that "this node stood still".
+//! See `core/judge.rs` for how often nodes are probed, and when one is dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

@@ -1,4 +1,4 @@
-//! Random faults of all kinds at once: never two holders, and one again when all is well.
+//! Tests random faults of all kinds at once. An address must never have two holders, and must have one again after the faults end.
 
 use std::collections::BTreeSet;
 

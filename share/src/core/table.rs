@@ -1,7 +1,8 @@
-//! Decides who gives way when a client has used up its share, or when all places are taken.
+//! Decides which place is evicted when a client has used up its share, or when all places are taken.
 //!
-//! The newcomer is let in, and an old place is given up: the oldest place of the client with the most places, in the network with the
-//! most places. Idle connections therefore keep nobody out, and a flood pushes out its own connections first.
+//! The newcomer is always admitted. The table finds the network with the most places, then that network's client with the most places,
+//! and evicts that client's oldest place. Idle connections therefore keep nobody out, and a flood pushes out its own connections
+//! first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Places that tasks hold. A task ends when its place is given to somebody else. Who gives way: `core/table.rs`.
+//! Places that async tasks hold. A task ends when its place is given to somebody else. `core/table.rs` chooses the place to evict.
 
 use std::net::IpAddr;
 use std::sync::Arc;

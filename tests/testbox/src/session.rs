@@ -1,5 +1,5 @@
-//! `skep-testbox session`: opens many long connections to a test server, and prints how each of them fared. What a single one
-//! sends and expects: `session/flow.rs`.
+//! `skep-testbox session`: opens many long connections to a test server, and prints how each of them fared. See `session/flow.rs` for
+//! what a single connection sends and expects.
 //!
 //! One thread serves them all, so that a thousand idle ones cost nothing.
 

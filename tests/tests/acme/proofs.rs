@@ -1,4 +1,5 @@
-//! Answers the ACME server from what a gateway is told: over HTTP (http-01, RFC 8555, 8.3) and over TLS (tls-alpn-01, RFC 8737).
+//! Answers the ACME server's challenges from a gateway's feed, over HTTP (http-01, RFC 8555, 8.3) and over TLS (tls-alpn-01, RFC
+//! 8737).
 
 use std::net::SocketAddr;
 use std::sync::Arc;

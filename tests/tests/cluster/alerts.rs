@@ -1,6 +1,6 @@
 //! Tests `skep alert`: the user's server gets one alert when a fault begins and one when it ends, also if the leader changes in
-//! between. A server that refuses is shown and tried again. Nobody can read the address. All other places that show a
-//! fault use the words of the alert.
+//! between. If the server refuses an alert, the failure is shown and the alert is sent again. Nobody can read the server's address.
+//! All other places that show a fault use the same words as the alert.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

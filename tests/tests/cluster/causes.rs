@@ -1,5 +1,5 @@
 //! Provokes each alert, and waits until Prometheus fires its rule (`packaging/prometheus/skep.rules.yml`) and `skep alert` tells the
-//! webhook. Before the first cause, no alert fires; at the end, all alerts have ended. The faults: `causes/made.rs`.
+//! webhook. Before the first cause, no alert fires; at the end, all alerts have ended. See `causes/made.rs` for the faults.
 //!
 //! The rules run as they are shipped, but their minutes are seconds (`causes/watch.rs`). With the real durations, the rules must stay
 //! silent while nothing is wrong. `causes/quiet.yml` has `promtool` test that with a deploy, a reboot and similar events.

@@ -1,5 +1,5 @@
-//! Tests `skep doctor` and `skep status`: nothing is wrong with a healthy node, and each fault that a test node can have is made on
-//! purpose and found. Also that a node whose network does not come up says why wherever users look.
+//! Tests `skep doctor` and `skep status`. They must find nothing on a healthy node, and must find each fault that the test injects. If
+//! a node's network does not come up, the reason must appear wherever users look.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! Basic tests on three nodes with the stock docker CLI. They share one swarm and run in order: `points` (first service),
-//! `users`, `limits` (errors), `relay` (plain docker commands), `doctor`, `reach` (faults of the network between hosts), `alerts`,
-//! `restarts` of agents, `faults`, `causes` of alerts. `lone` (locked managers, a lost quorum, then `recovery`), `life` (one node) and
-//! `rescue` (from Docker Swarm) have clusters of their own. More by topic: `tests/tests/swarm/`.
+//! Basic tests on three nodes with the stock docker CLI. They share one swarm and run in order: `points` (first service), `users`,
+//! `limits` (errors), `relay` (plain docker commands), `doctor`, `reach` (faults of the network between hosts), `alerts`, `restarts`
+//! of agents, `faults`, `causes` of alerts. `lone` (locked managers, a lost quorum, then `recovery`), `life` (one node) and `rescue`
+//! (from Docker Swarm) have clusters of their own. `tests/tests/swarm/` has more tests, sorted by topic.
 
 mod alerts;
 mod causes;

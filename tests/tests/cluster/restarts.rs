@@ -1,6 +1,6 @@
-//! Tests that open connections survive when agents are restarted, killed for some seconds, or told to attach their programs
-//! in another way (`--attach`). Also how long a connection may pause meanwhile, and that a service's only task gets new
-//! connections while its agent is away.
+//! Tests that open connections survive when agents are restarted, killed for some seconds, or told to attach their programs in another
+//! way (`--attach`). Also limits how long a connection may pause, and tests that a service's only task gets new connections while its
+//! agent is away.
 
 use std::thread::sleep;
 use std::time::Duration;

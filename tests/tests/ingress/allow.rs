@@ -1,5 +1,5 @@
 //! Tests who may connect to published ports: the label `skep.ingress.allow` and the swarm's default (`skep ingress allow`), with
-//! clients at two addresses outside the swarm, on a VPN of one node, and on the nodes themselves. Unusual packets: `tricks.py`.
+//! clients at two addresses outside the swarm, on a VPN of one node, and on the nodes themselves. See `tricks.py` for unusual packets.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

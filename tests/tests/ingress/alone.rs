@@ -1,5 +1,5 @@
-//! Tests that the holder of an ingress address gives it up when it is cut off or its agent stands still, and that two nodes
-//! never answer for it at once. A holder that is killed: `holder.rs`.
+//! Tests that the holder of an ingress address gives it up when it is cut off or its agent stands still, and that two nodes never
+//! answer for it at once. See `holder.rs` for a holder that is killed.
 
 use std::time::Duration;
 

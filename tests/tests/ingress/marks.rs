@@ -1,5 +1,4 @@
-//! Tests how soon a dead or cut-off node is out of names, VIPs and published ports, and that a slow or paused node stays in
-//! them.
+//! Tests how soon a dead or cut-off node is out of names, VIPs and published ports, and that a slow or paused node stays in them.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,5 +1,5 @@
-//! Tests the labels of published ports: `skep.ingress.mode` (mesh, local, dsr) and `skep.ingress.address`, with the errors
-//! for wrong ones and for networks where dsr does not work. Also ports in host mode.
+//! Tests the labels of published ports: `skep.ingress.mode` (mesh, local, dsr) and `skep.ingress.address`, with the errors for invalid
+//! values and for networks where dsr does not work. Also tests ports in host mode.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

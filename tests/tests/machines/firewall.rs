@@ -1,5 +1,5 @@
-//! Tests a host with firewalld: the installation names the ports that it closes and the command that opens them, and containers on
-//! overlay networks reach the outside and their DNS, also after firewalld has reloaded its rules or was restarted.
+//! Tests a host with firewalld. The installation must name the ports that firewalld closes and the command that opens them. Containers
+//! on overlay networks must reach the outside and their DNS, even after firewalld reloads or restarts.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! Tests `skep migrate run`, `status` and `undo` on a machine that is a Docker swarm of its own: rules in `DOCKER-USER` hold the move
-//! back, a power cut in the middle does no harm, and the way back works.
+//! Tests `skep migrate run`, `status` and `undo` on a machine that is a one-node Docker swarm: rules in `DOCKER-USER` block the move,
+//! a power cut in the middle does no harm, and the way back works.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

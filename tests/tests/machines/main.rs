@@ -2,8 +2,8 @@
 //! run in order: a host in Docker's own Swarm mode moves to Skep (`moving`), a swarm is made, restarts, upgrades and power cuts
 //! (`living`), removal (`moving` again), and `skep migrate run` (`in_place`).
 //!
-//! The packages come from `cargo xtask test machines`: this version, and the same program as an older version, which knows only the
-//! swarm's previous level.
+//! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as an older version,
+//! and knows only the swarm's previous level.
 
 mod firewall;
 mod in_place;

@@ -1,4 +1,5 @@
-//! Tests that a node makes room in a full flow table by itself, and says so. Who gives way: `ebpf/programs/tests/ebpf/pressure.rs`.
+//! Tests that a node makes room in a full flow table by itself, and says so. `ebpf/programs/tests/ebpf/pressure.rs` tests which flows
+//! are evicted.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The two nodes that these tests share, with dockerd and only Skep's network. Here are the networks and addresses that they
-//! know at first, and the commands that tests give them.
+//! The two nodes that these tests share, with dockerd and only Skep's network. Defines their initial networks and addresses, and the
+//! commands that tests send them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};

@@ -1,5 +1,5 @@
-//! Tests a service with 10,000 published ports, and that containers reach neither these nor the node's own ports at the address of the
-//! resolver.
+//! Tests a service with 10,000 published ports. Also tests that the resolver's address gives containers no access to these ports or to
+//! the node's own ports.
 
 use anyhow::{Result, ensure};
 use skep_tests::client::replies;

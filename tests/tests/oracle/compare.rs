@@ -1,5 +1,5 @@
-//! Lists what differs between an answer of Docker's Swarm and Skep's answer. Which differences are allowed: `known.rs`. Ids,
-//! times and addresses are made equal first: `normal.rs`.
+//! Lists the differences between the answers of Docker's Swarm and Skep. `normal.rs` first normalizes ids, times and addresses, and
+//! `known.rs` reads which differences are allowed.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! Sends random API requests, many of them invalid, to Docker's Swarm and to Skep. Skep may give no 5xx where Swarm gives none,
-//! may not hang or cut a connection, and may change nothing when it rejects a request.
+//! Sends random API requests, many of them invalid, to Docker's Swarm and to Skep. Skep may answer 5xx only where Swarm does. It must
+//! not hang, cut a connection, or change anything when it rejects a request.
 //!
 //! The requests follow the API's own schema (`schema.json`: the swarm paths of version 1.41). Some are made in `maker.rs` and
 //! name objects that exist; schemathesis makes the others.

@@ -1,5 +1,4 @@
-//! Sends raw HTTP requests to the API of Docker's Swarm or Skep, for comparison. Also after how long an answer counts as a
-//! hang.
+//! Sends raw HTTP requests to the API of Docker's Swarm or Skep, for comparison. Also sets the timeout that counts as a hang.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;

@@ -1,5 +1,4 @@
-//! Reads the scripts in `scripts/`: one step per line, `LABEL: KIND ...`. Empty lines and lines that begin with `#` are
-//! ignored.
+//! Reads the scripts in `scripts/`: one step per line, `LABEL: KIND ...`. Empty lines and lines that begin with `#` are ignored.
 //!
 //! - `cli ARGUMENTS`: `docker ARGUMENTS`, quoted as in a shell; exit code, output and errors are compared;
 //! - `api METHOD PATH [BODY]`: a request; a path that begins with `/v` is sent as it is, others at version 1.41;

@@ -1,5 +1,5 @@
-//! One of the two clusters that are compared, Docker's Swarm or Skep: runs a script's steps on it, and removes what a script
-//! left. Also how long a step may take.
+//! One of the two clusters that are compared, Docker's Swarm or Skep: runs a script's steps on it, and removes what a script left.
+//! Also sets the timeout of a step.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Deploys, lists and removes every stack file of `stacks/` with `docker stack`, on Docker's Swarm and on Skep, and compares
 //! the answers.
 //!
-//! A line `# wait SERVICE N/N` in a file waits for its tasks; most files have no replicas, since what is compared is the
+//! A line `# wait SERVICE N/N` in a file waits for its tasks; most files have no replicas, because the test compares only the
 //! services. A file `NAME.2.yml` is deployed over `NAME.yml` with `--prune`.
 
 use std::fs;

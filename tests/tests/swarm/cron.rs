@@ -1,5 +1,5 @@
-//! Tests services with a schedule (`skep.cron.schedule`): the leader dies at the moment when a run is due, the service changes while it
-//! runs, and a stack for swarm-cronjob works unchanged. Also `skep cron` and `skep explain`.
+//! Tests services with a schedule (`skep.cron.schedule`): the leader dies at the moment when a run is due, the service changes while
+//! it runs, and a stack for swarm-cronjob works unchanged. Also tests `skep cron` and `skep explain`.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;

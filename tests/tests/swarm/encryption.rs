@@ -1,5 +1,5 @@
-//! Tests that nobody on the wire can read an encrypted network while nodes join, agents restart, keys change (`skep net
-//! rekey`) or WireGuard is taken away. Also `skep swarm encrypt always`.
+//! Tests that nobody on the wire can read an encrypted network while nodes join, agents restart, keys change (`skep net rekey`) or
+//! WireGuard is taken away. Also tests `skep swarm encrypt always`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

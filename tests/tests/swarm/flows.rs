@@ -1,5 +1,5 @@
-//! Tests `skep flows`: whatever keeps a service from reaching another one shows up with both names and the reason, whichever node is
-//! asked. Nodes stop watching when the reader has gone.
+//! Tests `skep flows`. If a service cannot reach another service, every node must show both names and the reason. Nodes stop watching
+//! when the reader has gone.
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::flows::{Follow, is_watched};

@@ -2,7 +2,7 @@
 //! is here.
 //!
 //! The tests share the swarm and run in order; each test leaves the swarm as it found it. They print how long things took, and fail
-//! only for what must never happen. What breaks a swarm is in `tests/tests/cluster/`.
+//! only for what must never happen. Tests that break a swarm are in `tests/tests/cluster/`.
 
 mod clients;
 mod cron;

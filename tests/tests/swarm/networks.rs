@@ -1,4 +1,4 @@
-//! Tests `docker network create` with several subnets, an MTU, reserved addresses and a full subnet. Also a replaced ingress
+//! Tests `docker network create` with several subnets, an MTU, reserved addresses and a full subnet. Also tests a replaced ingress
 //! network, other networks for a running service, and services on host, bridge and macvlan networks.
 
 use std::net::Ipv4Addr;

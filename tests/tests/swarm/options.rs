@@ -1,5 +1,5 @@
-//! Tests the options of `docker service create` as programs in the container see them: capabilities, limits, users, mounts,
-//! DNS, log drivers. Also what is refused because no node can do it. Which node gets a task: `placement.rs`.
+//! Tests the options of `docker service create` as programs in the container see them: capabilities, limits, users, mounts, DNS, log
+//! drivers. Also tests that options which no node supports are refused. See `placement.rs` for which node gets a task.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};

@@ -1,5 +1,4 @@
-//! The swarm of three managers that these tests share: creates and removes services on it, and repairs it after a failed
-//! test.
+//! The swarm of three managers that these tests share: creates and removes services on it, and repairs it after a failed test.
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::suite::Test;

@@ -1,4 +1,5 @@
-//! Tests the live page on this swarm: a browser opens a link of `skep ui` and scales a service. What the pages show: `tests/tests/pages/`.
+//! Tests the live page on this swarm: a browser opens a link of `skep ui` and scales a service. See `tests/tests/pages/` for what the
+//! pages show.
 
 use anyhow::{Result, ensure};
 use rcgen::{CertificateParams, KeyPair};

@@ -1,6 +1,6 @@
 //! Deploys stack files as people write them for Traefik, unchanged, and runs the checks in their first lines:
-//! `# ask URL [OPTIONS OF CURL] = STATUS [TEXT]`. With `always` in place of `ask`, the answer must come several times in a row, through
-//! all nodes. `# list TEXT` must appear in the output of `skep gateway ls`. The files: `stacks/`.
+//! `# ask URL [OPTIONS OF CURL] = STATUS [TEXT]`. With `always` in place of `ask`, the answer must come several times in a row,
+//! through all nodes. `# list TEXT` must appear in the output of `skep gateway ls`. See `stacks/` for the files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The swarm that these tests share, with the gateway on. Asks it as a browser would, through any node. Also tests that switching the
-//! gateway off leaves nothing.
+//! The swarm that these tests share, with the gateway on. Sends requests as a browser would, through any node. Also tests that
+//! switching the gateway off leaves nothing.
 
 use std::time::Duration;
 

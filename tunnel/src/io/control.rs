@@ -1,5 +1,5 @@
 //! Reads and changes a WireGuard device in user space (`skep tunnel`) over its socket, and can end its process. Decides how long the
-//! process may take to answer. Devices of the kernel: `kernel.rs`.
+//! process may take to answer. See `kernel.rs` for devices of the kernel.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Reads and changes WireGuard devices of the kernel, and finds out whether the kernel has WireGuard. Devices in user
-//! space: `control.rs`.
+//! Reads and changes WireGuard devices of the kernel, and finds out whether the kernel has WireGuard. See `control.rs` for devices in
+//! user space.
 //!
 //! It uses generic netlink. All functions work in the network namespace of the calling thread.
 

@@ -1,5 +1,5 @@
-//! `skep tunnel`: runs a WireGuard device in user space, in a process of its own, where the kernel has none. Contains the size of
-//! its socket buffers, the user that it runs as, and its errors. Its keys and peers are set through `control.rs`.
+//! `skep tunnel`: runs a WireGuard device in a separate user-space process if the kernel lacks WireGuard. Sets the size of the socket
+//! buffers and the user of the process, and defines its errors. `control.rs` sets the keys and peers.
 //!
 //! The process gets a TUN device as its standard input, and answers only on its socket. It outlives its parent, and ends with its TUN
 //! device.

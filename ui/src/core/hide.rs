@@ -1,5 +1,5 @@
 //! Removes values that may contain a secret and that no page needs: commands and their arguments, health checks, and the values of
-//! environment variables, labels and drivers' options. Of a container's specification, only the members that are listed here are shown.
+//! environment variables, labels and drivers' options. A container's specification shows only the fields that are listed here.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! The page's files, which are a part of the program: which one a path gets, and its type.
+//! Maps a path to one of the page's embedded files and its content type.
 
 /// What is in `pages/`, by path.
 const PAGES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/pages.rs"));

@@ -1,5 +1,5 @@
-//! Access tokens. A token follows the `#` in a link that `skep ui` prints, and the browser sends it with each request. A token says
-//! until when it is valid and whether it allows changes. It is signed, and not stored anywhere.
+//! Access tokens. A token follows the `#` in a link that `skep ui` prints, and the browser sends it with each request. A token states
+//! its expiry time and whether it allows changes. It is signed, and not stored anywhere.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,6 +1,6 @@
-//! What the page may change in a service: the number of tasks and the tag or digest of the image. It may also force an update. The page
-//! sends the whole specification, but only these parts are used. A link that allows changes therefore gives no access to the hosts or
-//! to the service's secrets: that would need a mount or another image.
+//! Limits how the page may change a service. The page may set the number of tasks and the tag or digest of the image, and may force an
+//! update. The page sends the whole specification, but only these parts are used. A link that allows changes therefore gives no access
+//! to the hosts or to the service's secrets: that would need a mount or another image.
 
 use serde_json::Value;
 

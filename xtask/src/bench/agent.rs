@@ -1,4 +1,4 @@
-//! Which agent a benchmark measures: a release build of these sources, a debug build (`--debug`), or another program (`--agent`),
+//! Chooses the agent for a benchmark: a release build of these sources, a debug build (`--debug`), or another program (`--agent`),
 //! such as an older build to compare with.
 
 use std::fmt;

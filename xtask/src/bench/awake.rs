@@ -1,5 +1,5 @@
-//! Keeps processors from falling asleep. On a virtual machine, it takes longer to wake a processor than a packet needs from container
-//! to container, and this time varies a lot.
+//! Keeps processors from falling asleep. On a virtual machine, waking a processor takes longer than sending a packet between
+//! containers, and the wake-up time varies a lot.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

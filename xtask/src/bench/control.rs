@@ -1,5 +1,5 @@
 //! `cargo xtask bench control`: compares how fast Docker's own Swarm mode and Skep do what users ask for, and how they withstand
-//! faults. Its options are here. What is measured, and the goals: `control/figures.rs`.
+//! faults. Its options are here. See `control/figures.rs` for what is measured, and the goals.
 
 mod api;
 mod faults;

@@ -1,6 +1,5 @@
-//! `cargo xtask bench gateway`: measures how many requests the gateway answers with a second of CPU time, beside HAProxy, nginx and
-//! Caddy. Also latency at half load, and memory. Its options are here. What is measured: `gateway/work.rs`; the goals:
-//! `gateway/report.rs`.
+//! `cargo xtask bench gateway` and its options: compares the gateway with HAProxy, nginx and Caddy. Measures requests per second of
+//! CPU time, latency at half load, and memory. `gateway/work.rs` defines the loads, and `gateway/report.rs` has the goals.
 
 mod configuration;
 mod cost;

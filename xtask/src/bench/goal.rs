@@ -1,4 +1,4 @@
-//! Whether a measured ratio meets its goal. For the benchmarks that compare Skep with others. Pure.
+//! Pure functions that decide whether a measured ratio meets its goal, for the benchmarks that compare Skep with others.
 
 use serde_json::{Value, json};
 

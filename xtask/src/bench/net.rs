@@ -1,5 +1,5 @@
-//! `cargo xtask bench net`: measures traffic between containers over Skep, over dockerd's own overlay network, and over the
-//! kernel's bridge and VXLAN. Its options are here. What is compared with what, and the goals: `net/contest.rs`.
+//! `cargo xtask bench net`: measures traffic between containers over Skep, over dockerd's own overlay network, and over the kernel's
+//! bridge and VXLAN. Its options are here. See `net/contest.rs` for what is compared with what, and the goals.
 
 mod alone;
 mod contest;

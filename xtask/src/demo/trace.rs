@@ -1,5 +1,5 @@
-//! `cargo xtask demo --trace`: shows what the eBPF programs decide about each packet of a demo that was left running. What is logged:
-//! `ebpf/programs/src/bin/datapath/trace.rs`.
+//! `cargo xtask demo --trace`: shows what the eBPF programs decide about each packet of a demo that was left running. See
+//! `ebpf/programs/src/bin/datapath/trace.rs` for what is logged.
 //!
 //! The agents are not involved. The tracing programs are attached in the place of those for `skep flows`, and read the maps in which
 //! the node's programs note what they know about a packet.

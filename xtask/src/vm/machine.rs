@@ -1,5 +1,5 @@
-//! Starts qemu for `cargo xtask vm`, with this machine's files, runs the tests in it and shows what they print. Also how much memory
-//! and how many CPUs the guest has.
+//! Starts qemu for `cargo xtask vm`, with this machine's files, runs the tests in it and shows what they print. Also sets the guest's
+//! memory and CPU count.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -1,6 +1,5 @@
-//! Turns the agent's tables into the contents of the eBPF maps: networks, nodes, endpoints, VIPs with their tasks, ingress
-//! addresses. A task that left its service keeps its VIP here while it drains. Published ports are written by
-//! `datapath/publish.rs`.
+//! Turns the agent's tables into the contents of the eBPF maps: networks, nodes, endpoints, VIPs with their tasks, ingress addresses.
+//! A task that left its service keeps its VIP here while it drains. Published ports are written by `datapath/publish.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

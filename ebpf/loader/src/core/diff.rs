@@ -1,4 +1,4 @@
-//! Compares what an eBPF map holds with what it should hold: which entries to write and which to remove.
+//! Compares the actual and the desired contents of an eBPF map, and lists the entries to write and to remove.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Decides when the table of established flows is full, and which flows are then evicted. Removing them: `datapath/flows.rs`.
+//! Decides when the table of established flows is full, and which flows are then evicted. `datapath/flows.rs` removes them.
 //!
-//! Flows to published ports are evicted before all others, as long as they have more than half of the table. Flows between containers
+//! Flows to published ports are evicted before all others, as long as they fill more than half of the table. Flows between containers
 //! are evicted only for other flows between containers. Within either kind, flows go in this order:
 //!
 //! 1. UDP flows from outside beyond an eighth of the table, because anybody can forge them by the million.

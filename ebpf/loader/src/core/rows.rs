@@ -1,14 +1,13 @@
-//! Makes the table of a published port: each row ranks the tasks, and so decides which task a client gets. Also the limits on
-//! rows and tasks of one port. One row: `ebpf/common/src/ranking.rs`. How a packet uses its row:
-//! `ebpf/programs/src/mesh.rs`.
+//! Builds the table of a published port. Each row ranks the tasks, and so decides which task a client gets. Also limits the rows and
+//! tasks per port. `ebpf/common/src/ranking.rs` computes one row, and `ebpf/programs/src/mesh.rs` uses the row for a packet.
 //!
-//! Each row ranks the tasks by rendezvous hash. A new task changes only the rows that it wins, and a removed one only the
-//! rows that it had. Where a new task is first, the former first is second, so flows that are older than the table still
-//! find their task.
+//! Each row ranks the tasks by rendezvous hash. A new task changes only the rows that it wins, and a removed task changes only the
+//! rows that it was in. When a new task wins a row, the former winner moves to second place, so flows that are older than the table
+//! still find their task.
 //!
-//! The columns behind the ranks name the best of the tasks that drain: they keep their flows and get no new ones. While none
-//! drains, the first of these columns names a task on a node that none of the ranked tasks is on, for the seconds in which their
-//! nodes are gone.
+//! The columns after the ranks list the best-ranked draining tasks. These tasks keep their flows but get no new ones. If no task is
+//! draining, the first of these columns holds a fallback task on a different node than all ranked tasks. The fallback covers the
+//! seconds in which the nodes of the ranked tasks are gone.
 
 pub use skep_ebpf_common::ranking::Candidate;
 use skep_ebpf_common::ranking::Ranking;

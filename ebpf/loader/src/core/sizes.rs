@@ -1,5 +1,5 @@
-//! How many flows the flow tables can hold: the part of the node's memory that they may take, the smallest and the largest number of
-//! flows, and the memory for each flow. Also the size of the buffer for `skep flows`.
+//! Sizes the flow tables from a share of the node's memory and the memory per flow, within a minimum and a maximum number of flows.
+//! Also sizes the buffer for `skep flows`.
 
 /// Kernel memory per established flow that fits, its share of the half-open ones included. The kernel's own account
 /// (`memlock` of the maps) for 131,072 flows on Linux 6.18 is 28.6 MB, 7.6 MB of it before the first; the test

@@ -1,4 +1,4 @@
-//! Finds the programs of another layout that an earlier agent left attached. How they are replaced: `places.rs`.
+//! Finds the programs of another layout that an earlier agent left attached. See `places.rs` for how they are replaced.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

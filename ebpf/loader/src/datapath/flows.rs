@@ -1,6 +1,6 @@
 //! Counts the open connections of a task, removes flows that are closed or idle for too long, makes room in a full table, and tells
-//! how full the flow tables are. How long an idle flow lives: `ebpf/common/src/state.rs`. Who gives way: `core/room.rs`. Reading the
-//! maps: `io/flows.rs`.
+//! how full the flow tables are. `ebpf/common/src/state.rs` has the idle timeouts, `core/room.rs` chooses the flows to evict, and
+//! `io/flows.rs` reads the maps.
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Decides which interfaces get which eBPF program, and replaces the programs of an earlier agent. An upgrade loses no packet
-//! and keeps open connections, also if the maps have another layout. The system calls: `io/attach.rs`.
+//! Decides which interfaces get which eBPF program, and replaces the programs of an earlier agent. An upgrade loses no packet and
+//! keeps open connections, also if the maps have another layout. See `io/attach.rs` for the system calls.
 //!
 //! Programs of the same layout share their maps and are replaced one by one. Programs of another layout have maps of their
 //! own. A flow may come in by one interface and its replies by another, so all must change over at the same instant. The new

@@ -1,5 +1,5 @@
 //! Reports who talks to whom on this node while `skep flows` runs: loads the programs that report packets, reads their reports, and
-//! removes the programs again. Which packets are reported: `ebpf/programs/src/bin/datapath/watch.rs`.
+//! removes the programs again. See `ebpf/programs/src/bin/datapath/watch.rs` for which packets are reported.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};

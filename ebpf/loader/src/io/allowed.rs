@@ -1,5 +1,5 @@
-//! The eBPF map of clients that may connect to published ports, as numbered sets of networks. Equal sets are stored once. How
-//! many networks it holds: `ebpf/programs/src/bin/datapath/maps.rs`.
+//! Stores which clients may connect to published ports, as numbered sets of networks in an eBPF map. Equal sets are stored once. The
+//! map's capacity is set in `ebpf/programs/src/bin/datapath/maps.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

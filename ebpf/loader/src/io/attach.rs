@@ -1,5 +1,5 @@
-//! Attaches eBPF programs to network interfaces with tcx links, which are pinned and so outlive the agent. Kernels without tcx:
-//! `clsact.rs`. Which interface gets which program: `datapath/places.rs`.
+//! Attaches eBPF programs to network interfaces with tcx links, which are pinned and so outlive the agent. See `clsact.rs` for kernels
+//! without tcx. See `datapath/places.rs` for which interface gets which program.
 
 use std::io;
 use std::path::Path;

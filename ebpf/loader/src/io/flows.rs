@@ -1,5 +1,5 @@
-//! Reads, counts and removes entries of the flow tables in the kernel, and copies the flows of an earlier version during an
-//! upgrade. Which versions' flows can be copied is decided here. When flows expire: `datapath/flows.rs`.
+//! Reads, counts and removes entries of the flow tables in the kernel, and copies the flows of an earlier version during an upgrade.
+//! Decides which versions are compatible enough for that. See `datapath/flows.rs` for when flows expire.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Keeps loaded programs pinned, so that an agent that restarts with the same build and constants loads nothing.
 //!
-//! An empty directory beside the pins names the build and the constants of the pinned programs by a hash. A program that is loaded
-//! later (IPv6, `skep flows`) must share all maps with the kept ones, also the maps that have no pin.
+//! The name of an empty directory beside the pins is a hash of the programs' build and constants. A program that is loaded later
+//! (IPv6, `skep flows`) must share all maps with the pinned programs, including the maps that have no pin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Checks that this machine can run the data plane: the oldest Linux version, the capabilities, and the messages if something
-//! is missing ("Linux ... is too old"). Also chooses between tcx and clsact.
+//! Checks that this machine has the Linux version and the capabilities that the data plane needs, and reports what is missing ("Linux
+//! ... is too old"). Also chooses between tcx and clsact.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! Opens the eBPF maps as typed tables and remembers what they hold. Refuses pinned maps whose entries have other sizes ("it
-//! was made by another build"). How many entries a map can have: `ebpf/programs/src/bin/datapath/maps.rs`.
+//! Opens the eBPF maps as typed tables and remembers what they hold. Refuses pinned maps whose entries have other sizes ("it was made
+//! by another build"). See `ebpf/programs/src/bin/datapath/maps.rs` for how many entries a map can have.
 
 use std::collections::BTreeMap;
 use std::fs;

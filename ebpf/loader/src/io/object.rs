@@ -1,5 +1,5 @@
 //! Loads the embedded eBPF programs into the kernel, with their maps and constants. The programs for IPv6 are loaded separately, once
-//! a network or published port has IPv6. Programs that an earlier agent of the same build loaded are used again: `kept.rs`.
+//! a network or published port has IPv6. `kept.rs` reuses programs that an earlier agent of the same build loaded.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Names the place of a program on an interface, the pin that stands for the place, and what can go wrong there. Attaching:
-//! `attach.rs`, `clsact.rs`.
+//! Types for a program's attachment point on an interface, with the name of its pin and the errors. `attach.rs` and `clsact.rs`
+//! attach.
 
 use std::path::{Path, PathBuf};
 

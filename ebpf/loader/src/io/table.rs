@@ -1,4 +1,4 @@
-//! Opens, reads and writes one eBPF map, with errors that name the map. Which maps there are: `maps.rs`.
+//! Opens, reads and writes one eBPF map, with errors that name the map. See `maps.rs` for which maps there are.
 
 use std::collections::BTreeMap;
 use std::io;

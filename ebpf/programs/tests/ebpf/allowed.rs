@@ -1,5 +1,5 @@
-//! Tests who may connect to a published port that is limited: clients by network, nodes, and open connections when the limit
-//! changes. Also ports of the node's Docker Engine.
+//! Tests who may connect to a restricted published port. Covers client networks, nodes, ports of the node's Docker Engine, and
+//! connections that are open when the restriction changes.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};

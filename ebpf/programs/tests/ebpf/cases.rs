@@ -1,6 +1,6 @@
-//! Tests single packets between containers, to VIPs, to published ports and to the outside: where each goes, how it is
-//! changed, which answer or drop reason it gets. Also how large the programs may be for the kernel's verifier. Ingress
-//! addresses: `ingress_cases.rs`.
+//! Tests single packets between containers, to VIPs, to published ports and to the outside: where each goes, how it is changed, which
+//! answer or drop reason it gets. Also limits the size of the programs for the kernel's verifier. See `ingress_cases.rs` for ingress
+//! addresses.
 
 use std::net::{IpAddr, Ipv4Addr};
 

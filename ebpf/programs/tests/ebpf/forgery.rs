@@ -1,5 +1,5 @@
-//! Tests what strangers can do to the flow tables with forged packets, over IPv4 and IPv6: handshakes without the task's number,
-//! resets and FINs for the connections of others, and masses of datagrams. A full table: `pressure.rs`.
+//! Tests what strangers can do to the flow tables with forged packets, over IPv4 and IPv6: handshakes without the task's sequence
+//! number, resets and FINs for other clients' connections, and masses of datagrams. See `pressure.rs` for a full table.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};

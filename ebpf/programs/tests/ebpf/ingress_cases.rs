@@ -1,5 +1,5 @@
-//! Tests single packets to ingress addresses: who answers ARP and ping, ports that are not published, dedicated addresses, the
-//! modes `local` and `dsr`, and through which node replies leave. Real connections: `ingress.rs`.
+//! Tests single packets to ingress addresses: who answers ARP and ping, ports that are not published, dedicated addresses, the modes
+//! `local` and `dsr`, and through which node replies leave. See `ingress.rs` for real connections.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;

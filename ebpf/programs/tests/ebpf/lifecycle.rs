@@ -1,5 +1,5 @@
-//! Tests the data plane from start to removal: attach, sync, a new agent, another layout of the maps, interfaces that vanish,
-//! a port that cannot be published. What happens to traffic meanwhile: `restarts.rs`.
+//! Tests the data plane from start to removal: attach, sync, a new agent, another layout of the maps, interfaces that vanish, a port
+//! that cannot be published. See `restarts.rs` for what happens to traffic meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Tests masses of published ports and tasks: all are served in little memory, an update reaches all of them, and a port without a table
+//! Tests very many published ports and tasks: they need little memory, an update reaches all of them, and a port without a table
 //! chooses the task that its table would name.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,5 +1,5 @@
-//! Tests the flow tables when they are full or flooded: open connections go on, those of the greediest client give way, new ones
-//! get in or must send their SYN twice. Also how long idle flows live and how much memory a flow takes. A flood over the wire: `syn_flood.rs`.
+//! Tests full or flooded flow tables. Open connections continue, except that the greediest client's are evicted. New connections get
+//! in, possibly with their second SYN. Also tests idle timeouts and the memory per flow. `syn_flood.rs` tests a flood over the wire.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -1,7 +1,7 @@
 //! A second implementation of what the programs should decide about each IPv4 packet, for the random packets of
 //! `malformed.rs`. It works on whole tables and packets, and shares no code with the programs.
 //!
-//! A flow or fragment that was opened once may have been evicted since, so the answer is a set of verdicts.
+//! The programs may have evicted a flow or fragment in the meantime, so the result is a set of possible verdicts.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr};

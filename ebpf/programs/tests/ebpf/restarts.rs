@@ -1,6 +1,6 @@
-//! Tests that no packet is lost while agents are killed, restarted or upgraded, or change how they attach programs. Also that
-//! quiet connections survive an upgrade, and that the old programs stay if the kernel refuses the new ones. The traffic itself:
-//! `traffic.rs`.
+//! Tests that no packet is lost while agents are killed, restarted or upgraded, or change how they attach programs. Also tests that
+//! quiet connections survive an upgrade, and that the old programs stay if the kernel refuses the new ones. See `traffic.rs` for the
+//! traffic itself.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};

@@ -1,5 +1,5 @@
-//! Tests which VXLAN packets are unpacked before the tunnel's device (small ones, and UDP), that none overtakes another, and
-//! that forged ones are dropped there too.
+//! Tests that small VXLAN packets and UDP are unpacked before the tunnel's device, that this shortcut keeps packets in order, and that
+//! it drops forged packets too.
 
 use std::net::Ipv4Addr;
 use std::thread::sleep;

@@ -1,7 +1,7 @@
 //! Tests that the eBPF programs do not need more stack than older kernels allow.
 //!
-//! Kernels before 6.8 round each frame up to 32 bytes, newer ones to 16 (check_max_stack_depth in kernel/bpf/verifier.c). So
-//! what loads here may be refused there.
+//! Kernels before 6.8 round each frame up to 32 bytes, newer ones to 16 (check_max_stack_depth in kernel/bpf/verifier.c). So an older
+//! kernel may refuse a program that a newer one loads.
 
 use std::collections::{BTreeMap, BTreeSet};
 

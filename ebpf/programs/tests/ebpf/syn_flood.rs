@@ -1,5 +1,5 @@
-//! Tests a SYN flood over the wire against a published port: open connections go on, and nearly all new clients get in.
-//! Floods of single test packets: `pressure.rs`.
+//! Tests a SYN flood over the wire against a published port: open connections go on, and nearly all new clients get in. See
+//! `pressure.rs` for floods of single test packets.
 
 use std::collections::HashMap;
 use std::io::IoSlice;

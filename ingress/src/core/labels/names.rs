@@ -1,4 +1,4 @@
-//! How the names of services, routers and middlewares are spelled when they are compared.
+//! Normalizes the names of services, routers and middlewares for comparison.
 
 /// The name that a service has in routes: each run of characters other than letters and digits becomes `-`, as in Traefik's
 /// `provider.Normalize`: `shop_web` is `shop-web`.

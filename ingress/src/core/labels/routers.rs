@@ -1,5 +1,5 @@
-//! Reads `traefik.http.routers.NAME.*`, and adds what Traefik adds (`pkg/provider/configuration.go`): a router if there is none, a
-//! rule from the service's name, and the service if there is only one.
+//! Reads `traefik.http.routers.NAME.*`, and adds Traefik's defaults (`pkg/provider/configuration.go`). A service without a router gets
+//! one, the default rule uses the service's name, and a router uses the only service if there is just one.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Finds the middlewares that a label names. A name means the middleware of the service that has the label, else that of its stack,
-//! else that of any other service or of the gateway. If several middlewares match, they must behave alike; otherwise the name is
+//! Finds the middlewares that a label names. A name is looked up first in the service that has the label, then in that service's
+//! stack, then in all other services and the gateway. If several middlewares match, they must behave alike; otherwise the name is
 //! ambiguous.
 //!
-//! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` that of a service.
+//! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `errors`: in place of an error's text, the client gets a page of another service.
+//! `errors`: replaces the body of an error with a page from another service.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `redirectscheme`, as from HTTP to HTTPS, and `redirectregex`, as from www.example.com to example.com.
+//! `redirectscheme` (for example, from HTTP to HTTPS) and `redirectregex` (for example, from www.example.com to example.com).
 
 use std::sync::Arc;
 

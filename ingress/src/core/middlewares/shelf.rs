@@ -1,5 +1,5 @@
-//! All middlewares that labels define. Middlewares in `Feed::settings` correspond to Traefik's `@file`; the others come from the labels
-//! of services. Which of them a router's label means: `middlewares/find.rs`.
+//! All middlewares that labels define. Middlewares in `Feed::settings` correspond to Traefik's `@file`; the others come from the
+//! labels of services. `middlewares/find.rs` resolves the names in a router's label.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Who sent a request: by address, also behind trusted proxies (`ipstrategy`), by header or by host (`sourcecriterion`). As in
-//! Traefik's `pkg/ip/strategy.go` and `pkg/middlewares/extractor.go`.
+//! Identifies the sender of a request: by address, even behind trusted proxies (`ipstrategy`), by header or by host
+//! (`sourcecriterion`). As in Traefik's `pkg/ip/strategy.go` and `pkg/middlewares/extractor.go`.
 //!
 //! `X-Forwarded-For` counts only if the other end of the connection is in the setting `skep.gateway.trusted-ips`: anybody else could
 //! write any address into it.

@@ -1,4 +1,4 @@
-//! Links a router with its middlewares and its service, and decides whether it serves, is closed, or is not there at all.
+//! Links a router with its middlewares and its service, and decides whether it serves, is closed, or is dropped.
 //!
 //! A router that Traefik would drop is dropped here too, for example when two services define one name differently. Other routers then
 //! get its requests. But a router that guards its service stays and answers 503; otherwise, a mistake in its labels would expose the

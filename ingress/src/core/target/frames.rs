@@ -1,4 +1,4 @@
-//! Encodes the targets in what an HTTP/2 client sends (RFC 9113, 4.1 and 6.2; RFC 7541, 6).
+//! Encodes the targets in the frames from an HTTP/2 client (RFC 9113, 4.1 and 6.2; RFC 7541, 6).
 //!
 //! A `:path` is changed only if it stays out of the compression table. curl and all other users of nghttp2 send it that way. A longer
 //! entry in the table would push out entries that the client still counts on. Whatever is not understood passes unchanged.

@@ -1,4 +1,4 @@
-//! Only targets change, however the bytes of a connection are cut into parts.
+//! Tests that only targets change, no matter how the bytes of a connection are split.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! Reads certificates and keys from PEM, and makes those that the gateway signs itself.
+//! Reads certificates and keys from PEM, and creates self-signed certificates.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Which of several certificates for one name is taken.
+//! Tests which certificate is chosen if several match a name.
 
 use rcgen::{
     CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SignatureAlgorithm, date_time_ymd,

@@ -1,7 +1,7 @@
 //! Makes HTTP/2 connections take turns when they bring many requests at once.
 //!
-//! A request gets its place in the gateway's memory only when its task first runs. Until then, a thread may have parsed the
-//! requests of all its connections, and a header that is one byte on the wire takes 80 when it is parsed.
+//! A request is counted against the gateway's memory only when its async task first runs. Before that, a thread may already have
+//! parsed the requests of all its connections. A header of one byte on the wire takes 80 bytes once it is parsed.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What the gateway knows of one request while it passes.
+//! The gateway's state for one request.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

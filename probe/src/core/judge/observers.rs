@@ -1,5 +1,5 @@
-//! Which nodes probe which: in a small swarm, all nodes each other; in a large one, a hash chooses a few observers for each
-//! node. Decides how many.
+//! Decides which nodes probe which. In a small swarm, all nodes probe each other. In a large swarm, a hash chooses a few observers for
+//! each node. Their number is set here.
 
 use std::collections::{BTreeMap, BTreeSet};
 

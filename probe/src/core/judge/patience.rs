@@ -1,5 +1,5 @@
-//! How long a node may be silent before it is missed. That depends on how regularly it was heard lately, within a lower and an
-//! upper limit. The vote that follows: `core/judge.rs`.
+//! Decides how long a node may be silent before it is missed. The time depends on how regularly the node was heard lately, within a
+//! lower and an upper limit. `core/judge.rs` then holds the vote.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! One ingress address: handles what other nodes say about it, such as claims, hand-overs and releases. What
-//! happens as time passes: `address/step.rs`. Waiting times: `owner.rs`.
+//! Handles other nodes' messages about one ingress address, such as claims, hand-overs and releases. `address/step.rs` handles the
+//! passing of time, and `owner.rs` has the waiting times.
 
 mod step;
 

@@ -1,5 +1,5 @@
-//! Grants an ingress address to one node at a time, or denies it. Decides how long nothing is granted after a start of
-//! the agent. The side that asks: `owner.rs`.
+//! Grants an ingress address to one node at a time, or denies it. Sets how long a newly started agent grants nothing. `owner.rs` sends
+//! the claims.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Which node takes an ingress address, and when: how long worse-ranked nodes wait, how often a holder renews its
-//! claim, and after what time a better-ranked node that is back gets the address again.
+//! Decides which node takes an ingress address, and when. Sets how long worse-ranked nodes wait, how often a holder renews its claim,
+//! and how soon a returning better-ranked node gets the address back.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `load --kind questions`: keeps a fixed number of queries open at a name server, and measures how long each answer takes.
-//! Also after which time a query counts as lost.
+//! `load --kind questions`: keeps a fixed number of queries open at a name server, and measures how long each answer takes. Also sets
+//! the timeout after which a query counts as lost.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;

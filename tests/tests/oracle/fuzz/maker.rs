@@ -1,5 +1,5 @@
-//! Makes random requests for `fuzz.rs` from the API's schema: which paths and objects they name, which filters and values they
-//! have, and how many of these are invalid.
+//! Generates random requests for `fuzz.rs` from the API's schema. Chooses their paths, objects, filters and values, and how many are
+//! invalid.
 
 use anyhow::{Context, Result};
 use serde_json::{Map, Value, json};

@@ -1,5 +1,5 @@
-//! Tests `docker service logs`: from all nodes, `--follow` through crashes and updates, with a terminal, with a node that is
-//! away, and of ended tasks. Also how many containers of a crash loop are kept.
+//! Tests `docker service logs`: from all nodes, `--follow` through crashes and updates, with a terminal, with a node that is away, and
+//! of ended tasks. Also tests how many containers of a crash loop are kept.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};

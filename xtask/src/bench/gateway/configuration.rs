@@ -1,6 +1,6 @@
-//! Configurations of the gateway and its peers that give them all the same job: some hosts, each with two tasks of its own, connections
-//! to them that are kept, the same forwarding headers and certificate, two threads or as many as there are CPUs, and no access log.
-//! Also the configuration of the tasks. All are pure functions.
+//! Pure functions that configure the tasks, the gateway and the other proxies. All proxies get the same job: some hosts with two tasks
+//! each, persistent connections to the tasks, the same forwarding headers and certificate, and no access log. They run either two
+//! threads or one per CPU.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

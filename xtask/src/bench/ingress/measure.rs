@@ -1,5 +1,5 @@
-//! What the outside client sends to an address while its holder is killed (questions, sessions, new connections), and what it
-//! sees. The same for Skep and keepalived.
+//! Sends queries, sessions and new connections from the outside client to an address while its holder is killed, and records the
+//! results. Skep and keepalived get the same traffic.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

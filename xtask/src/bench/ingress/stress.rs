@@ -1,5 +1,5 @@
-//! Measures the failure detector on a machine without a free core: how many living nodes are marked as dead, and how late a dead
-//! one is marked. Starting stress-ng: `bench/stress.rs`.
+//! Measures the failure detector on a machine without a free core: how many living nodes are marked as dead, and how late a dead one
+//! is marked. See `bench/stress.rs` for starting stress-ng.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What `bench net` compares with what (Swarm's overlay, the kernel's bridge, wireguard-go, docker-proxy), and the goals. The
-//! kinds of traffic: `figures.rs`.
+//! What `bench net` compares with what (Swarm's overlay, the kernel's bridge, wireguard-go, docker-proxy), and the goals. See
+//! `figures.rs` for the kinds of traffic.
 
 use std::cell::OnceCell;
 use std::path::PathBuf;

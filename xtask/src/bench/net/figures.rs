@@ -1,5 +1,5 @@
-//! The kinds of traffic that `bench net` sends (streams, requests, new connections, datagrams, name queries), and which
-//! figures are shown of each. The goals: `contest.rs`.
+//! The kinds of traffic that `bench net` sends (streams, requests, new connections, datagrams, name queries), and which figures are
+//! shown of each. See `contest.rs` for the goals.
 
 use serde::Deserialize;
 

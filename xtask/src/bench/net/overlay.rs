@@ -1,5 +1,5 @@
-//! The two swarms for `bench net`, dockerd's own and Skep's, each with two nodes. Here are the services, networks and
-//! published ports between which traffic is measured.
+//! Builds a Docker swarm and a Skep swarm of two nodes each for `bench net`, with the services, networks and published ports to
+//! measure.
 
 use std::path::PathBuf;
 use std::time::Duration;

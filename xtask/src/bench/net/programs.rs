@@ -1,5 +1,5 @@
-//! Shows how much time the eBPF programs need for each packet, with few and with many services, beside the goals. The
-//! measurement itself: `ebpf/programs/tests/ebpf/figures.rs`.
+//! Shows how much time the eBPF programs need for each packet, with few and with many services, beside the goals. See
+//! `ebpf/programs/tests/ebpf/figures.rs` for the measurement itself.
 
 use std::time::Duration;
 

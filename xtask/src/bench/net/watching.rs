@@ -1,5 +1,5 @@
-//! How much longer the eBPF programs need for each packet while somebody reads `skep flows`. On a busy machine, this figure is more
-//! reliable than throughput. The measurement itself: `ebpf/programs/tests/ebpf/figures.rs`.
+//! Shows how much longer the eBPF programs need for each packet while somebody reads `skep flows`. On a busy machine, this figure is
+//! more reliable than throughput. See `ebpf/programs/tests/ebpf/figures.rs` for the measurement itself.
 
 use anyhow::Result;
 use serde::Deserialize;

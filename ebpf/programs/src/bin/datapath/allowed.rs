@@ -1,6 +1,6 @@
-//! Decides whether a client from outside may connect to a published port that is limited (`skep.ingress.allow`). Nodes of the
-//! swarm always may, and so may their containers, which other nodes see under their node's address. New connections are dropped
-//! in silence, as by a firewall; open TCP connections end with a reset.
+//! Decides whether an outside client may connect to a restricted published port (`skep.ingress.allow`). Nodes of the swarm are always
+//! allowed. So are their containers, whose packets carry their node's address. Other clients' new connections are dropped silently, as
+//! by a firewall, and their open TCP connections are reset.
 
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{AllowedKey, DropReason};

@@ -1,5 +1,5 @@
-//! Answers ARP requests: those of containers for addresses of their network, and those from outside for an ingress address
-//! while this node holds it. Drops forged ARP senders. IPv6: `neighbour.rs`.
+//! Answers ARP requests from containers for addresses of their network. Also answers requests from outside for an ingress address that
+//! this node holds. Drops packets with forged ARP senders. `neighbour.rs` handles IPv6.
 
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, OWN_INGRESS, SourceKey};

@@ -1,5 +1,5 @@
-//! Decides during a SYN flood whether a client's first packet to a published port is let in, or dropped until the client
-//! sends it again. Limits and times: `src/flood.rs`.
+//! Decides during a SYN flood whether a client's first packet to a published port is let in, or dropped until the client sends it
+//! again. See `src/flood.rs` for limits and times.
 
 use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{Address, HEARD_GROUPS};

@@ -1,5 +1,5 @@
-//! Finds, opens and updates flows in the flow tables, and finds the ports of later fragments. Decides in which table a flow is.
-//! What a packet does to its flow: `ebpf/common/src/state.rs`. Who gives way in a full table: `ebpf/loader/src/core/room.rs`.
+//! Finds, opens and updates flows in the flow tables, and finds the ports of later fragments. Decides which table holds a flow.
+//! `ebpf/common/src/state.rs` has the state changes, and `ebpf/loader/src/core/room.rs` chooses the flows to evict from a full table.
 
 use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::maps::LruHashMap;

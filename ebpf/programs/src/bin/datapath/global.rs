@@ -4,9 +4,9 @@
 //! function only once, and assumes nothing about its result. A function should be global if it has many branches and many paths lead
 //! to it. `programs_stay_small` in the tests limits the verifier's work.
 //!
-//! bpf-linker marks a function as global if its symbol is exported. Such a function cannot be generic, and returns a number. It takes
-//! numbers and the program's context. A global function looks up the [`Work`] itself, because Linux 6.1 refuses a pointer argument
-//! as the key of a map.
+//! bpf-linker marks a function as global if its symbol is exported. Such a function must return a number and cannot be generic. It
+//! takes numbers and the program's context. A global function looks up the [`Work`] itself, because Linux 6.1 refuses a pointer
+//! argument as the key of a map.
 
 use crate::work::Work;
 

@@ -1,4 +1,5 @@
-//! Reads the headers of the current packet into its [`Work`], and rewrites the packet. The bytes: `src/parse.rs`, `src/translate.rs`.
+//! Reads the headers of the current packet into its [`Work`], and rewrites the packet. The byte-level code is in `src/parse.rs` and
+//! `src/translate.rs`.
 
 use skep_ebpf_programs::{parse, translate};
 

@@ -1,6 +1,6 @@
 //! Translates packets of published ports and brings them to their task, and the replies back to the client. Decides through which node
-//! a reply leaves: the holder of the ingress address, the client's entry node, or the task's own node (mode `dsr`). The choice of the
-//! task: `src/mesh.rs`.
+//! a reply leaves: the holder of the ingress address, the client's entry node, or the task's own node (mode `dsr`). See `src/mesh.rs`
+//! for the choice of the task.
 
 use skep_ebpf_common::hash::{fingerprint, flow_hash};
 use skep_ebpf_common::{

@@ -1,5 +1,5 @@
-//! Answers the IPv6 neighbour discovery of containers, and drops forged neighbours, router advertisements and redirects. The
-//! bytes of the messages: `src/neighbour.rs`. IPv4: `arp.rs`.
+//! Answers the IPv6 neighbour discovery of containers, and drops forged neighbours, router advertisements and redirects. See
+//! `src/neighbour.rs` for the bytes of the messages. See `arp.rs` for IPv4.
 
 use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, SIDE_V6, SourceKey};
 use skep_ebpf_programs::neighbour::{

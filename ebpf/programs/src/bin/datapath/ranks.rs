@@ -1,5 +1,5 @@
-//! Finds out for `src/mesh.rs` what this node knows of a published port's tasks: whose node is alive, and who has the
-//! packet's connection. Also chooses the client port that a task sees if the client's own is taken.
+//! Tells `src/mesh.rs` which tasks of a published port are on live nodes, and which task has the packet's connection. Also chooses a
+//! substitute client port if the client's real port is taken.
 
 use skep_ebpf_common::hash::{STAND_IN_PORTS, fingerprint, stand_in_port};
 use skep_ebpf_common::state::{is_over, still_hears};

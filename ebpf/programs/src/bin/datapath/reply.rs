@@ -1,6 +1,6 @@
-//! Answers the sender of a refused packet (TCP reset, ICMP "port unreachable", the size that fits), and pings to VIPs and
-//! ingress addresses. Decides which packets get no answer, and how much of a packet an ICMP error quotes. The bytes of
-//! headers: `src/answer.rs`.
+//! Answers a refused packet with a TCP reset, an ICMP "port unreachable", or the packet size that fits. Also answers pings to VIPs and
+//! ingress addresses. Decides which packets get no answer, and how much of a packet an ICMP error quotes. See `src/answer.rs` for the
+//! bytes of headers.
 
 use skep_ebpf_common::{DropReason, MeshHeader};
 use skep_ebpf_programs::answer::{icmp_error, reset};

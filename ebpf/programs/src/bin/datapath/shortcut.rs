@@ -1,9 +1,9 @@
-//! Packs and unpacks VXLAN packets in the programs. This bypasses the tunnel's device and the node's network stack, which cause
-//! most of the cost of a small packet. Decides up to which size incoming packets take this way, and how long a stream must wait
-//! after a larger one.
+//! Packs and unpacks VXLAN packets in the programs. This bypasses the tunnel's device and the node's network stack, which cause most
+//! of the cost of a small packet. Sets the size limit for incoming packets on this shortcut, and how long a stream avoids the shortcut
+//! after a larger packet.
 //!
-//! Large incoming packets go through the device, because behind it the kernel joins the segments of a stream again (GRO), which
-//! saves more. Packets never overtake each other: after a large packet, the small packets of that stream go through the device
+//! Large incoming packets go through the device, because the kernel then merges the segments of a stream (GRO), which saves more than
+//! the shortcut does. Packets never overtake each other: after a large packet, the small packets of that stream go through the device
 //! for a while, too.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};

@@ -1,5 +1,5 @@
-//! Reads and changes the kernel's packet (`__sk_buff`) with the kernel's helper functions: bytes, size, checksums, room for
-//! tunnel headers. What packet code sees of it: `src/packet.rs`.
+//! Reads and changes the kernel's packet (`__sk_buff`) with the kernel's helper functions: bytes, size, checksums, room for tunnel
+//! headers. `src/packet.rs` defines the interface that the packet code uses.
 
 use core::mem::MaybeUninit;
 

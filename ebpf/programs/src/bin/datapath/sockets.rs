@@ -1,5 +1,5 @@
-//! Programs on the sockets of a node's own processes. They redirect connections to published ports, show the process the
-//! address that it dialed, and refuse to bind such a port ("address in use"). The rules: `src/sockets.rs`.
+//! Programs on the sockets of a node's own processes. They redirect connections to published ports, show the process the address that
+//! it dialed, and refuse to bind such a port ("address in use"). See `src/sockets.rs` for the rules.
 //!
 //! The programs run for every process of the machine, so they first check whether the socket is in this node's network namespace. If
 //! the socket dials a published port, the mesh address replaces the destination. `from_host` then handles the packets like those of

@@ -1,5 +1,5 @@
-//! Tells the kernel what becomes of a packet (passed on, redirected, dropped) and counts it, with the reason if it was
-//! dropped. The reasons and their texts: `ebpf/common/src/drop_reason.rs`.
+//! Tells the kernel what becomes of a packet (passed on, redirected, dropped) and counts it, with the reason if it was dropped. See
+//! `ebpf/common/src/drop_reason.rs` for the reasons and their texts.
 
 use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use skep_ebpf_common::{DropReason, VERDICT_DROP, VERDICT_PASS, VERDICT_REDIRECT};

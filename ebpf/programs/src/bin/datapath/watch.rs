@@ -1,5 +1,5 @@
 //! Reports to user space who sends packets to whom, and which packets are dropped, while `skep flows` runs. Decides which node reports
-//! a packet that passes several nodes. How many packets are reported: `src/pace.rs`.
+//! a packet that passes several nodes. See `src/pace.rs` for how many packets are reported.
 //!
 //! These programs are loaded only while somebody watches. At other times, the tail call to them leads nowhere and costs nothing. While
 //! somebody watches, every packet comes here. A packet that is not reported causes no call of a kernel helper, because such a call

@@ -1,5 +1,5 @@
-//! The labels of ordinary stacks, as people write them for Traefik: with the names, habits and slips that are common in public
-//! repositories. Each must answer as with Traefik.
+//! Tests ordinary stacks written for Traefik, with the names, habits and mistakes that are common in public repositories. Each stack
+//! must answer as it does with Traefik.
 
 use super::*;
 use crate::core::problem::Grade;

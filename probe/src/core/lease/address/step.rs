@@ -1,6 +1,5 @@
-//! One ingress address as time passes: ends leases, claims a free address, hands it over (how often it is offered
-//! to the next holder), or gives it up if this node may not keep it. Waiting times and ranks:
-//! `core/lease/owner.rs`.
+//! Advances one ingress address in time. Ends leases, claims a free address, repeats hand-over offers to the next holder, and gives
+//! the address up if this node may not keep it. `core/lease/owner.rs` has the waiting times and ranks.
 
 use std::time::Duration;
 
