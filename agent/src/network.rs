@@ -1,11 +1,11 @@
-//! The node's network as the rest of the agent uses it. Published ports, DNS and firewall:
-//! `network/keeper.rs`; containers that join an overlay: `network/driver.rs`; encryption: `network/tunnel.rs`.
+//! The node's network, as the rest of the agent uses it. `network/keeper.rs` handles published ports, DNS and the firewall.
+//! `network/driver.rs` connects containers to overlays, and `network/tunnel.rs` handles encryption.
 //!
 //! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. The agent calls
-//! [`start`] once this node is in a swarm; after a boot, the ledger says so. After any change (items, liveness, local endpoints,
-//! links), the whole network is computed again and compared with what the node has.
+//! [`start`] once this node is in a swarm (after a boot, it learns that from the ledger). After any change to items, liveness, local
+//! endpoints or links, the whole network is computed again and compared with the node's actual state.
 //!
-//! - [`core`]: pure functions: which of Docker's requests are accepted, the data plane's tables, the firewall's rules;
+//! - [`core`]: pure functions that check Docker's requests and compute the data plane's tables and the firewall's rules;
 //! - `inputs`, `error`: what the network is given, and how it fails;
 //! - [`start`](mod@start): brings the network up;
 //! - [`driver`]: the Docker network driver and its records;
@@ -14,10 +14,10 @@
 //! - [`lookout`]: the task that notices when others change the firewall;
 //! - [`reach`]: the task that tests the network to other nodes;
 //! - [`tunnel`]: the task that keeps the WireGuard devices of encrypted networks;
-//! - `zones`: DNS for clients outside of the swarm, if it has zones for them;
+//! - `zones`: the DNS server for clients outside the swarm, which runs if the swarm has DNS zones;
 //! - [`twins`]: the Engine's local networks, one for each of the swarm's networks that is used here;
 //! - [`watching`]: reports who talks to whom, while `skep flows` runs;
-//! - [`remove`]: removes what is left of a network that does not run;
+//! - [`remove`]: removes the leftovers of a network that is not running;
 //! - [`io`]: rtnetlink, nft, iptables, firewalld, sysctls, guard sockets, the driver's socket, files.
 
 pub mod core;
@@ -74,7 +74,7 @@ const DNS_PORT: u16 = 53;
 /// How many requests may be queued for the keeper. Further senders wait for a free place, each with its own deadline.
 const QUEUE: usize = 64;
 
-/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. Its records come from `run_dir`, or else from `state_dir`.
+/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver reads its records from `run_dir`, or else `state_dir`.
 ///
 /// # Errors
 /// When the socket or the driver's records cannot be made.
@@ -102,7 +102,6 @@ pub struct Network {
     driver: Driver,
     engine: Engine,
     desired: watch::Receiver<Feed>,
-    /// What the keeper reports.
     told: KeeperReports,
     questions: mpsc::Sender<Question>,
     flows: Arc<FlowTables>,
@@ -130,12 +129,12 @@ pub struct Network {
 }
 
 impl Network {
-    /// Raft index of the items that the kernel's tables, the firewall and DNS follow.
+    /// The Raft index of the items that were last applied to the kernel's tables, the firewall and DNS.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.told.applied.clone()
     }
 
-    /// What this node could not do, in words for its status message.
+    /// The network problems to show in this node's status message.
     pub fn problems(&self) -> watch::Receiver<Vec<Problem>> {
         self.told.problems.clone()
     }
@@ -145,12 +144,12 @@ impl Network {
         self.told.outage.clone()
     }
 
-    /// By node index: `false` while several peers miss the node.
+    /// Whether each node is alive, by node index. A node counts as dead while several peers miss it.
     pub fn alive(&self) -> watch::Receiver<Arc<BTreeMap<u32, bool>>> {
         self.probe.alive.clone()
     }
 
-    /// Whether every other node is marked or silent. Marks alone are not enough, because a node that is cut off marks nobody.
+    /// Whether every other node is marked as dead or is silent. Silence counts, too, because a node that is cut off marks nobody.
     pub fn hears_nobody(&self) -> bool {
         let (alive, troubles) = (
             self.probe.alive.borrow().clone(),
@@ -164,7 +163,7 @@ impl Network {
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
-    /// Source addresses of other nodes' probes that differ from the known addresses of those nodes.
+    /// The unexpected source addresses of probes, from nodes that are known under another address.
     pub fn new_sources(&self) -> Vec<IpAddr> {
         let troubles = self.probe.troubles.borrow();
         troubles.values().filter_map(|trouble| trouble.source).collect()
@@ -185,12 +184,12 @@ impl Network {
         self.finding.clone()
     }
 
-    /// What the tests of the network between this node and others found.
+    /// The results of the network tests between this node and other nodes.
     pub fn reach(&self) -> watch::Receiver<Arc<reach::Report>> {
         self.reach.clone()
     }
 
-    /// What the gateway of this node has counted.
+    /// The request counters of this node's gateway.
     pub fn requests(&self) -> watch::Receiver<Tally> {
         self.requests.clone()
     }
@@ -229,7 +228,7 @@ impl Network {
         self.ask(Question::Drops).await?
     }
 
-    /// Where this node answers for the swarm's DNS zones, or why it could not.
+    /// The addresses on which this node answers for the swarm's DNS zones, and the reasons why it cannot answer on others.
     ///
     /// # Errors
     /// When the network has stopped.
@@ -264,10 +263,10 @@ impl Network {
     }
 
     /// Stops the network, with its probes and DNS. With `remove`, the node leaves its swarm, and all of Skep's objects in the kernel
-    /// and the Engine are removed. Otherwise they stay and go on forwarding packets.
+    /// and the Engine are removed. Without `remove`, these objects stay and keep forwarding packets.
     ///
     /// # Errors
-    /// [`NetworkError::Stopped`] on a second call. Otherwise a list of what could not be removed; everything else is removed.
+    /// [`NetworkError::Stopped`] on a second call. Otherwise the error lists what could not be removed; everything else is removed.
     pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
         let mut errors = Vec::new();
         if remove {

@@ -1,7 +1,7 @@
-//! Rules of the node's network. In `network/core/`: which tasks get connections (`tables.rs`), the firewall (`firewall.rs`), the
-//! MTU (`links.rs`), addresses that containers may have (`records.rs`), and WireGuard keys (`tunnel.rs`).
+//! The rules of the node's network. The files in `network/core/` decide which tasks get connections (`tables.rs`), and define the
+//! firewall (`firewall.rs`), the MTU (`links.rs`), the addresses of containers (`records.rs`) and the WireGuard keys (`tunnel.rs`).
 //!
-//! All are pure functions: no clock, no socket, no file.
+//! All functions are pure: they use no clock, socket or file.
 //!
 //! In reading order:
 //! - [`wire`]: the requests and answers between Docker and a network driver.
@@ -11,15 +11,15 @@
 //! - [`fixed`]: addresses and numbers that are equal on all nodes.
 //! - [`links`]: which interfaces are uplinks, and how large packets may be.
 //! - [`problems`]: faults of the node's network, and their remedies.
-//! - [`limits`]: `skep.ingress.allow` for ports in host mode, and in the firewall.
+//! - [`limits`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
 //! - [`source_ports`]: keeps outgoing connections away from published ports.
 //! - [`crowding`]: when the flow table counts as nearly full.
-//! - [`tunnel`]: encrypted networks: peers, keys and their replacement.
-//! - [`reach`]: which paths to other nodes do not work.
+//! - [`tunnel`]: the peers and keys of encrypted networks, and the replacement of keys.
+//! - [`reach`]: finds broken paths to other nodes.
 //! - [`tables`]: makes the data plane's tables from items, liveness and local endpoints.
-//! - [`talk`]: who talks to whom, with names.
+//! - [`talk`]: adds names to the connections that `skep flows` shows.
 //! - [`firewall`]: the text of the node's nftables table.
-//! - [`losses`]: whether another program removed that table, or rules that let Skep's packets pass.
+//! - [`losses`]: detects that another program removed the node's table, or rules that let Skep's packets pass.
 //! - [`sandbox`]: the nftables rules in a container's own namespace.
 //! - [`samples`]: scripts with every kind of rule, to check that `nft` accepts them.
 //! - [`refusal`]: shortens the errors of `nft` and `iptables` to one line.

@@ -1,9 +1,8 @@
-//! Connects containers to overlay networks when Docker asks for it: how long this waits for the node's network, the container's
-//! MTU, and `docker run -p` with its errors ("port ... cannot be published"). Whether the address is accepted:
-//! `network/core/records.rs`.
+//! Connects containers to overlay networks at Docker's request. Waits for the node's network, sets the container's MTU, and handles
+//! `docker run -p` (error: "port ... cannot be published"). `network/core/records.rs` decides whether an address is accepted.
 //!
-//! This is libnetwork's remote driver protocol, scope local. A handler never calls Docker and never waits for a manager. It changes
-//! the driver's records and the node's links. The data plane learns of these changes from [`Driver::locals`].
+//! The driver speaks libnetwork's remote driver protocol, with local scope. A handler never calls Docker and never waits for a
+//! manager. It changes the driver's records and the node's links. The data plane learns of these changes from [`Driver::locals`].
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -35,8 +34,7 @@ use crate::publish::publish;
 /// How long a call waits for the data plane. The data plane starts from files on disk, moments after the socket appears.
 const PLANE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Within this time, the namespace of a container that has ended is gone. If it still exists, the container has only left our
-/// networks.
+/// An ended container loses its namespace within this time. If the namespace still exists, the container has only left our networks.
 const ENDED_WITHIN: Duration = Duration::from_millis(300);
 
 /// Smallest MTU of IPv6 (RFC 8200, 5), in bytes.
@@ -80,10 +78,10 @@ pub struct Plane {
     pub tunnel: watch::Receiver<tunnel::State>,
 }
 
-/// A request to apply the current state. An error is a text for the user.
+/// A request to apply the current state. If that fails, the answer is an error text for the user.
 pub type ApplyRequest = oneshot::Sender<Result<(), String>>;
 
-/// The network driver that serves the socket. Clones share it, and it lives as long as the process.
+/// The network driver that serves the socket. All clones share one state, which lives as long as the process.
 #[derive(Debug, Clone)]
 pub struct Driver {
     shared: Arc<Shared>,
@@ -107,7 +105,7 @@ struct State {
 }
 
 impl State {
-    /// Saves the records after an addition, which must be known after a crash.
+    /// Saves the records after an addition, so that the addition survives a crash.
     fn save(&mut self, durable: bool) -> Result<(), RecordsFileError> {
         self.file.save(&self.records, durable)
     }
@@ -121,10 +119,10 @@ impl State {
 }
 
 impl Driver {
-    /// Reads the records.
+    /// Opens the driver with its stored records.
     ///
     /// # Errors
-    /// When the records cannot be kept in memory, or the interfaces cannot be listed.
+    /// When the in-memory records file cannot be set up, or the interfaces cannot be listed.
     pub async fn open(state_dir: &Path, run_dir: &Path) -> Result<Self, DriverError> {
         let mut file = RecordsFile::open(state_dir, run_dir)?;
         let mut records = file.load();
@@ -172,13 +170,13 @@ impl Driver {
         &self.shared.links
     }
 
-    /// Sets the data plane that endpoints go into; `None` if there is none.
+    /// Sets the data plane for endpoints, or removes it with `None`.
     pub fn set_plane(&self, plane: Option<Plane>) {
         self.shared.plane.send_replace(plane);
     }
 
-    /// While there is an obstacle and no data plane, calls fail at once with this reason. Docker must not wait in vain, because it
-    /// answers no client until it has tried to start its containers.
+    /// Sets the reason why the data plane will not come up soon. While a reason is set and there is no data plane, calls fail at once
+    /// with that reason. Docker must not wait in vain, because it answers no client until it has tried to start its containers.
     pub fn set_obstacle(&self, obstacle: Option<String>) {
         self.shared.obstacle.send_replace(obstacle);
     }
@@ -251,7 +249,7 @@ impl Driver {
         Ok(json!({}))
     }
 
-    /// Notes a network of the Engine that is new, or missing in the records.
+    /// Records an Engine network that is new, or that is missing from the records.
     ///
     /// # Errors
     /// When the network is no twin of an overlay, or the records cannot be saved.
@@ -285,7 +283,7 @@ impl Driver {
         Ok(())
     }
 
-    /// The networks that another driver has made: the swarm's id by Engine id.
+    /// The networks that another driver has made. Maps the Engine's network id to the swarm's network id.
     pub async fn parts(&self) -> BTreeMap<String, String> {
         self.shared.state.lock().await.records.parts.clone()
     }
@@ -347,8 +345,8 @@ impl Driver {
             }
         }
         let mtu = network_mtu(mtu, plan.mtu.as_deref());
-        // The kernel switches IPv6 off on an interface with a smaller MTU. Packets that are too big for the path then travel in
-        // fragments of the outer packet.
+        // The kernel switches IPv6 off on an interface with an MTU below this minimum. If a packet is too big for the path, the outer
+        // packet is fragmented.
         let mtu = if plan.has_v6 { mtu.max(MIN_MTU_V6) } else { mtu };
         let ifindex = self
             .shared
@@ -381,13 +379,13 @@ impl Driver {
         Ok(())
     }
 
-    /// Gives a container's DNS queries back to Docker's resolver, if the container goes on without any of our networks.
+    /// Gives a container's DNS queries back to Docker's resolver, if the container keeps running after it has left all our networks.
     fn release_names(&self, left: JoinRecord) {
         let driver = self.clone();
         let namespace = PathBuf::from(&left.sandbox_key);
         tokio::spawn(async move {
             sleep(ENDED_WITHIN).await;
-            // Under the lock, because the container may join again.
+            // The lock is held, because the container may join again meanwhile.
             let state = driver.shared.state.lock().await;
             if state.records.is_joined(&left.sandbox_key) || !sandbox::is_there(&namespace) {
                 return;
@@ -401,7 +399,7 @@ impl Driver {
         });
     }
 
-    /// `docker run -p` on an overlay: the ports lead from this node to the container.
+    /// Handles `docker run -p` on an overlay: forwards ports of this node to the container.
     async fn program_ports(&self, request: &wire::ProgramConnectivity) -> Result<Value, DriverError> {
         let bindings = request.port_map().map_err(|source| DriverError::Body {
             operation: "port map".to_string(),
@@ -535,7 +533,7 @@ fn read<T: DeserializeOwned>(operation: &str, body: &[u8]) -> Result<T, DriverEr
     })
 }
 
-/// Our own answers have string keys only, which always become JSON.
+/// Converts an answer to JSON. This always succeeds, because our answers have only string keys.
 fn to_value(answer: &impl Serialize) -> Value {
     serde_json::to_value(answer).unwrap_or_else(|error| json!({ "Err": error.to_string() }))
 }

@@ -1,4 +1,4 @@
-//! Why the node's network does not start, cannot follow its items, or is not removed. Most causes are errors of its parts.
+//! The errors of starting, updating and removing the node's network. Most variants wrap the error of one component.
 
 use std::net::IpAddr;
 

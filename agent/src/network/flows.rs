@@ -1,9 +1,7 @@
-//! How often connections that are over or idle are removed from the flow tables, how soon a full table gets room, and the numbers
-//! of `skep net flows`. How long a connection may be idle: `ebpf/common/src/state.rs`. How many there may be:
-//! `ebpf/loader/src/core/sizes.rs`.
+//! Removes finished and idle connections from the flow tables, makes room in a full table, and reads the numbers for `skep net flows`.
+//! The idle timeouts are in `ebpf/common/src/state.rs`, and the table sizes are in `ebpf/loader/src/core/sizes.rs`.
 //!
-//! This runs on blocking threads with handles of their own, because reading a full table takes tens of milliseconds, and the
-//! keeper has other work.
+//! The work runs on blocking threads with their own handles: reading a full table takes tens of milliseconds, and the keeper is busy.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,13 +17,12 @@ use crate::network::NetworkError;
 use crate::network::core::crowding::Crowding;
 use crate::network::core::problems::Problem;
 
-/// How often flows that are over are removed from the table.
+/// How often finished flows are removed from the table.
 const PERIOD: Duration = Duration::from_secs(10);
 /// How often the collector checks whether the table is full and needs room.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Removes flows that are over or idle for too long, and makes room in a full table. Never returns. Sets `warning` while the table is
-/// nearly full.
+/// Removes finished and idle flows forever, and makes room in a full table. Sets `warning` while the table is nearly full.
 pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
     let mut crowding = Crowding::default();
     let is_pressed = || {
@@ -65,7 +62,7 @@ impl Pace {
         Pace { tick, due }
     }
 
-    /// Returns after [`PERIOD`], or with the first tick at which the table is full.
+    /// Returns after [`PERIOD`], or earlier if a tick finds the table full.
     async fn wait(&mut self, is_pressed: impl Fn() -> bool) {
         loop {
             let now = self.tick.tick().await;
@@ -77,7 +74,6 @@ impl Pace {
     }
 }
 
-/// How full the tables are.
 pub async fn usage(tables: &Arc<FlowTables>) -> Result<FlowUsage, NetworkError> {
     ask(tables, |tables| Ok(tables.usage()?)).await
 }

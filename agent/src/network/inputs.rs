@@ -1,4 +1,4 @@
-//! What the agent gives the node's network: settings that stay, and the wanted state, which changes.
+//! The inputs of the node's network: fixed settings and the changing desired state.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use crate::gateway::GatewayFiles;
 use crate::io::docker::Engine;
 
-/// What stays the same while the node is in its swarm.
+/// The settings that stay the same while the node is in its swarm.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
     /// Folder for files that must survive a reboot.
@@ -27,7 +27,7 @@ pub struct NetworkConfig {
     /// Address of this node that VXLAN packets come from.
     pub data_path_address: IpAddr,
     pub self_index: u32,
-    /// The node has just joined.
+    /// Whether the node has just joined.
     pub is_new: bool,
     /// UDP port of VXLAN: 4789 unless the swarm says otherwise.
     pub data_path_port: u16,
@@ -37,7 +37,7 @@ pub struct NetworkConfig {
     pub memory: u64,
     /// The command to run when this node takes over an ingress address.
     pub ingress_hook: Option<PathBuf>,
-    /// The node's identity. Outside clients that use DNS over TLS may get its certificate.
+    /// The node's identity. Its certificate may be presented to outside clients that use DNS over TLS.
     pub identity: watch::Receiver<Identity>,
 }
 

@@ -1,5 +1,5 @@
-//! What the node's network needs from outside the agent. In `network/io/`: interfaces and routes (`links.rs`), firewall commands
-//! (`nft.rs`, `iptables.rs`, `firewalld.rs`), published ports that are taken (`guard.rs`), and kernel settings (`sysctl.rs`).
+//! The I/O of the node's network. The files in `network/io/` manage interfaces and routes (`links.rs`), run firewall commands
+//! (`nft.rs`, `iptables.rs`, `firewalld.rs`), reserve published ports (`guard.rs`), and change kernel settings (`sysctl.rs`).
 
 pub mod driver_socket;
 pub mod firewalld;

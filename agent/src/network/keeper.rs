@@ -1,11 +1,10 @@
-//! Keeps published ports, DNS, firewall and MTU of this node up to date, and decides how soon to try again after an error. Here
-//! are texts of problems that `skep status` shows, such as "published port ... does not work on this node". Which tasks get
-//! connections: `network/core/tables.rs`.
+//! Keeps this node's published ports, DNS, firewall and MTU up to date, and retries after errors. Problems in `skep status` such as
+//! "published port ... does not work on this node" come from here. `network/core/tables.rs` decides which tasks get connections.
 //!
-//! This task owns the data plane. It reads the desired items, the marks of the probes, the tasks that ended, the driver's endpoints
-//! and the node's links. It writes the kernel's tables, the firewall, the guards of published ports, the DNS server's table, and the
-//! list of what the probes watch. After any change, it makes one whole pass, and repeats a failed pass with the next tick. Marks do
-//! not wait for a pass: the probes write them to the kernel at once, see [`crate::ingress::io::sink`].
+//! The keeper task owns the data plane. It reads the desired items, the probes' liveness marks, the ended tasks, the driver's
+//! endpoints and the node's links. It writes the kernel's tables, the firewall, the guards of published ports, the DNS server's table,
+//! and the probes' watch list. After any change, the keeper makes one whole pass. A failed pass is repeated at the next tick. Liveness
+//! marks need no pass, because the probes write them to the kernel at once: see [`crate::ingress::io::sink`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -50,14 +49,13 @@ use crate::network::tunnel::State;
 use crate::network::{Feed, NetworkConfig, NetworkError, flows, zones};
 use crate::publish::publish;
 
-/// How often a pass is made without a known change: to repeat a failed pass, and to find changes that nobody reported.
+/// How often a pass runs even without a known change. These passes retry after failures, and find changes that nobody reported.
 const TICK: Duration = Duration::from_secs(5);
-/// The shortest wait after a change of interfaces. Such changes come in bursts, and most are our own.
+/// The shortest wait after an interface changes. Such changes come in bursts, and Skep causes most of them itself.
 const LINK_PAUSE: Duration = Duration::from_millis(100);
-/// Passes caused by interfaces get at most 1/`LINK_SHARE` of the time, because a pass takes a while with hundreds of containers.
+/// Passes after interface changes take at most 1/`LINK_SHARE` of the time, because a pass is slow with hundreds of containers.
 const LINK_SHARE: u32 = 10;
 
-/// A question to the keeper.
 #[derive(Debug)]
 pub enum Question {
     Answering(oneshot::Sender<Answering>),
@@ -74,11 +72,11 @@ pub enum Question {
 pub struct Sources {
     pub desired: watch::Receiver<Feed>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
-    /// Marked nodes whose kernel still answers.
+    /// Nodes that are marked as dead, but whose kernel still answers.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
-    /// By node index: hashes of the tasks that the node reports as ended.
+    /// Hashes of the tasks that each node reports as ended, by node index.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
-    /// What the caretaker of ingress addresses could not do.
+    /// The problems that the caretaker of ingress addresses reports.
     pub ingress_problems: watch::Receiver<Vec<String>>,
     pub tunnel: watch::Receiver<State>,
     pub locals: watch::Receiver<Arc<BTreeMap<String, Local>>>,
@@ -95,7 +93,7 @@ pub struct Sinks {
     /// Why this node's containers do not reach those of other nodes; empty if they do.
     pub outage: watch::Sender<String>,
     pub dns: watch::Sender<Arc<skep_dns::Table>>,
-    /// `None`: this node has no task of the gateway.
+    /// The gateway's input; `None` if no gateway task runs on this node.
     pub gateway: watch::Sender<Option<Arc<skep_ingress::feed::Feed>>>,
     /// The node's own name servers.
     pub name_servers: watch::Sender<Vec<SocketAddr>>,
@@ -104,7 +102,7 @@ pub struct Sinks {
     pub mtu: watch::Sender<u32>,
 }
 
-/// The receivers of the [`Sinks`] that others read.
+/// The receiving ends of those [`Sinks`] that other tasks read.
 #[derive(Debug)]
 pub struct KeeperReports {
     pub applied: watch::Receiver<u64>,
@@ -153,16 +151,16 @@ pub struct Keeper {
     pub sinks: Sinks,
     pub guards: Guards,
     pub zones: zones::Keeper,
-    /// Text of the nftables table in force; empty: unknown.
+    /// The text of the nftables table that is in force; empty if that is unknown.
     pub firewall: String,
-    /// The underlay as the last pass found it.
+    /// Whether the last pass found the underlay's interface.
     pub underlay: Result<(), NetworkError>,
     /// Whether any pass has succeeded yet.
     pub has_stood: bool,
 }
 
 impl Keeper {
-    /// Runs until it is told to stop or its network is dropped. If the sender of the items goes away, the last items stay in force.
+    /// Runs until it is told to stop or its network is dropped. If the channel of the items closes, the last items stay in force.
     pub async fn run(mut self) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -245,14 +243,14 @@ impl Keeper {
         self.tell_outage(&result);
         publish(&self.sinks.problems, problems.sorted());
         tracing::debug!(index = desired.index, took = ?began.elapsed(), "network pass");
-        // The index is reported last, so that whoever waits for it already finds its problems.
+        // The index is published last, so that a task that waits for the index also sees the problems of this pass.
         if result.is_ok() {
             self.sinks.applied.send_replace(desired.index);
         }
         result
     }
 
-    /// Reports an outage if the underlay is gone or no pass has ever succeeded. After a later failure, the previous state still works.
+    /// Reports an outage if the underlay is gone or no pass has ever succeeded. Other failures leave the previous state working.
     fn tell_outage(&mut self, result: &Result<(), NetworkError>) {
         let error = match (&self.underlay, result) {
             (Err(error), _) => Some(error),
@@ -322,8 +320,8 @@ impl Keeper {
         attached
     }
 
-    /// Handles an interface that got no program. For a container, that is an error, because it must not start. For an uplink, it is a
-    /// problem of the node. An interface that has vanished meanwhile is ignored.
+    /// Handles an interface to which no program could be attached. For a container's interface, this returns an error, because the
+    /// container must not start. For an uplink, this adds a node problem. An interface that has vanished meanwhile is ignored.
     fn not_attached(
         &self,
         ifindex: u32,
@@ -345,7 +343,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Tells the peers of ended tasks before all other work, because they send packets to these tasks until they know.
+    /// Tells the peers which tasks have ended. This comes first in a pass, because peers keep sending to these tasks until then.
     fn tell_ended(&self, desired: &Feed) {
         self.sinks.watched.send_if_modified(|watched| {
             let is_new = watched.withdrawn != *desired.ended;
@@ -356,7 +354,7 @@ impl Keeper {
         });
     }
 
-    /// Reads the node's name servers again, because they change with its network (DHCP, a VPN).
+    /// Reads the node's name servers again, because DHCP or a VPN may change them.
     fn read_name_servers(&self, problems: &mut Problems) {
         match resolv_conf::upstreams() {
             Ok(servers) => {
@@ -366,7 +364,7 @@ impl Keeper {
         }
     }
 
-    /// The ended tasks of each node: as the peers report them, and this node's own.
+    /// The ended tasks of all nodes, by node index: the peers' reports, plus this node's own ended tasks.
     fn withdrawn(&mut self, desired: &Feed) -> BTreeMap<u32, BTreeSet<u64>> {
         let mut withdrawn = self.sources.withdrawn.borrow_and_update().as_ref().clone();
         withdrawn.insert(self.config.self_index, desired.ended.as_ref().clone());
@@ -437,7 +435,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Holds the published ports, and returns those that another process has.
+    /// Reserves the published ports, and returns the ports that another process has.
     fn guard(&mut self, items: &Items, uplinks: &[UplinkEntry], problems: &mut Problems) -> BTreeSet<Port> {
         let own: Vec<IpAddr> = uplinks
             .iter()
@@ -512,7 +510,7 @@ impl Keeper {
         }
     }
 
-    /// Closes the data plane, or with `remove` removes everything. Goes on after errors and returns them.
+    /// Closes the data plane. With `remove`, also removes everything. Continues after errors and returns them.
     async fn stop(self, remove: bool) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         self.driver.set_plane(None);
@@ -560,7 +558,7 @@ fn namespaces(locals: &BTreeMap<String, Local>) -> BTreeMap<IpAddr, PathBuf> {
     all.collect()
 }
 
-/// What the probes are told.
+/// The keys, peers, leases and ended tasks that the probes need.
 fn watched(desired: &Feed) -> Arc<Watched> {
     let peers = desired.items.peers.values().filter_map(|peer| {
         Some(Peer {

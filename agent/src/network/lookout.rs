@@ -1,10 +1,10 @@
-//! Notices when others change the node's firewall (`nft flush ruleset`, `firewall-cmd --reload`, a restart of Docker, also with another
-//! `firewall-backend`), and decides how often to look. Puts Skep's rules for iptables and its interfaces in firewalld back, and
-//! switches `ip_forward` on. The nftables table itself is written again by `network/keeper.rs`.
+//! Notices when other programs change the node's firewall: `nft flush ruleset`, `firewall-cmd --reload`, or a restart of Docker
+//! (perhaps with another `firewall-backend`). Restores Skep's iptables rules and the firewalld zone of its interfaces, and turns
+//! `ip_forward` on. `network/keeper.rs` restores the nftables table.
 //!
-//! The kernel tells this task when somebody flushes Skep's table or rules. But nothing reports a new chain of dockerd or a change by
-//! iptables-legacy, so the task also looks regularly. It is not part of the keeper, because commands are slow on a busy machine, and
-//! the marks of dead nodes must not wait for them.
+//! The kernel notifies this task when somebody flushes Skep's table or rules. The task also checks regularly, because nothing reports
+//! a new chain of dockerd or a change by iptables-legacy. The task is separate from the keeper, because commands are slow on a busy
+//! machine, and must not delay the marking of dead nodes.
 
 use std::future::pending;
 use std::io;
@@ -19,13 +19,12 @@ use crate::network::io::nft_events::NftEvents;
 use crate::network::io::{firewalld, iptables, nft, sysctl};
 
 const TICK: Duration = Duration::from_secs(5);
-/// How soon to look again after a loss, because dockerd may still be putting its own chains back.
+/// How soon to check again after rules were lost, because dockerd may still be restoring its own chains.
 const SOON: Duration = Duration::from_secs(1);
 
 /// The result of the last look.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The nftables table is not there.
     pub table_is_gone: bool,
     /// What could not be checked or repaired, as texts for the user.
     pub problems: Vec<String>,
@@ -67,8 +66,8 @@ fn log_deafness(error: &io::Error) {
 
 async fn look(seen: &watch::Sender<Seen>) {
     let table = nft::exists().await;
-    // The keeper is told at once, because the other checks may take long. It is told after each look, because it may have failed to
-    // make the table again.
+    // The keeper is notified at once, because the other checks may take long. Every check that misses the table notifies the keeper
+    // again, because the keeper may have failed to restore the table.
     let is_gone = matches!(table, Ok(false));
     seen.send_if_modified(|seen| {
         seen.table_is_gone = is_gone;

@@ -1,12 +1,12 @@
-//! Tests the network to other nodes when this node or another one joins, and as long as something is wrong. How long a connection to a
-//! manager may take. What is tested when, and what counts as a fault: `network/core/reach.rs`; the texts: `network/core/reach/words.rs`.
+//! Tests the network to other nodes when any node joins, and for as long as something is wrong. `network/core/reach.rs` decides when
+//! to test and what counts as a fault. The texts are in `network/core/reach/words.rs`.
 //!
 //! - UDP 7946: the probes show which nodes are not heard, or do not hear this node.
 //! - UDP 4789, and the tunnel of encrypted networks: this task sends small and full-size packets along the path of containers'
 //!   packets, and answers the tests of other nodes.
 //! - TCP 2377: this task opens a connection to each manager and closes it.
 //!
-//! While nothing changes and all is well, the task tests mostly its two neighbours.
+//! While nothing changes and nothing is broken, the task mostly tests the paths to this node's two neighbours.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -32,7 +32,7 @@ use crate::network::io::test_socket::{TestSocket, TestSocketError};
 use crate::network::tunnel;
 
 const CONNECT: Duration = Duration::from_secs(3);
-/// How long changes of the swarm are gathered. They come in bursts, and few concern its members.
+/// How long to collect changes of the swarm before acting. Changes come in bursts, and few of them concern the swarm's members.
 const GATHER: Duration = Duration::from_millis(500);
 /// After this time, a node reports what it knows, even if it has not tested all partners.
 const FIRST: Duration = Duration::from_secs(8);
@@ -43,21 +43,19 @@ const DIALS: usize = 16;
 /// Enough bytes for a test's content. The rest of a large test is padding.
 const BUFFER: usize = 128;
 
-/// What the tests found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// What this node does not receive, and what else is wrong here.
+    /// The faults in traffic to this node, and this node's other faults.
     pub findings: Vec<Finding>,
-    /// What other nodes do not receive from this one.
+    /// The faults in traffic from this node to other nodes.
     pub outward: BTreeSet<Fault>,
-    /// Indexes of the nodes with which overlay networks do not work; `None` until all were tested.
+    /// Indexes of the nodes that overlay networks cannot reach; `None` until all nodes were tested.
     pub cut: Option<BTreeSet<u32>>,
 }
 
-/// What the task works with.
 pub struct Setup {
     pub self_index: u32,
-    /// This node has just joined.
+    /// Whether this node has just joined.
     pub is_new: bool,
     pub address: Ipv4Addr,
     pub data_path_port: u16,
@@ -250,7 +248,7 @@ impl Tester<'_> {
     }
 }
 
-/// Connects to a manager. Returns why that failed; empty if it succeeded.
+/// Connects to a manager. Returns the error text, or an empty string on success.
 async fn dial(address: &str) -> String {
     match timeout(CONNECT, TcpStream::connect(address)).await {
         Ok(Ok(_)) => String::new(),

@@ -1,5 +1,5 @@
-//! Removes what is left of Skep's network when a node leaves its swarm, whether the network came up or not: firewall, interfaces,
-//! ingress addresses, WireGuard keys, and Docker's local networks. Containers and stored files: `daemon/leave.rs`.
+//! Removes Skep's network when a node leaves its swarm, even if the network never came up. That covers the firewall, interfaces,
+//! ingress addresses, WireGuard keys and Docker's local networks. `daemon/leave.rs` removes containers and stored files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -50,8 +50,7 @@ impl Leftover {
     }
 }
 
-/// Removes all twins, also those that containers still use. They would block their names and subnets in the next swarm.
-/// Goes on after an error.
+/// Removes all twins, even if containers use them: they would block their names and subnets in the next swarm. Continues after errors.
 ///
 /// # Errors
 /// The last error that occurred.

@@ -1,5 +1,5 @@
 //! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. The start fails if the
-//! data path address is not IPv4, or if no interface has that address. When the start is tried again: `member/network.rs`.
+//! data path address is not IPv4, or if no interface has that address. `member/network.rs` decides when to try again.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -52,7 +52,7 @@ pub async fn start(
         .by_address(address)
         .ok_or(NetworkError::NoSuchAddress(address))?;
     let mtu = overlay_mtu(underlay.mtu, address);
-    // A small swarm works with the default tables, and `skep doctor` says when they fill up.
+    // A failure is not fatal: a small swarm works with the default tables, and `skep doctor` reports when they fill up.
     if let Err(error) = sysctl::enlarge_neighbour_tables() {
         tracing::warn!(error = %chain(&error), "the kernel's tables of neighbours stay small");
     }
@@ -170,7 +170,7 @@ pub async fn start(
     })
 }
 
-/// Opens the namespace of encrypted networks. If it is new, devices that belong to the old one are removed.
+/// Opens the namespace of encrypted networks. If the namespace is new, the devices of the previous namespace are removed.
 async fn open_namespace(config: &NetworkConfig, driver: &Driver) -> Result<Arc<Namespace>, NetworkError> {
     let namespace = Namespace::open(&config.run_dir.join(NAMESPACE))?;
     if namespace.is_new {

@@ -1,9 +1,9 @@
-//! Keeps the WireGuard devices of encrypted networks and carries out the change of keys. Also how often the devices are checked, and
-//! the problem "encrypted networks do not work on this node". How long a key is used: `network/core/tunnel.rs`.
+//! Maintains the WireGuard devices of encrypted networks and replaces their keys. The problem
+//! "encrypted networks do not work on this node" comes from here. `network/core/tunnel.rs` decides how long a key is used.
 //!
-//! There is one device for each of this node's key pairs. The task reads the desired items and the marks of the probes, makes and
-//! watches the devices, gives them keys and peers, and replaces the key pair from time to time. No failure of this task lets a packet
-//! out in clear text, because the devices' namespace has no other way out.
+//! There is one device for each of this node's key pairs. The task reads the desired items and the probes' liveness marks. It makes
+//! and watches the devices, gives them keys and peers, and replaces the key pair from time to time. Even if this task fails, no packet
+//! leaves in clear text, because the devices' namespace has no other way out.
 
 mod devices;
 
@@ -31,7 +31,7 @@ const TICK: Duration = Duration::from_secs(1);
 const SOON: Duration = Duration::from_millis(200);
 /// For this long after a change, devices are checked every `SOON`.
 const HURRY: Duration = Duration::from_secs(10);
-/// The pause between passes while there is nothing to encrypt. Keys still get old then.
+/// The pause between passes while there is nothing to encrypt. Passes still run, because the keys still expire.
 const REST: Duration = Duration::from_secs(60);
 
 /// The tunnel's state, as other tasks read it.
@@ -47,7 +47,6 @@ pub struct State {
     pub keys: Vec<TunnelKey>,
 }
 
-/// What the task needs.
 pub struct Setup {
     pub self_index: u32,
     pub site: Site,
@@ -65,9 +64,9 @@ struct Tunnel {
     setup: Setup,
     keys: Keys,
     devices: Devices,
-    /// What each slot's device was told last, and with which MTU it was set up.
+    /// The last configuration and MTU that each slot's device was given.
     told: BTreeMap<u32, (Device, u32)>,
-    /// Slot that packets leave by.
+    /// The slot through which packets leave.
     leads: Option<u32>,
     /// The keys as they are on the disk.
     saved: Option<Keys>,
@@ -125,7 +124,7 @@ impl Tunnel {
         Ok((setup.keys.load()?, Devices::open(&setup.site)?))
     }
 
-    /// Saves new keys before anybody is told of them. If the disk fails, the node goes on with the keys that are saved.
+    /// Saves new keys before they are announced. If the write fails, the node keeps using the previously saved keys.
     fn save(&mut self) -> Result<(), TunnelError> {
         if self.saved.as_ref() == Some(&self.keys) {
             return Ok(());
@@ -174,7 +173,7 @@ impl Tunnel {
         pause
     }
 
-    /// Returns the keys with which there is a session; `None` if there is nothing to encrypt.
+    /// Updates the devices, and returns the peers' keys that have a session. Returns `None` if there is nothing to encrypt.
     async fn keep(&mut self, items: &Items) -> Result<Option<BTreeSet<Bytes>>, TunnelError> {
         if self.keys.is_old(now_s()) && self.keys.renew(&PrivateKey::generate(), now_s()) {
             tracing::info!("the node's WireGuard keys are replaced");
@@ -229,8 +228,8 @@ impl Tunnel {
             let links = self.devices.links();
             links.set_up_wireguard(&name(pair.slot), address, mtu).await?;
         }
-        // The change is computed from what the device was last told, because peers' endpoints move with their packets. If the device
-        // has another key, its actual state is used instead.
+        // The change is computed against the last configuration that the device was given, because WireGuard updates a peer's endpoint
+        // from the peer's packets. If the device has another private key, the change is computed against its actual state instead.
         let is_same = seen.device.private_key == wanted.private_key;
         let from = told
             .map(|(told, _)| told)

@@ -1,7 +1,7 @@
-//! Gives the Docker Engine a local network for each of the swarm's networks that a container here uses. Removes the local network once
-//! the swarm's network is gone and no container uses it. Options, and the errors for clashes: `io/docker/networks.rs`.
+//! Gives the Docker Engine a local network for each swarm network that a container on this node uses. Removes the local network once
+//! the swarm network is gone and no container uses it. The options and the errors for clashes are in `io/docker/networks.rs`.
 //!
-//! A twin stands for an overlay network; a part is a network that another driver makes, such as macvlan.
+//! A *twin* is the local network for an overlay. A *part* is a local network that another driver makes, such as macvlan.
 
 use std::sync::atomic::Ordering;
 
@@ -15,8 +15,7 @@ impl Network {
     /// Makes the Engine's local twin of an overlay network, unless it exists. Returns the twin's Engine network id.
     ///
     /// # Errors
-    /// When the Engine is down, or another network of the node overlaps this one (the text names that network). See
-    /// [`NetworkError::will_pass`].
+    /// When the Engine is down, or a local network overlaps this one (the error names it). See [`NetworkError::will_pass`].
     pub async fn ensure_twin(&self, network: &NetworkItem) -> Result<String, NetworkError> {
         let _turn = self.twin_turn.lock().await;
         if self.leaves.load(Ordering::Acquire) {
@@ -33,7 +32,7 @@ impl Network {
         let mut leaving = false;
         for twin in self.engine.twins().await? {
             if twin.network_id != network.network_id {
-                // The swarm frees a removed network's name and subnet at once, so its twin may be in the way.
+                // The swarm frees a removed network's name and subnet at once, so that network's twin may clash with the new twin.
                 let removed = !is_known(&items, &twin.network_id);
                 leaving |= removed && !self.engine.remove_network(&twin.engine_id, &twin.name).await?;
                 continue;
@@ -55,7 +54,7 @@ impl Network {
         }
     }
 
-    /// Removes twins whose network is no longer among the items and that no container uses.
+    /// Removes each unused twin whose network is no longer among the items.
     ///
     /// # Errors
     /// When the Engine does not answer.
@@ -78,7 +77,7 @@ impl Network {
         Ok(self.remove_unused_parts().await?)
     }
 
-    /// Removes networks of other drivers that are no longer among the items and that no container uses.
+    /// Removes each unused part (a network of another driver) that is no longer among the items.
     async fn remove_unused_parts(&self) -> Result<(), EngineError> {
         let items = self.desired.borrow().items.clone();
         for (engine_id, network_id) in self.driver.parts().await {

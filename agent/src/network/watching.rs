@@ -1,5 +1,5 @@
-//! Reports who talks to whom on this node, for `skep flows`. The programs report packets only while somebody reads. Also how often
-//! readers get a batch. The names: `network/core/talk.rs`.
+//! Reports who talks to whom on this node, in batches, for `skep flows`. The eBPF programs report packets only while somebody reads
+//! the batches. `network/core/talk.rs` adds the names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +75,7 @@ impl Network {
                 drop(sender.send(Arc::new(flows)));
             }
             if watch.is_over() {
-                // The end of the old watch would also end a new watch on the same programs.
+                // The old watch is dropped first, because dropping it later would also end the new watch on the same programs.
                 drop(watch);
                 match self.watch().await {
                     Ok(next) => watch = next,

@@ -1,7 +1,5 @@
-//! Runs the DNS server for clients outside of the swarm while the swarm has zones. Decides on which addresses of this node the server
-//! answers, and what `skep status` says where it cannot. Which names there are: `core/zones.rs`; the server: the crate `dns`.
-//!
-//! Without a zone there is no server.
+//! Runs the DNS server for clients outside the swarm, but only while the swarm has zones. Chooses the addresses on which the server
+//! answers, and reports unusable addresses in `skep status`. `core/zones.rs` defines the names, and the server is in the crate `dns`.
 
 mod certificates;
 
@@ -36,7 +34,7 @@ pub struct Keeper {
     addresses: BTreeSet<IpAddr>,
     /// The gateway's routes, kept so that unchanged labels are not read again.
     routes: Option<Table>,
-    /// The firewall's limits in force; empty: unknown.
+    /// The script of the firewall's rate limits that are in force; empty if that is unknown.
     limits: String,
 }
 
@@ -127,7 +125,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Where the server answers, and what keeps it from answering elsewhere. Without a zone: what would keep it from answering.
+    /// The addresses on which the server answers, and the obstacles on other addresses. Without a zone, the ports are only tested.
     pub fn answering(&self) -> Answering {
         match &self.server {
             Some(server) => {
@@ -188,7 +186,7 @@ impl Keeper {
     }
 }
 
-/// A sentence for users about each port that cannot be used, with the process that has the port.
+/// Makes a message for each port that cannot be used. The message names the process that has the port.
 fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
     let sentence = |busy: &Busy| {
         let Busy {

@@ -1,5 +1,5 @@
-//! When `skep status` warns that this node's table of connections is nearly full, and the texts of the warning. Which connections are
-//! ended in a full table: `ebpf/loader/src/core/room.rs`.
+//! Decides when `skep status` warns that this node's connection table is nearly full, and has the texts of the warning.
+//! `ebpf/loader/src/core/room.rs` decides which connections are ended in a full table.
 //!
 //! The texts have no numbers that change, because the managers store each new message of a node.
 
@@ -12,13 +12,13 @@ use crate::network::core::problems::Problem;
 /// The warning begins when the table is `TIGHT` percent full, and ends below `RELAXED` percent.
 const TIGHT: u64 = 80;
 const RELAXED: u64 = 70;
-/// How long the warning still says that connections were ended.
+/// How long the warning stays after connections were ended to make room.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
 const REMEDY: &str = "skep net flows shows the numbers, and skep flows who connects. Keep strangers out with skep.ingress.allow, \
                       or spread the tasks over more nodes";
 
-/// What the collector of flows has found lately.
+/// The recent state of the flow table, as the flow collector found it.
 #[derive(Debug, Default)]
 pub struct Crowding {
     is_tight: bool,

@@ -1,5 +1,5 @@
-//! The firewall rules of the node: the nftables table `skep` and the rules in iptables' chain DOCKER-USER or FORWARD. What containers may
-//! reach, who may reach them, `docker run -p` on overlays, and masquerading. Running `nft`: `network/io/nft.rs`.
+//! The node's firewall rules: the nftables table `skep`, and rules in the iptables chain DOCKER-USER or FORWARD. They control traffic
+//! to and from containers, `docker run -p` on overlays, and masquerading. `network/io/nft.rs` runs `nft`.
 //!
 //! The table and the rules are always recomputed as a whole.
 
@@ -16,7 +16,6 @@ use crate::network::core::records::{Local, PortRecord};
 /// Name of our table, in family inet.
 pub const TABLE: &str = "skep";
 
-/// What the table depends on.
 #[derive(Debug, Clone)]
 pub struct FirewallInputs<'a> {
     /// Published ports that this node answers.
@@ -35,7 +34,7 @@ pub struct FirewallInputs<'a> {
     pub limits: String,
 }
 
-/// A port that answers only on one ingress address, with the address that stands for that ingress address in the node's own traffic.
+/// A port that answers on only one ingress address. `stand_in` replaces that address in the node's own traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dedicated {
     pub address: Ipv4Addr,
@@ -43,7 +42,7 @@ pub struct Dedicated {
     pub port: Port,
 }
 
-/// The ports of dedicated addresses in the tables.
+/// Finds the ports of dedicated ingress addresses in the tables.
 pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
     let stand_ins = stand_ins(&tables.ingress);
     let ports = tables.published.iter().filter_map(|entry| {
@@ -70,14 +69,14 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
 
 /// The script for `nft -f`: replaces the table in one transaction.
 ///
-/// - Containers reach the outside under the node's address, in both directions through the kernel's stack.
+/// - Containers reach the outside with the node's address as their source. Both directions pass through the kernel's stack.
 /// - When a container on a bridge connects to a published port on any address of the node, the connection is sent into the mesh
-///   through `skep0`, because bridges carry no program of ours. Outside clients never get here: the uplink's program takes their
-///   packets first. The node's own processes already dial the mesh address, because of the programs on their sockets. Only a loopback
-///   source address has to be changed for them.
-/// - A container that calls a port of another network's container (`docker run -p`) also gets the node's address as its source. Its
-///   own address means nothing in the other network.
-/// - Nothing is published on the resolver's address: a service on port 53 would get the questions of all containers.
+///   through `skep0`, because bridges have no eBPF program of ours. Packets of outside clients never reach these rules, because the
+///   uplink's program takes them first. The node's own processes already dial the mesh address, because programs on their sockets
+///   redirect them. For these processes, the rules only have to replace a loopback source address.
+/// - When a container calls a `docker run -p` port of a container on another network, the source also becomes the node's address,
+///   because the caller's own address means nothing in the other network.
+/// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries of all containers.
 /// - No container reaches the node's loopback.
 /// - Connections into an overlay can be opened from outside only through a published port.
 /// - VXLAN packets between nodes are not tracked, because tracking would take longer than the VXLAN device itself.
@@ -139,7 +138,7 @@ table inet {TABLE} {{
     )
 }
 
-/// Rules for the ports of dedicated ingress addresses, whichever node holds them. No other port answers on these addresses.
+/// Rules for the ports of dedicated ingress addresses, whichever node holds the address. No other port answers on these addresses.
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {
@@ -241,15 +240,15 @@ impl Chain {
     }
 }
 
-/// Whether the chain INPUT may block containers' requests to their node, as ufw does. `input`: the output of `iptables -S INPUT`.
+/// Whether the INPUT chain may block containers' requests to their node, as with ufw. `input` is the output of `iptables -S INPUT`.
 pub fn may_stop_questions(input: &str) -> bool {
     let mut others = input.lines().filter(|line| !is_own_rule(line));
     !others.all(|line| line.trim().is_empty() || line == "-P INPUT ACCEPT")
 }
 
-/// Which chain needs the rules that let our packets pass. `forward`: the output of `iptables -S FORWARD`. That is DOCKER-USER if it is
-/// in use. Otherwise it is FORWARD, if something there may block packets: the policy of ufw, for example, or a policy that Docker set
-/// before it was switched to nftables.
+/// Chooses the chain for the rules that let our packets pass. `forward` is the output of `iptables -S FORWARD`. The result is
+/// DOCKER-USER if that chain is in use. Otherwise it is FORWARD, if something in FORWARD may block packets: ufw's policy, for example,
+/// or a policy that Docker set before it was switched to nftables.
 pub fn chain_for_rules(forward: &str) -> Option<Chain> {
     let jump = format!("-j {}", Chain::DockerUser.name());
     if forward.lines().any(|line| line.ends_with(&jump)) {
@@ -287,7 +286,7 @@ fn resolver_rule() -> Vec<String> {
     words.map(str::to_string).to_vec()
 }
 
-/// The rules that let our packets pass: all packets from containers, and to containers only replies and translated connections.
+/// The rules that let our packets pass. Containers may send anything, but receive only replies and translated connections.
 fn accept_rules() -> [Vec<String>; 2] {
     let any = format!("{}+", NAME_PREFIX);
     let comment = ["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"];
@@ -387,7 +386,7 @@ mod tests {
         let own = "-A FORWARD -i skep+ -m comment --comment skep -j ACCEPT";
         let reject = "-A FORWARD -j REJECT --reject-with icmp-host-prohibited";
         for (forward, chain) in [
-            // Docker with iptables, before and from version 28 on.
+            // Docker with iptables: first before version 28, then from version 28 on.
             (
                 "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-ISOLATION-STAGE-1",
                 Some(Chain::DockerUser),
@@ -396,7 +395,7 @@ mod tests {
                 "-P FORWARD ACCEPT\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-FORWARD",
                 Some(Chain::DockerUser),
             ),
-            // With nftables, alone and beside ufw or other rules.
+            // Docker with nftables: first alone, then beside ufw or other rules.
             ("-P FORWARD ACCEPT", None),
             ("", None),
             (
@@ -404,7 +403,7 @@ mod tests {
                 Some(Chain::Forward),
             ),
             (&format!("-P FORWARD ACCEPT\n{reject}"), Some(Chain::Forward)),
-            // The reason is gone, our rules are still there.
+            // Nothing blocks packets any more, but our rules are still there.
             (&format!("-P FORWARD ACCEPT\n{own}"), None),
         ] {
             assert_eq!(chain_for_rules(forward), chain, "{forward}");

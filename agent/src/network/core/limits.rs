@@ -1,6 +1,6 @@
-//! Enforces `skep.ingress.allow` beyond the swarm's ports on the uplinks. Makes the data plane's entries for ports that the node's
-//! Docker Engine publishes (`mode=host`). Also makes the firewall's rules for all packets that reach the node's stack, such as those
-//! from a VPN. Who may connect: `swarm/src/core/allow.rs`.
+//! Enforces `skep.ingress.allow` in two more places than the swarm's ports on the uplinks. It makes data plane entries for ports that
+//! the node's Docker Engine publishes (`mode=host`), and firewall rules for all packets that reach the node's stack, such as packets
+//! from a VPN. `swarm/src/core/allow.rs` decides who may connect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,13 +13,13 @@ use skep_swarm::model::{Address, Items, PublishMode, TaskItem};
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME};
 use crate::network::core::ports::{Port, protocol_name, protocol_of};
 
-/// The allowed networks of an item, as the data plane wants them.
+/// Converts an item's allowed networks to the data plane's type.
 pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
 }
 
-/// The data plane's entries for limited ports in host mode. Each port gets one entry for the node's own addresses. It also gets one
-/// for each dedicated ingress address, because the programs look up only that address's own entries there.
+/// The data plane's entries for limited ports in host mode. Each port gets one entry for the node's own addresses, and one for each
+/// dedicated ingress address. For a packet to a dedicated address, the programs look only at the entries of that address.
 pub fn host_entries(items: &Items, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskItem> = BTreeMap::new();
     for task in items.tasks.values() {
@@ -76,11 +76,11 @@ enum Place {
     V6,
 }
 
-/// The firewall's chains for the packets that reach the node's stack; empty if no port is limited. This node's processes, its
-/// containers, whatever is on its bridges, and other nodes may always connect.
+/// The firewall's chains for packets that reach the node's stack; empty if no port is limited. Connections are always allowed from
+/// this node's processes, containers and bridges, and from other nodes.
 ///
-/// Packets from uplinks are checked here, too. The uplink's program passes packets that it cannot read, such as those with long chains
-/// of IPv6 headers or stacked VLAN tags. The stack would deliver them to a port in host mode, or translate them into the mesh.
+/// Packets from uplinks are checked here, too, because the uplink's program passes packets that it cannot parse, such as those with
+/// many IPv6 headers or stacked VLAN tags. The stack would deliver them to a port in host mode, or translate them into the mesh.
 pub fn chain(tables: &Tables) -> String {
     let v4 = tables.published.iter().map(|entry| (Place::V4, entry));
     let v6 = tables.published_v6.iter().map(|entry| (Place::V6, entry));
@@ -141,7 +141,7 @@ fn set(elements: impl Iterator<Item = String>) -> Option<String> {
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }
 
-/// The rule that accepts packets with one of the IPv4 addresses in a field; empty if there is no such address.
+/// The rule that accepts packets whose `field` is one of the IPv4 `addresses`. The result is empty if no address is IPv4.
 fn accept_v4(field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
     let addresses = set(addresses
         .filter(IpAddr::is_ipv4)
@@ -151,8 +151,8 @@ fn accept_v4(field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
     })
 }
 
-/// The rule that leads packets to the chain of their port's list. It covers broadcasts and multicasts, because UDP sockets take these,
-/// too.
+/// The rule that sends each packet to the allow-list chain of its port. It covers broadcasts and multicasts, which UDP sockets
+/// receive.
 fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> String {
     const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
     let destination = match place {
@@ -173,8 +173,7 @@ fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> S
 
 /// The chain that accepts these clients and drops all others.
 fn list_chain(list: usize, allowed: &[IpNet]) -> String {
-    /// Lists up to this length get one rule for each network instead of a set, because each further set takes the kernel longer to
-    /// add.
+    /// Lists up to this length get one rule per network instead of a set, because the kernel adds sets more slowly the more it has.
     const SHORT: usize = 32;
     // Older versions of nft refuse networks that overlap.
     let allowed = IpNet::aggregate(&allowed.to_vec());

@@ -1,5 +1,5 @@
-//! The MTU of containers (with the option `com.docker.network.driver.mtu`), the interfaces and addresses on which published ports
-//! answer, and the names of Skep's own interfaces. Making the interfaces: `network/io/links.rs`. MTU of encrypted networks:
+//! Computes the MTU of containers (option `com.docker.network.driver.mtu`), finds the interfaces and addresses on which published
+//! ports answer, and names Skep's own interfaces. `network/io/links.rs` makes the interfaces. The MTU of encrypted networks is in
 //! `network/core/tunnel.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,9 +8,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use skep_ebpf_loader::UplinkEntry;
 
-/// The interface group ("sk") of the host sides of containers' veths. The nftables rules match on it.
+/// The interface group ("sk") for the host side of each container's veth. The nftables rules match on this group.
 pub const ENDPOINT_GROUP: u32 = 0x736b;
-/// All our interfaces' names begin with this. The iptables rules match on it.
+/// The name of each of our interfaces begins with this prefix. The iptables rules match on it.
 pub const NAME_PREFIX: &str = "skep";
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
@@ -23,20 +23,20 @@ pub const HOST_NAME: &str = "skep0";
 /// The end of the node's own veth pair that carries the data plane's program.
 pub const HOST_PEER_NAME: &str = "skep1";
 
-/// One interface, its addresses included.
+/// An interface with its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
     pub index: u32,
     pub name: String,
     pub mtu: u32,
     pub up: bool,
-    /// Up and with carrier, as far as the device can tell.
+    /// Whether the interface is up and has a carrier, as far as the device can tell.
     pub running: bool,
-    /// Bytes of its hardware address; empty if it has none.
+    /// The hardware address; empty if the interface has none.
     pub mac: Vec<u8>,
     /// Set for VXLAN devices.
     pub vxlan: Option<Vxlan>,
-    /// The node's own addresses. Ingress addresses that it holds for the moment are left out.
+    /// The node's own addresses, without the ingress addresses that the node currently holds.
     pub addresses: Vec<IpAddr>,
     /// `addresses` with their prefix lengths.
     pub subnets: Vec<IpNet>,
@@ -53,9 +53,9 @@ pub struct Vxlan {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Snapshot {
     pub links: Vec<Link>,
-    /// Interfaces that a default route leads out of.
+    /// The interfaces that have a default route.
     pub default_routes: BTreeSet<u32>,
-    /// By interface: the router of its default route.
+    /// The router of each interface's default route, by interface index.
     pub routers: BTreeMap<u32, Ipv4Addr>,
 }
 
@@ -64,7 +64,6 @@ impl Snapshot {
         self.links.iter().find(|link| link.name == name)
     }
 
-    /// The interface that has this address.
     pub fn by_address(&self, address: IpAddr) -> Option<&Link> {
         self.links.iter().find(|link| link.addresses.contains(&address))
     }
@@ -86,9 +85,9 @@ pub fn stand(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Add
         && host.is_some_and(|host| host.addresses.contains(&IpAddr::V4(resolver)))
 }
 
-/// The interfaces that outside clients come in through: those with the data path's address or a default route. Each comes with the
-/// addresses on which published ports answer, and replies from an address leave by the interface that has it. Addresses on the
-/// loopback (announced to a router, for example) count as those of the first uplink.
+/// The interfaces through which outside clients come in: those that have the data path address or a default route. Each entry lists
+/// the addresses on which published ports answer. A reply leaves by the interface that has its source address. Addresses on the
+/// loopback (announced to a router, for example) are assigned to the first uplink.
 pub fn uplinks(snapshot: &Snapshot, data_path_address: IpAddr) -> Vec<UplinkEntry> {
     let theirs = snapshot.links.iter().filter(|link| {
         !link.name.starts_with(NAME_PREFIX)
@@ -111,7 +110,7 @@ pub fn uplinks(snapshot: &Snapshot, data_path_address: IpAddr) -> Vec<UplinkEntr
     uplinks
 }
 
-/// The node's further addresses: on bridges, and on interfaces that no client comes in through.
+/// The node's addresses that belong to no uplink, such as the addresses of bridges.
 pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAddr> {
     let links = snapshot
         .links

@@ -1,7 +1,7 @@
-//! Reads from the kernel's messages whether another program removed Skep's nftables table, or rules for Skep's interfaces in other
-//! tables. `nft flush ruleset` and `firewall-cmd --reload` do that. What the node does then: `network/lookout.rs`.
+//! Parses the kernel's messages to detect that another program removed Skep's nftables table, or rules for Skep's interfaces in other
+//! tables. `nft flush ruleset` and `firewall-cmd --reload` do that. `network/lookout.rs` reacts to such a loss.
 //!
-//! Constants: Linux include/uapi/linux/netfilter/nf_tables.h; messages as in netlink(7), each with a `nfgenmsg` of four bytes.
+//! Constants are from Linux include/uapi/linux/netfilter/nf_tables.h. Messages follow netlink(7); each has a four-byte `nfgenmsg`.
 
 use crate::network::core::firewall::TABLE;
 use crate::network::core::links::NAME_PREFIX;
@@ -16,7 +16,7 @@ const NEW_GENERATION: u16 = NFTABLES | 15;
 const HEADER: usize = 16;
 /// Offset of the table's name in a message: after the header, `nfgenmsg` and the header of the first attribute.
 const NAME: usize = HEADER + 4 + 4;
-/// The table of firewalld, which knows nothing of Skep's interfaces after a start.
+/// The name of firewalld's table. When firewalld has just started, it does not know Skep's interfaces.
 const FIREWALLD: &str = "firewalld";
 
 /// What the current transaction has removed so far.
@@ -27,7 +27,7 @@ pub struct Losses {
 }
 
 impl Losses {
-    /// Reads a datagram. Returns whether a transaction ended that removed something of Skep's.
+    /// Reads a datagram. Returns `true` if it ends a transaction that removed Skep's table or rules.
     pub fn read(&mut self, mut datagram: &[u8]) -> bool {
         let mut is_told = false;
         while let Some((message, rest)) = split(datagram) {
@@ -101,7 +101,7 @@ mod tests {
         let mut losses = Losses::default();
         assert!(!losses.read(&[&gone[..], &back, &end].concat()));
         assert!(losses.read(&[&gone[..], &other, &end].concat()));
-        // Over several datagrams, and then it is old news.
+        // A transaction may span several datagrams, and is reported only once.
         assert!(!losses.read(&gone));
         assert!(losses.read(&end));
         assert!(!losses.read(&end));

@@ -1,5 +1,5 @@
-//! Which published ports every node answers on: TCP and UDP in ingress mode, but not those of a single ingress address. Which
-//! tasks get the connections: `network/core/tables.rs`. Ports that another process has: `network/io/guard.rs`.
+//! Finds the published ports on which every node answers: TCP and UDP ports in ingress mode that are not tied to one ingress address.
+//! `network/core/tables.rs` picks the tasks that get connections. `network/io/guard.rs` finds ports that another process has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -37,7 +37,7 @@ pub fn protocol_of(number: i32) -> Option<Protocol> {
     }
 }
 
-/// The ports that every node answers on its own addresses. Ports that name an ingress address are left out: they answer only there.
+/// The ports on which every node answers at its own addresses. Ports that are tied to an ingress address are left out.
 pub fn published_ports(items: &Items) -> BTreeSet<Port> {
     let services = items.published.values();
     let ports = services

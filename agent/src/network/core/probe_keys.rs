@@ -1,5 +1,4 @@
-//! The keys that nodes sign their probes with, as the managers send them. When a key is replaced:
-//! `swarm/src/core/probe_key.rs`.
+//! Reads the keys that sign probes from the managers' items. `swarm/src/core/probe_key.rs` decides when a key is replaced.
 
 use skep_swarm::model::Items;
 

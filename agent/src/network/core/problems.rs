@@ -2,11 +2,11 @@
 
 use crate::core::finding::{Finding, Severity};
 
-/// The remedy where only the agent can do anything, or where its log says more than the problem's text.
+/// The remedy for problems that only the agent can fix, or that the agent's log explains in more detail.
 const RETRY: &str = "the agent tries again by itself; see journalctl -u skep";
 
 pub const PORT: &str = "stop what has the port (ss -tulnp names it), or publish another one";
-/// Skep switches forwarding on only where dockerd's rules keep strangers out. Elsewhere that would make the host an open router.
+/// Skep enables forwarding only if dockerd's rules keep strangers out. Without these rules, the host would become an open router.
 pub const FORWARDING: &str = "sysctl -w net.ipv4.ip_forward=1, and write net.ipv4.ip_forward=1 into /etc/sysctl.d/99-skep.conf for the next boot";
 pub const ADDRESS: &str = "give an interface of this host that address again, or run docker swarm leave --force and join with the new one";
 

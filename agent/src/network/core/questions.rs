@@ -10,7 +10,7 @@ use std::net::IpAddr;
 /// Name of the table, in family inet.
 pub const TABLE: &str = "skep_dns";
 
-/// A rate limit that a group of senders shares.
+/// A rate limit that is shared by a group of senders.
 struct Limit {
     /// Part of the name of the nft set that counts the queries.
     name: &'static str,
@@ -29,15 +29,14 @@ const SUBNET: Limit = Limit {
     mask: " and ffff:ffff:ffff:ffff::",
     ..ADDRESS
 };
-/// The limit for a whole /48, because its owner has 65,536 subnets.
+/// The limit for a whole /48, because the owner of a /48 has 65,536 subnets.
 const SITE: Limit = Limit {
     name: "site",
     mask: " and ffff:ffff:ffff::",
     rate: 10_000,
 };
 
-/// For each address family: its word in nft, the type of a set, and its limits. The narrow limit is first, so that one client cannot
-/// use up the limit of its site.
+/// Each address family's nft keyword, set type and limits. The narrow limit comes first, so one client cannot use up its site's limit.
 const FAMILIES: [(&str, &str, &[Limit]); 2] = [
     ("ip", "ipv4_addr", &[ADDRESS]),
     ("ip6", "ipv6_addr", &[SUBNET, SITE]),

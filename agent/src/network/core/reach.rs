@@ -1,6 +1,6 @@
 //! Keeps track of this node's tests of the network to other nodes. Decides how long a node may be silent before the network is blamed,
-//! and which faults are reported. A *way* is the path to one other node, plain or encrypted. How often a way is tested:
-//! `reach/check.rs`. The texts: `reach/words.rs`. Which nodes test each other: `swarm/src/core/reach.rs`.
+//! and which faults are reported. A *way* is the path to one other node, plain or encrypted. `reach/check.rs` decides how often a way
+//! is tested, `reach/words.rs` has the texts, and `swarm/src/core/reach.rs` decides which nodes test each other.
 
 pub mod check;
 pub mod dials;
@@ -20,30 +20,30 @@ use self::frame::{Test, Way, Word};
 use self::words::{Fault, Kind};
 use crate::network::core::tunnel::encrypted_mtu;
 
-/// The level that a node must know to answer tests.
+/// A node answers tests only if its version supports this level.
 const LEVEL: u32 = 2;
-/// How much longer a new node may be silent after the probes have missed it, which takes 5 s.
+/// The probes take 5 s to miss a node. A new node may stay silent this much longer before a fault is reported.
 const SILENCE_OF_NEW: Duration = Duration::from_secs(2);
-/// How much longer any other node may be silent. Its agent may be restarting, and the managers notice a dead host after 15 s.
+/// The same delay for a node that is not new. Its agent may be restarting, and the managers notice a dead host after 15 s.
 const SILENCE: Duration = Duration::from_secs(15);
 /// How long two nodes may take to get each other's keys for encrypted networks.
 const KEYS: Duration = Duration::from_secs(5);
 /// How long a node counts as new.
 const NEW: Duration = Duration::from_secs(60);
-/// How often a working way is tested: `OFTEN` to this node's two neighbours, so that a port that is closed later is noticed within a
-/// minute, and `SELDOM` to all other nodes. All ways are tested at once when one seems broken.
+/// How often a working way is tested. The ways to this node's two neighbours use `OFTEN`, so that a newly closed port is noticed
+/// within a minute. All other ways use `SELDOM`. When one way seems broken, all ways are tested at once.
 const OFTEN: Duration = Duration::from_secs(15);
 const SELDOM: Duration = Duration::from_secs(600);
 
-/// What this node knows of the ways to the nodes that it tests, its partners. All times count from one arbitrary moment.
+/// The state of the ways to this node's *partners*, the nodes that it tests. All times count from one arbitrary moment.
 #[derive(Debug)]
 pub struct Reach {
     own: u32,
     partners: BTreeMap<u32, Partner>,
-    /// Nodes whose network was up before. They do not count as new when they come back. `None` at first, unless this node is new.
+    /// Nodes whose network was up before, so they are not new when they return. Starts empty on a new node, and `None` otherwise.
     known: Option<BTreeSet<u32>>,
     numbers: u64,
-    /// Whether a way seems broken. When that begins, all ways are tested once.
+    /// Whether any way seems broken. When this becomes `true`, all ways are tested once.
     is_alarmed: bool,
 }
 
@@ -55,7 +55,7 @@ struct Partner {
     /// When the partner first came up; `None` if this node does not know.
     since: Option<Duration>,
     trouble: Trouble,
-    /// Since when the partner is silent. `before` is the fault that its plain way had until then.
+    /// When the partner fell silent. `before` is the fault that the plain way had at that moment.
     silent_since: Option<Duration>,
     before: Option<Broken>,
     /// The check of the unencrypted way. `None` if the partner's version does not answer tests.
@@ -77,7 +77,7 @@ pub struct Packet {
 pub type Ways = BTreeMap<u32, Vec<Ipv4Addr>>;
 
 impl Reach {
-    /// `is_new`: this node has just joined. `numbers`: where the numbers of tests begin; it should differ at each start.
+    /// `is_new` says that this node has just joined. Tests are numbered from `numbers` on, which should differ at each start.
     pub fn new(own: u32, is_new: bool, numbers: u64) -> Self {
         Self {
             own,
@@ -88,7 +88,7 @@ impl Reach {
         }
     }
 
-    /// Updates the partners from the swarm's nodes. `mtu`: the largest packet of a container of this node.
+    /// Updates the partners from the swarm's nodes. `mtu` is the size of the largest packet that a container on this node may send.
     pub fn set(&mut self, items: &Items, ways: &Ways, mtu: u32, now: Duration) {
         // A node reports its MTU only once its network runs.
         let is_up = |peer: &&PeerItem| peer.index != self.own && peer.ready && peer.mtu != 0;
@@ -168,7 +168,7 @@ impl Reach {
         }
     }
 
-    /// The packets that are due.
+    /// Returns the packets to send now.
     pub fn poll(&mut self, now: Duration) -> Vec<Packet> {
         self.alarm(now);
         let mut packets = Vec::new();
@@ -236,7 +236,7 @@ impl Reach {
             .collect()
     }
 
-    /// When [`Self::poll`] has something to send, or [`Self::faults`] may have another answer.
+    /// The next time at which [`Self::poll`] has something to send, or the result of [`Self::faults`] may change.
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
         let due = self.partners.values().flat_map(|partner| {
             let checks = partner
@@ -263,7 +263,7 @@ impl Reach {
         faults
     }
 
-    /// Whether every plain way has been tested to the end.
+    /// Whether the test of every plain way has a result.
     pub fn is_complete(&self) -> bool {
         let mut plain = self
             .partners
@@ -310,8 +310,8 @@ impl Partner {
         if is_new { SILENCE_OF_NEW } else { SILENCE }
     }
 
-    /// `is_mute`: some nodes do not hear this node. Then a partner that sends nothing probably does not hear this node either, and
-    /// does not know yet that it has to test.
+    /// `is_mute` says that some nodes do not hear this node. In that case, a partner that sends nothing probably does not hear this
+    /// node either, and so has not begun its own test yet.
     fn faults(&self, own: u32, index: u32, is_mute: bool, now: Duration, faults: &mut BTreeSet<Fault>) {
         let fault = |kind, is_here| match is_here {
             true => Fault::Way {
@@ -335,7 +335,7 @@ impl Partner {
         let mut tunnel = self.tunnel.as_ref().and_then(|(_, check)| check.broken());
         if let (Some(silence), Some(since)) = (self.trouble.silence, self.silent_since) {
             if now < since + self.patience(now) {
-                // The partner's agent may just be away, and then no test is answered.
+                // The partner's agent may only be restarting, and answers no test meanwhile.
                 (plain, tunnel) = (self.before, None);
             } else {
                 faults.insert(fault(Kind::Probes, silence == Silence::Unheard));
@@ -355,7 +355,6 @@ impl Partner {
     }
 }
 
-/// Indexes of the managers.
 fn managers(items: &Items) -> BTreeSet<u32> {
     let ids = items.swarm.iter().flat_map(|swarm| &swarm.manager_ids);
     ids.filter_map(|manager| items.peers.get(&manager.node_id))

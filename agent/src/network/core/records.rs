@@ -1,8 +1,8 @@
-//! Whether a container may join an overlay with its address, and the errors if not: "is not assigned to this node", "is in use by
-//! another container". Also its routes, gateway and MAC address. Waiting times, MTU and `docker run -p`: `network/driver.rs`.
+//! Checks the address of a container that joins an overlay (errors: "is not assigned to this node", "is in use by another container"),
+//! and chooses its routes, gateway and MAC address. Timeouts, MTU and `docker run -p` are in `network/driver.rs`.
 //!
-//! The driver stores each network's options, because Docker sends them only once, and not again after a restart of either side. The
-//! driver also stores each endpoint, because its veth outlives the agent.
+//! The driver stores each network's options, because Docker sends them only once, even if Docker or the agent restarts. The driver
+//! also stores each endpoint, because the endpoint's veth outlives the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -50,7 +50,7 @@ pub enum Refusal {
 pub struct DriverRecords {
     /// By Engine network id.
     pub twins: BTreeMap<String, TwinRecord>,
-    /// The swarm's networks that another driver has made on this node: the swarm's id by Engine id.
+    /// The swarm's networks that another driver has made on this node. Maps the Engine's network id to the swarm's network id.
     #[serde(default)]
     pub parts: BTreeMap<String, String>,
     /// By Engine endpoint id.
@@ -95,7 +95,7 @@ pub struct EndpointRecord {
     pub leaves_elsewhere: bool,
     /// Set between Join and Leave.
     pub joined: Option<JoinRecord>,
-    /// `docker run -p` of a container on an overlay.
+    /// The ports that the container publishes with `docker run -p`.
     #[serde(default)]
     pub ports: Vec<PortRecord>,
 }
@@ -109,16 +109,16 @@ pub struct JoinRecord {
     pub host_name: String,
     /// Index of the veth's host side, once the veth exists.
     pub ifindex: Option<u32>,
-    /// Prefix length of the route to the resolver that the container got with this endpoint.
+    /// The prefix length of this endpoint's route to the resolver.
     pub resolver_prefix: Option<u8>,
 }
 
-/// Prefix lengths for a container's routes to the resolver. Docker refuses two equal routes in one container, so each endpoint gets a
-/// wider route than the others. The narrowest route is used, and when its endpoint goes, the next one takes over. No route includes
-/// another address that is in use.
+/// Prefix lengths for a container's routes to the resolver. Docker refuses two equal routes in one container, so each further endpoint
+/// gets a wider route. The kernel uses the narrowest route. When that route's endpoint is removed, the next route takes over. The
+/// resolver's address is the only address in use that these routes cover.
 const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
 
-/// A port of this node that leads to one container.
+/// A port of this node that is forwarded to one container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PortRecord {
     /// IANA protocol number.
@@ -128,7 +128,7 @@ pub struct PortRecord {
     pub container_port: u16,
 }
 
-/// A plugged-in endpoint, as the data plane and DNS want it.
+/// A plugged-in endpoint, in the form that the data plane and DNS use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Local {
     /// The network's id in the swarm.
@@ -151,17 +151,17 @@ impl Local {
     }
 }
 
-/// What to do in the kernel for a Join, and what to answer then.
+/// The kernel changes that a Join needs, and the answer for Docker.
 #[derive(Debug, PartialEq, Eq)]
 pub struct JoinPlan {
     /// The network's id in the swarm.
     pub network_id: String,
     pub host_name: String,
-    /// Name of the veth's side that Docker moves into the container.
+    /// The name of the veth end that Docker moves into the container.
     pub container_name: String,
     pub address: Ipv4Addr,
     pub has_v6: bool,
-    /// Whether the container is on none of our other networks.
+    /// Whether this is the container's first endpoint on any of our networks.
     pub is_first: bool,
     /// The network's MTU option.
     pub mtu: Option<String>,
@@ -215,7 +215,7 @@ impl DriverRecords {
         self.endpoints.retain(|_, endpoint| endpoint.twin != network_id);
     }
 
-    /// Grants an endpoint with an address that the swarm has assigned to this node.
+    /// Creates an endpoint, if the swarm has assigned the endpoint's address to this node.
     ///
     /// # Errors
     /// When the network is unknown, the address is not assigned to this node, or a plugged-in endpoint has the address.
@@ -294,7 +294,7 @@ impl DriverRecords {
     /// Chooses the names and numbers for a Join. The caller makes the veth and then calls [`Self::plugged`].
     ///
     /// # Errors
-    /// Unknown network or endpoint.
+    /// When the network or the endpoint is unknown.
     pub fn join(&mut self, request: &wire::Join, resolver: Ipv4Addr) -> Result<JoinPlan, Refusal> {
         let twin = self.twin(&request.network_id)?.clone();
         let endpoint_id = &request.endpoint_id;
@@ -367,8 +367,7 @@ impl DriverRecords {
         joined.any(|joined| joined.sandbox_key == sandbox_key)
     }
 
-    /// Unplugs endpoints whose veth is gone, because the container died without a Leave or the machine was rebooted. Returns whether
-    /// there was such an endpoint.
+    /// Unplugs endpoints whose veth is gone after a reboot or after a container died without a Leave. Returns whether there were any.
     pub fn prune(&mut self, exists: impl Fn(&str, u32) -> bool) -> bool {
         let mut changed = false;
         for endpoint in self.endpoints.values_mut() {
@@ -421,7 +420,7 @@ impl DriverRecords {
             .ok_or_else(|| Refusal::UnknownNetwork(network_id.to_string()))
     }
 
-    /// A number that no container has, and never 0.
+    /// Returns an unused container number, never 0.
     fn next_container(&mut self) -> u32 {
         let used: BTreeSet<u32> = self
             .endpoints
@@ -439,9 +438,9 @@ impl DriverRecords {
     }
 }
 
-/// The answer to a Join. All subnets of a network are directly reachable, and all use the first subnet's gateway. We add an IPv6
-/// default route of our own. Docker would take that route from the network with the IPv4 default route, and IPv6 clients may come in
-/// through another network.
+/// The answer to a Join. All subnets of a network are directly reachable, and all use the first subnet's gateway. We add the IPv6
+/// default route ourselves. Docker would put it on the network that has the IPv4 default route, but IPv6 clients may come in through
+/// another network.
 fn answer(
     container_name: &str,
     twin: &TwinRecord,
@@ -484,7 +483,7 @@ fn answer(
     }
 }
 
-/// MAC address of a container, which follows from its IPv4 address: 02:42:a:b:c:d.
+/// A container's MAC address, derived from its IPv4 address a.b.c.d: 02:42:a:b:c:d.
 pub fn mac(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [0x02, 0x42, a, b, c, d]
@@ -501,8 +500,8 @@ fn is_ingress(items: &Items, network_id: &str) -> bool {
         .is_some_and(|network| network.ingress)
 }
 
-/// Whether the task with this address is also on a network where the node's Engine gives the addresses. That network's gateway then
-/// has the default route, as in Swarm.
+/// Whether the task with this address is also on a network whose addresses the node's Engine assigns. If so, the task's default route
+/// uses that network's gateway, as in Swarm.
 fn leaves_elsewhere(items: &Items, network_id: &str, address: Ipv4Addr) -> bool {
     let is_here = |attachment: &NetworkAttachment| {
         attachment.network_id == network_id && v4(&attachment.addresses) == Some(address)

@@ -1,9 +1,9 @@
-//! Shortens what `nft` and `iptables` print when they refuse something: `nft` prints a few lines for every word that it did not expect.
+//! Shortens the error output of `nft` and `iptables`, because `nft` prints several lines for every unexpected word.
 
 /// The first reason in the output, and the line in which nft found the error.
 pub fn reason(printed: &str) -> String {
     let lines: Vec<&str> = printed.lines().map(str::trim).collect();
-    // iptables begins with warnings about rules of its other variant.
+    // iptables first prints warnings if its other variant (such as iptables-legacy) has rules.
     let mut told = lines
         .iter()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn the_first_reason_is_told_in_one_line() {
-        // By nft 1.1.7.
+        // This is the output of nft 1.1.7.
         let printed = "/dev/stdin:2:8-13: Error: syntax error, unexpected tunnel\nexpected any of: <string>, last\n\tchain tunnel {\n\
                        \t      ^^^^^^\n/dev/stdin:3:2-5: Error: syntax error, unexpected type\n";
         assert_eq!(

@@ -1,5 +1,5 @@
-//! Sample firewall rules: one script for each table, with every kind of rule that Skep writes. `skep doctor` and `docker swarm init`
-//! have `nft` check them, because one version of `nft` may refuse what another accepts.
+//! Sample firewall scripts, one for each table, with every kind of rule that Skep writes. `skep doctor` and `docker swarm init` check
+//! these scripts with `nft`, because one version of `nft` may refuse what another accepts.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,7 +17,7 @@ use crate::network::core::{limits, questions, sandbox, source_ports};
 /// Addresses that are reserved for documentation (RFC 5737).
 const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const INGRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
-/// The loopback's index: the only interface that every host has.
+/// The index of the loopback, which is the only interface that every host has.
 const LOOPBACK: u32 = 1;
 /// Used for every address that the rules translate to.
 const STAND_IN: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
@@ -85,7 +85,7 @@ fn limited() -> Tables {
         ..PortConfig::default()
     };
     let networks: [IpAddr; 2] = [NODE.into(), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 2])];
-    // So many networks that the rules use a set.
+    // With this many networks, the rules use a set.
     let many = (0..40).map(|number| IpAddr::from([198, 51, 100, 2 * number]));
     let task = TaskItem {
         ports: vec![port],
@@ -124,7 +124,7 @@ fn limited() -> Tables {
 mod tests {
     use super::*;
 
-    /// Newer versions of nft have more words, such as `tunnel` since 1.1.7, and refuse them as names.
+    /// Newer versions of nft have more keywords, such as `tunnel` since 1.1.7, and refuse keywords as names.
     #[test]
     fn no_name_can_become_a_word_of_nft() {
         let scripts = scripts().concat();

@@ -1,5 +1,5 @@
-//! The nftables rules inside a container's network namespace. They redirect DNS queries for Docker's resolver to the node's DNS,
-//! and keep connections out of connection tracking. When they are set: `network/io/sandbox.rs` and `reconciler/work.rs`.
+//! The nftables rules inside a container's network namespace. They redirect DNS queries from Docker's resolver to the node's DNS, and
+//! exempt connections from connection tracking. `network/io/sandbox.rs` and `reconciler/work.rs` apply the rules.
 
 use std::net::Ipv4Addr;
 
@@ -7,12 +7,12 @@ use skep_dns::INSIDE_MARK;
 
 use crate::core::names::DOCKER_RESOLVER;
 
-/// Source ports of the queries that are redirected to the node's DNS. No other socket gets such a port unless it asks for it
-/// (net.ipv4.ip_local_port_range ends at 60999), so the answers can be told from all other packets.
+/// Source ports of the queries that are redirected to the node's DNS. The answers can be recognised by these ports, because the kernel
+/// assigns them to no other socket unless asked to (net.ipv4.ip_local_port_range ends at 60999).
 const LED_PORTS: &str = "61000-65535";
 
-/// The script that redirects the container's queries from Docker's resolver, which knows nothing of the swarm, to the node's DNS at
-/// `resolver`. The node's DNS can still ask Docker's resolver, because it marks its packets.
+/// The script that redirects the container's queries to the node's DNS at `resolver`, because Docker's resolver does not know the
+/// swarm. The node's DNS marks its own packets, so it can still query Docker's resolver.
 ///
 /// The queries come from the loopback, so the namespace has to route such packets (`route_localnet`). The first chain still keeps
 /// other hosts away from the container's loopback.
@@ -51,9 +51,9 @@ pub fn no_names_table() -> &'static str {
     "table ip skep_names\ndelete table ip skep_names\n"
 }
 
-/// The script that leaves the container's connections out of connection tracking. Tracking costs more than most of a packet's path,
-/// and a full table (nf_conntrack_max) would end connections. Queries to Docker's resolver stay tracked, because they are translated,
-/// either on the loopback or on their way to the node's DNS.
+/// The script that exempts the container's connections from connection tracking. Tracking is one of the costliest steps on a packet's
+/// path, and a full table (nf_conntrack_max) would end connections. Queries to Docker's resolver stay tracked, because they are
+/// translated, either on the loopback or on their way to the node's DNS.
 pub fn untracked(resolver: Ipv4Addr) -> String {
     let led = |protocol: &str| format!("ip saddr {resolver} {protocol} dport {LED_PORTS} accept");
     format!(

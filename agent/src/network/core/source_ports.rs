@@ -1,8 +1,8 @@
-//! Firewall rules that keep outgoing connections from leaving the node with a published port as their source port. The program on
-//! the uplinks cannot ask the kernel's connection tracking, and would give the answers to the service.
+//! Firewall rules that keep outgoing connections from using a published port as their source port. The program on the uplinks cannot
+//! query the kernel's connection tracking, so it would deliver the replies to the service that publishes the port.
 //!
-//! The kernel's masquerading keeps a container's source port if it can, and sockets of the agent (`network/io/guard.rs`) do not stop
-//! that. So these rules come before Docker's and give such a connection another port.
+//! The kernel's masquerading keeps a container's source port if it can, even if the agent has a socket on that port
+//! (`network/io/guard.rs`). So these rules run before Docker's rules and give such a connection another port.
 
 use std::collections::BTreeSet;
 
@@ -16,9 +16,9 @@ const FIRST_PORT: u16 = 1024;
 
 /// The set and the chains for the node's table; empty if no port is published.
 ///
-/// Connections from Docker's bridges and from overlay networks are known to be masqueraded. For other interfaces, such as a VPN's, the
-/// rules learn that from the first packet that would leave with a published port. That packet is dropped, and the sender's next packet
-/// gets another port.
+/// Connections from Docker's bridges and from overlay networks are known to be masqueraded. For any other interface, such as a VPN,
+/// the rules detect masquerading at the first packet that would leave with a published port. That packet is dropped, and the sender's
+/// next packet gets another port.
 pub fn chains(tables: &Tables) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
@@ -35,7 +35,7 @@ pub fn chains(tables: &Tables) -> String {
         };
         for (family, ports) in [("ipv4", v4), ("ipv6", v6)] {
             if !ports.is_empty() {
-                // Not a named set: nft 1.0.6 crashes when it lists a named set of ports that a newer version has made.
+                // The set has no name, because nft 1.0.6 crashes when it lists a named set of ports that a newer version has made.
                 let ports = ranges(ports).join(", ");
                 let is_taken = format!("meta nfproto {family} {name} sport {{ {ports} }}");
                 sort += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");
@@ -70,7 +70,7 @@ pub fn chains(tables: &Tables) -> String {
     )
 }
 
-/// The chain for a connection whose source port is published. The node's own sockets get such a port while the agent is away.
+/// The chain for a connection whose source port is published. The node's own sockets can get such a port while the agent is down.
 fn other_port(name: &str, first: u16, last: u16) -> String {
     let masquerade = format!("meta l4proto {name} masquerade to :{first}-{last}");
     format!(
@@ -85,8 +85,8 @@ fn other_port(name: &str, first: u16, last: u16) -> String {
     )
 }
 
-/// The ports on the node's own addresses whose packets the program takes or checks. A UDP server in host mode keeps its port when it
-/// sends first: its peers expect that.
+/// The ports on the node's own addresses for which the uplink's program takes or checks packets. UDP ports in host mode are left out:
+/// a UDP server that sends first must keep its port, because its peers expect that port.
 fn taken(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
     let is_taken = |entry: &&PublishedEntry| {
         let keeps_port = entry.flags & published::HOST != 0 && protocol == Protocol::Udp;

@@ -1,9 +1,9 @@
-//! Which tasks get connections to a service's VIP or published port, also with `skep.ingress.mode`: not those that have ended or
-//! are not reachable. Also the problems of networks and ports that this node cannot serve, such as "has no subnet".
+//! Decides which tasks get connections to a service's VIP or published port, taking `skep.ingress.mode` into account. Ended and
+//! unreachable tasks get none. Also reports networks and ports that this node cannot serve, with texts such as "has no subnet".
 //!
 //! Invariants: A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task
-//! that runs, does not drain, and whose node answers. If a service has no such task, it is enough that the node's kernel answers. A
-//! backend on this node is plugged in.
+//! that runs, is not draining, and is on a node that answers. If a service has no such task, tasks on nodes where only the kernel
+//! answers become backends. A backend on this node is always plugged in.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -27,20 +27,19 @@ use crate::network::core::ports::{Port, protocol_of};
 use crate::network::core::records::Local;
 use crate::network::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
 
-/// Everything the tables are made from.
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
     pub items: &'a Items,
-    /// By node index: `false` while the probes miss the node. Nodes without an entry count as alive.
+    /// Whether each node is alive according to the probes, by node index. Nodes without an entry count as alive.
     pub alive: &'a BTreeMap<u32, bool>,
-    /// Nodes that the probes miss, but whose kernel answers: only their agent is away.
+    /// Nodes whose agent does not answer the probes, but whose kernel still answers.
     pub silent: &'a BTreeSet<u32>,
     /// By Engine endpoint id.
     pub locals: &'a BTreeMap<String, Local>,
     pub uplinks: &'a [UplinkEntry],
-    /// Ports that another process of this node holds. The data plane does not answer them here.
+    /// Ports that another process on this node has bound. The data plane does not answer on these ports.
     pub held: &'a BTreeSet<Port>,
-    /// By node index: hashes of the tasks that the node reports as ended, even if the items still list them.
+    /// Hashes of the tasks that each node reports as ended, by node index. The items may still list these tasks.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
     /// The interfaces of the ingress addresses on this node.
     pub homes: &'a Homes,
@@ -75,8 +74,8 @@ impl Inputs<'_> {
             .any(|local| local.network_id == endpoint.network_id && Some(local.address) == address)
     }
 
-    /// Tells which endpoints get new connections: those that are reachable. A service without such an endpoint on a network falls
-    /// back on nodes whose agent is away.
+    /// Returns a function that tells whether an endpoint gets new connections. Reachable endpoints do. If a service has no reachable
+    /// endpoint on a network, it falls back on endpoints on nodes whose agent is down.
     fn chooser(&self) -> impl Fn(&EndpointItem) -> bool {
         let is_first = |endpoint: &EndpointItem| !endpoint.draining && self.is_reachable(endpoint);
         // `served` is needed only while a node is silent, and stays empty otherwise.
@@ -103,7 +102,6 @@ pub struct Built {
     pub problems: Vec<String>,
 }
 
-/// Makes the tables of this node.
 pub fn build(inputs: &Inputs<'_>) -> Built {
     let mut built = Built::default();
     let networks = networks(inputs.items);
@@ -138,7 +136,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     built
 }
 
-/// The items as DNS and the gateway should see them: endpoints that get no new connections now are marked as draining.
+/// The items as DNS and the gateway should see them. Endpoints that currently get no new connections are marked as draining.
 pub fn visible(inputs: &Inputs<'_>) -> Items {
     let mut items = inputs.items.clone();
     let is_chosen = inputs.chooser();
@@ -189,7 +187,7 @@ fn network_entries(network: &NetworkItem, mtu: u32) -> Result<Vec<NetworkEntry>,
         .collect()
 }
 
-/// `subnets`: the network's subnets of one family. All of them use the first subnet's gateway.
+/// `subnets` are the network's subnets of one address family. All of them use the first subnet's gateway.
 fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Result<NetworkEntry, String> {
     let invalid = |what: &str, text: &str| format!("network {}: {what} {text:?} is not valid", network.name);
     let ipam = subnets.first().ok_or_else(|| invalid("subnet", ""))?;
@@ -210,7 +208,7 @@ fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Re
     })
 }
 
-/// Largest packet of a container on the network. `mtu`: that size on an unencrypted network.
+/// The MTU of a container on this network. `mtu` is the MTU on an unencrypted network.
 pub fn mtu_of(network: &NetworkItem, mtu: u32) -> u32 {
     if network.encrypted {
         encrypted_mtu(mtu)
@@ -238,8 +236,8 @@ fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
 }
 
 fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<EndpointEntry> {
-    // Local endpoints come from the driver, not from the items: a task's network must work before its process starts, and before any
-    // manager knows that it runs.
+    // Local endpoints come from the driver, not from the items. A task's network must work before the task's process starts, and
+    // before any manager knows that the task runs.
     let mut entries: BTreeMap<(u32, IpAddr), EndpointEntry> = BTreeMap::new();
     for local in inputs.locals.values() {
         let plugged = LocalEndpoint {
@@ -309,7 +307,7 @@ fn backends<'a>(inputs: &Inputs<'a>) -> BTreeMap<(&'a str, &'a str), Vec<IpAddr>
     backends
 }
 
-/// Adds the ports of one service. They share their tasks and their list of clients.
+/// Adds the ports of one service. All these ports share one list of tasks and one list of allowed clients.
 fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
     let name = &published.service_name;
     let Ok(rows_log2) = u8::try_from(published.rows.rows_log2) else {
@@ -398,7 +396,7 @@ fn flags(item: &PublishedItem) -> u32 {
     of_mode | if item.by_client { published::BY_CLIENT } else { 0 }
 }
 
-/// The port of the node's metrics at the resolver's address. `None` if they are off or listen on another address.
+/// The metrics port at the resolver's address. `None` if metrics are off or are served on another address.
 fn metrics_port(items: &Items) -> Option<u16> {
     let listen: SocketAddr = items.swarm.as_ref()?.metrics.as_ref()?.listen.parse().ok()?;
     (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())

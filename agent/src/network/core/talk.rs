@@ -1,5 +1,5 @@
-//! Adds up the packets that the programs report for `skep flows`, and finds the services, tasks and nodes behind their addresses. Also
-//! decides whom an address belongs to if it is unknown in its network.
+//! Adds up the packets that the eBPF programs report for `skep flows`, and finds the services, tasks and nodes behind their addresses.
+//! Also finds the owner of an address that is unknown in the packet's network.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -37,7 +37,7 @@ impl Sums {
         self.0.is_empty()
     }
 
-    /// Returns the sums as flows with names, and empties them.
+    /// Returns the sums as flows with names, and resets the sums.
     pub fn flows(&mut self, items: &Items, locals: &BTreeMap<String, Local>, at: Timestamp) -> Vec<Flow> {
         let names = Names::new(items, locals);
         let own = items.swarm.as_ref().map_or(0, |swarm| swarm.self_index);
@@ -118,7 +118,7 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Adds this node's tasks, because tasks that are still starting are no endpoints yet.
+    /// Adds this node's tasks, because a task that is still starting has no endpoint item yet.
     fn add_own_tasks(&mut self, items: &'a Items) {
         let Some(swarm) = &items.swarm else { return };
         for task in items.tasks.values() {
@@ -204,7 +204,7 @@ impl<'a> Names<'a> {
         from
     }
 
-    /// `is_client`: the sender is no container of the network.
+    /// `is_client` says that the sender is not a container on the network.
     fn receiver(
         &self,
         network: Option<&NetworkItem>,
@@ -240,8 +240,8 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// The owner of an address in any network, if there is exactly one. A dropped packet may be for a container that shares no network
-    /// with the sender.
+    /// Searches all networks for the owner of an address, and returns it if there is exactly one. A dropped packet may be addressed to
+    /// a container that shares no network with the sender.
     fn elsewhere(&self, address: IpAddr) -> Option<&Who> {
         let networks = self.networks.values();
         let mut found = networks.filter_map(|one| self.known.get(&(one.network_id.as_str(), address)));

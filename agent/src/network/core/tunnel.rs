@@ -1,7 +1,7 @@
-//! Rules of encrypted networks: how long a WireGuard key pair is used, and how long the old pair is kept. Also the UDP ports, which
-//! nodes are peers, and the MTU. The task that applies these rules: `network/tunnel.rs`.
+//! The rules of encrypted networks. They say how long a WireGuard key pair is used and how long the old pair is kept, and define the
+//! UDP ports, the peers and the MTU. The task in `network/tunnel.rs` applies these rules.
 //!
-//! Each key pair has a device of its own (its *slot*). So all nodes can learn a new key before it is used, and no packet waits or is
+//! Each key pair has its own device (its *slot*). So all nodes can learn a new key before it is used, and no packet is delayed or
 //! lost.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ const FIRST_PORT: u16 = 7947;
 const INDEX_BITS: u32 = 27;
 /// Seconds after which a key pair is replaced, as in Swarm.
 const LIFE_S: u64 = 12 * 3600;
-/// Seconds that the old key pair is kept for packets on their way.
+/// How many seconds the old key pair is kept for packets that are still in flight.
 const LAST_S: u64 = 10;
 
 /// A node's address inside the tunnel. The address is unique, because node indexes are never reused.
@@ -87,8 +87,8 @@ pub fn peers(items: &Items) -> BTreeMap<Bytes, Peer> {
     peers
 }
 
-/// Each node's addresses inside the tunnel, by node index. Packets may come from any of them, and are sent to the last. That is the
-/// address of the newest key with a session, so a new key is used only once it works.
+/// Each node's addresses inside the tunnel, by node index. Packets may come from any of these addresses, and are sent to the last one.
+/// The last address belongs to the newest key that has a session, so a new key is used only once it works.
 pub fn ways(
     items: &Items,
     known: &BTreeMap<Bytes, Peer>,
@@ -110,7 +110,7 @@ pub fn reached(items: &Items, sessions: &BTreeSet<Bytes>, is_alive: impl Fn(u32)
         .all(|node| keys(node).any(|(_, key)| sessions.contains(&key)))
 }
 
-/// This node's own key pairs: one, or two while the second takes over.
+/// This node's own key pairs. There is one pair, or two during a replacement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
     /// The newest pair is last.
@@ -173,8 +173,8 @@ impl Keys {
         true
     }
 
-    /// Takes the next step of a replacement, if that step is due. `reached`: all other nodes have a session with the newest key.
-    /// Returns whether something changed.
+    /// Takes the next step of a replacement if it is due, and returns whether anything changed. `reached` says that all other nodes
+    /// have a session with the newest key.
     pub fn advance(&mut self, reached: bool, now_s: u64) -> bool {
         let [_, new] = self.pairs.as_slice() else {
             return false;
@@ -194,7 +194,7 @@ impl Keys {
         is_over
     }
 
-    /// Keeps only the newest pair. Call this while there is no device, so that nobody uses an older pair.
+    /// Keeps only the newest pair. Call this only while no device exists, because an older pair may be in use otherwise.
     pub fn settle(&mut self) {
         if let Some(newest) = self.pairs.pop() {
             self.sending = newest.slot;
@@ -202,7 +202,7 @@ impl Keys {
         }
     }
 
-    /// The public keys, as the other nodes are told them.
+    /// The public keys, in the form that is sent to other nodes.
     pub fn public(&self) -> Vec<TunnelKey> {
         let key = |pair: &Pair| TunnelKey {
             slot: pair.slot,
@@ -252,7 +252,7 @@ mod tests {
                 "4 192.0.2.3:7948 248.0.0.3",
             ]
         );
-        // The new key is used when it works, and not before.
+        // The new key is used only once it has a session.
         let way =
             |sessions: &[u8]| ways(&items, &peers, &sessions.iter().map(|k| key(*k)).collect())[&3].clone();
         let (old, new) = (Ipv4Addr::new(240, 0, 0, 3), Ipv4Addr::new(248, 0, 0, 3));

@@ -1,7 +1,5 @@
-//! The JSON that Docker and Skep's network driver exchange: the fields of each request and answer. What the driver answers:
-//! `network/core/records.rs` and `network/driver.rs`.
-//!
-//! Libnetwork's remote driver protocol (moby libnetwork/drivers/remote/api/api.go).
+//! The JSON requests and answers between Docker and Skep's network driver, in libnetwork's remote driver protocol (moby
+//! libnetwork/drivers/remote/api/api.go). `network/core/records.rs` and `network/driver.rs` decide what the driver answers.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +8,14 @@ use serde_json::{Map, Value};
 
 /// Options of `network create` arrive under this key of [`CreateNetwork::options`].
 pub const GENERIC_OPTIONS: &str = "com.docker.network.generic";
-/// This option is true for networks without a way out.
+/// This option is true for networks that have no access to the outside.
 pub const INTERNAL_OPTION: &str = "com.docker.network.internal";
 /// Published ports of a container in [`ProgramConnectivity::options`].
 pub const PORT_MAP_OPTION: &str = "com.docker.network.portmap";
 
 /// `RouteType` of a route without a next hop.
 pub const ROUTE_CONNECTED: u8 = 1;
-/// `RouteType` of a route by way of a next hop.
+/// `RouteType` of a route with a next hop.
 pub const ROUTE_NEXT_HOP: u8 = 0;
 
 #[derive(Debug, Deserialize)]
@@ -94,8 +92,7 @@ pub struct CreateEndpoint {
     pub interface: Option<Interface>,
 }
 
-/// In a request: the fields that Docker has set. In an answer: the fields that the driver adds. An answer must not repeat a field of
-/// the request.
+/// Docker sets some of these fields in its request, and the driver adds others in its answer. The answer must not repeat a field.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Interface {
@@ -129,7 +126,7 @@ pub struct Join {
 #[serde(rename_all = "PascalCase")]
 pub struct Joined {
     pub interface_name: InterfaceName,
-    /// Without a gateway, Docker adds docker_gwbridge, and replies to clients' own addresses would leave by its default route.
+    /// Without a gateway, Docker adds docker_gwbridge. Replies to clients' own addresses would then leave through that bridge.
     pub gateway: String,
     pub static_routes: Vec<StaticRoute>,
     /// Keeps Docker from adding docker_gwbridge even if there is no gateway.
@@ -173,7 +170,7 @@ pub struct PortBinding {
     /// Address of the node to listen on; empty or 0.0.0.0 for all addresses.
     #[serde(default, rename = "HostIP")]
     pub host_ip: String,
-    /// 0: any free port.
+    /// The port on the node; 0 means any free port.
     #[serde(default)]
     pub host_port: u16,
 }

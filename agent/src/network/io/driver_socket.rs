@@ -1,5 +1,4 @@
-//! The Unix socket `skep.sock` on which Docker finds and calls Skep's network driver: when it is made and removed, and its
-//! errors. What the calls do: `network/driver.rs`.
+//! Makes, serves and removes the Unix socket `skep.sock`, on which Docker calls Skep's network driver (`network/driver.rs`).
 //!
 //! Every answer has status 200; an error is in `Err` of the body (moby pkg/plugins). Dockerd repeats a call that is not
 //! answered in time, so every call must be idempotent.
@@ -31,8 +30,7 @@ pub struct SocketError {
     source: io::Error,
 }
 
-/// Binds `<plugin_dir>/skep.sock` and serves `driver` on it for as long as the process lives. The file of a dead
-/// process is replaced.
+/// Binds `<plugin_dir>/skep.sock`, replacing a stale socket file, and serves `driver` on it for as long as the process lives.
 ///
 /// Must be called within a tokio runtime.
 ///
@@ -54,8 +52,8 @@ pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), SocketError> {
     Ok(())
 }
 
-/// Removes the socket's file. If nobody serves an existing socket, the Engine waits 15 s whenever it lists drivers. Without the file,
-/// only a call that needs this driver looks for it, also for 15 s.
+/// Removes the socket's file. If the file exists and nobody serves it, the Engine waits 15 s whenever it lists drivers. Without the
+/// file, only calls that need this driver wait 15 s.
 ///
 /// # Errors
 /// When the file cannot be removed.

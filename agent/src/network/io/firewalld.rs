@@ -1,8 +1,8 @@
-//! Makes firewalld trust Skep's interfaces, as dockerd does for its bridges. Until then, firewalld rejects containers' packets to the
-//! outside and to their node. Also how long firewalld may take, and the errors "firewalld did not" and "firewalld refused to". How
-//! often this is checked: `network/lookout.rs`.
+//! Makes firewalld trust Skep's interfaces, as dockerd does for its bridges. Otherwise firewalld rejects containers' packets to the
+//! outside and to their node. The errors "firewalld did not" and "firewalld refused to" come from here. `network/lookout.rs` decides
+//! how often the setting is checked.
 //!
-//! A reload of firewalld or a reboot undoes these settings, so they are never permanent.
+//! The settings are not permanent: a reload of firewalld or a reboot undoes them.
 
 use std::io;
 use std::path::Path;
@@ -41,7 +41,7 @@ pub enum FirewalldError {
     Read(#[from] serde_json::Error),
 }
 
-/// Puts Skep's interfaces into a zone that lets their packets pass, unless the user has put them into another one.
+/// Puts Skep's interfaces into a zone that lets their packets pass, unless the user has chosen another zone for them.
 ///
 /// # Errors
 /// When firewalld refuses.
@@ -122,7 +122,7 @@ async fn ask<T: DeserializeOwned>(
 ) -> Result<T, FirewalldError> {
     let mut busctl = Command::new("busctl");
     busctl.args(["--json=short", "--auto-start=no", "call"]);
-    // Otherwise busctl would report its errors to systemd as if they were the agent's.
+    // Otherwise busctl would report its errors to systemd in the agent's name.
     busctl.env_remove("NOTIFY_SOCKET");
     let output = busctl.args(object).args(question).kill_on_drop(true).output();
     let output = timeout(DEADLINE, output)

@@ -1,11 +1,11 @@
-//! Sockets that reserve the published ports on this node. They show whether another process has one of these ports, and keep
-//! outgoing connections from using one as their source port. The text that users see: `network/keeper.rs`.
+//! Sockets that reserve the published ports on this node. They detect that another process has a published port, and keep outgoing
+//! connections from using such a port as their source port. The text that users see is in `network/keeper.rs`.
 //!
 //! Replies to such a connection would go to the service. The sockets do not listen, and no packet reaches them: the uplink's program
-//! takes packets from outside first, and the node's own connections are redirected before their first packet. The data plane refuses
-//! bind(2) on these ports to other processes, even while there is no agent. It lets these sockets bind because they carry a mark.
+//! takes packets from outside first, and the node's own connections are redirected before their first packet. The data plane denies
+//! other processes bind(2) on these ports, even while no agent runs. The agent's sockets may bind because they carry a mark.
 //!
-//! The sockets take at most half of the files that the agent may open. Further ports are only tried once, and work without a socket.
+//! The sockets use at most half of the agent's limit on open files. Any further port is bound once as a test, and keeps no socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -35,7 +35,7 @@ impl Default for Guards {
     }
 }
 
-/// Raises the limit on open files as far as allowed, and returns it. Outside of its systemd unit, the agent often starts with 1024.
+/// Raises the limit on open files as far as allowed, and returns it. Outside its systemd unit, the agent often starts with only 1024.
 fn raise_file_limit() -> u64 {
     const USUAL: u64 = 1024;
     getrlimit(Resource::RLIMIT_NOFILE).map_or(USUAL, |(soft, hard)| {
@@ -44,8 +44,8 @@ fn raise_file_limit() -> u64 {
 }
 
 impl Guards {
-    /// Holds exactly `ports` on this node, whose addresses are `own`. Returns the ports that could not be bound, with the reason:
-    /// usually another process has them. Each call tries these ports again.
+    /// Holds exactly `ports` on this node. `own` are the node's addresses. Returns the ports that could not be bound, each with its
+    /// error (usually another process has the port). Each call tries these ports again.
     pub fn hold(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
@@ -75,8 +75,8 @@ impl Guards {
     }
 }
 
-/// Binds one socket for all addresses. Port 53 gets one socket for each own address instead, because the node's DNS has that port on
-/// the resolver's address, and a stub resolver often has it on the loopback.
+/// Binds one socket for all addresses. Port 53 gets one socket for each address in `own` instead, because the node's DNS uses port 53
+/// on the resolver's address, and a stub resolver often uses it on the loopback.
 fn bind_all(port: Port, own: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);
@@ -94,7 +94,7 @@ fn bind(port: Port, address: IpAddr) -> std::io::Result<Socket> {
     };
     let socket = Socket::new(Domain::IPV4, kind, None)?;
     socket.set_mark(GUARD_MARK)?;
-    // Without SO_REUSEADDR: with it, a process that sets it too could still listen on the port.
+    // SO_REUSEADDR is not set, because another process that also sets it could then listen on the port.
     socket.bind(&SocketAddr::new(address, port.number).into())?;
     Ok(socket)
 }

@@ -1,8 +1,7 @@
-//! Lets Skep's packets pass iptables, by rules in Docker's chain DOCKER-USER or in FORWARD: how long the command may take, and its
-//! errors. The rules, and which chain gets them: `network/core/firewall.rs`. How often they are checked: `network/lookout.rs`.
+//! Runs `iptables` to let Skep's packets pass, with rules in Docker's chain DOCKER-USER or in FORWARD. `network/core/firewall.rs`
+//! defines the rules and chooses the chain. `network/lookout.rs` decides how often the rules are checked.
 //!
-//! An accept in our own table does not save a packet from a policy DROP of FORWARD, because a packet has to pass every base chain of a
-//! hook (nft(8)).
+//! An accept in our own table cannot override FORWARD's DROP policy, because a packet must pass every base chain of a hook (nft(8)).
 
 use std::io;
 use std::process::Output;
@@ -32,9 +31,9 @@ pub enum IptablesError {
     },
 }
 
-/// Inserts our rules at the top of the chain that needs them, if any does, and removes them from FORWARD otherwise. Also lets
-/// containers' requests to their node pass INPUT, if that chain may block them. Returns whether DOCKER-USER is in use: dockerd then
-/// looks after forwarding, and after a policy that keeps strangers out.
+/// Inserts our rules at the top of the chain that needs them, and removes them from FORWARD if they are not needed there. Also lets
+/// containers' requests to their node pass INPUT, if INPUT may block them. Returns whether DOCKER-USER is in use. If it is, dockerd
+/// manages forwarding and sets a policy that keeps strangers out.
 ///
 /// # Errors
 /// When iptables refuses.
@@ -78,12 +77,11 @@ pub async fn remove() -> Result<(), IptablesError> {
     Ok(())
 }
 
-/// How many of our rules are in the list.
 fn count(rules: &str) -> usize {
     rules.lines().filter(|line| is_own_rule(line)).count()
 }
 
-/// The rules of a chain. `None`: there is no such chain, or no iptables, which Docker does not need for its nftables backend.
+/// The rules of a chain. `None` if the chain does not exist or iptables is not installed (Docker's nftables backend does not need it).
 async fn list(chain: Chain) -> Result<Option<String>, IptablesError> {
     match run("list a chain", &["-S", chain.name()], &[]).await {
         Ok(output) if output.status.success() => {

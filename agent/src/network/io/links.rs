@@ -1,5 +1,5 @@
-//! Makes and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. The error when
-//! another VXLAN device has the port of `--data-path-port`. Names and MTU of interfaces: `network/core/links.rs`.
+//! Makes and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Fails if another VXLAN
+//! device has the port of `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
 
 pub mod read;
 mod tunnel;
@@ -78,12 +78,11 @@ impl LinkError {
 #[derive(Debug, Clone)]
 pub struct Links {
     handle: Handle,
-    /// A netlink socket carries one list at a time; a second one gets EBUSY (net/netlink/af_netlink.c,
-    /// __netlink_dump_start).
+    /// A netlink socket allows only one dump at a time; a second dump gets EBUSY (net/netlink/af_netlink.c, __netlink_dump_start).
     listing: Arc<Mutex<()>>,
 }
 
-/// Indexes of the interfaces that the data plane sits on.
+/// Indexes of the interfaces that the data plane is attached to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeLinks {
     pub vxlan: u32,
@@ -135,7 +134,7 @@ impl Links {
         Ok(receiver)
     }
 
-    /// All interfaces with their addresses, and where default routes lead.
+    /// Lists all interfaces with their addresses, and the default routes.
     ///
     /// # Errors
     /// When the kernel does not list them.
@@ -233,7 +232,7 @@ impl Links {
     /// Makes the node's own interfaces, unless they exist: the VXLAN devices, and the veth pair with its addresses and routes.
     ///
     /// # Errors
-    /// When another VXLAN device has the port, or the kernel refuses a change. What was made until then stays.
+    /// When another VXLAN device has the port, or the kernel refuses a change. Earlier changes are not undone.
     pub async fn ensure_node_links(
         &self,
         inside: &Namespace,
@@ -280,7 +279,7 @@ impl Links {
                 .await
                 .map_err(change("add address", &resolver))?;
         }
-        // These routes give the packets of the node's own processes the node's address as their source, without translation.
+        // With these routes, packets from local processes get the node's address as their source, and need no translation.
         let stand_ins = Ipv4Addr::from(STAND_INS);
         for (destination, prefix) in [(mesh, 32), (stand_ins, STAND_INS_PREFIX)] {
             self.route_to(destination, prefix, host.index, Some(node)).await?;
@@ -295,8 +294,8 @@ impl Links {
     }
 
     async fn ensure_vxlan(&self, snapshot: &Snapshot, port: u16) -> Result<(), LinkError> {
-        // The kernel allows several VXLAN devices on one port if their VNIs differ. But a flow-based device beside others then takes
-        // or loses packets, depending on their order.
+        // The kernel allows several VXLAN devices on one port if their VNIs differ. But a flow-based device that shares its port
+        // either steals or loses packets, depending on the order of the devices.
         let rival = snapshot
             .links
             .iter()
@@ -321,11 +320,11 @@ impl Links {
         self.add("make", VXLAN_NAME, device.build()).await
     }
 
-    /// Makes the veth of an endpoint, and returns the index of its host side. That side is up, and has the gateway's MAC address, a
-    /// route and our interface group. The container side is down, for Docker to move.
+    /// Makes the veth of an endpoint, and returns the index of its host side. The host side is up, and has the gateway's MAC address,
+    /// a route and our interface group. The container side stays down, so that Docker can move it.
     ///
     /// # Errors
-    /// When the kernel refuses a change. The next try or [`Links::remove`] removes a half-made pair.
+    /// When the kernel refuses a change. A half-made pair is removed by the next attempt or by [`Links::remove`].
     pub async fn plug(
         &self,
         host_name: &str,
@@ -370,7 +369,7 @@ impl Links {
     }
 
     async fn named(&self, name: &str) -> Result<Option<Link>, LinkError> {
-        // Lists all interfaces instead of asking by name, so that "no such device" need not be told from other errors.
+        // This lists all interfaces. A lookup by name would have to distinguish "no such device" from other errors.
         let messages = self.interfaces().await?;
         Ok(messages.iter().map(read_link).find(|link| link.name == name))
     }

@@ -1,5 +1,5 @@
-//! Makes, enters and removes network namespaces: one for encrypted networks, which outlives the agent, and those of containers.
-//! They are held by bind mounts.
+//! Makes, enters and removes network namespaces, which bind mounts keep alive. The namespace of encrypted networks outlives the agent.
+//! The other namespaces belong to containers.
 
 use std::fs::{self, File};
 use std::io;
@@ -72,7 +72,7 @@ impl Namespace {
         })
     }
 
-    /// Unmounts the namespace. The namespace ends with the last process that has something in it.
+    /// Unmounts the namespace. The namespace ends once no process has anything open in it.
     ///
     /// # Errors
     /// When the namespace cannot be unmounted.
@@ -87,7 +87,7 @@ impl Namespace {
     }
 }
 
-/// Whether a namespace is mounted there.
+/// Whether a namespace is mounted at `path`.
 ///
 /// # Errors
 /// When the path cannot be looked at.
@@ -139,7 +139,7 @@ fn make(path: &Path) -> io::Result<()> {
     File::create(path)?;
     on_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        // No reverse-path filter: packets come in through any of the tunnel's devices, but leave through only one.
+        // The reverse-path filter is off, because packets come in through any of the tunnel's devices, but leave through only one.
         for scope in ["all", "default"] {
             fs::write(format!("/proc/sys/net/ipv4/conf/{scope}/rp_filter"), "0")?;
         }
@@ -155,8 +155,7 @@ fn make(path: &Path) -> io::Result<()> {
     })
 }
 
-/// Runs `work` on a thread of its own, so that no thread of the runtime changes its namespace. The runtime's other tasks go on
-/// meanwhile.
+/// Runs `work` on a new thread, so that no runtime thread changes its namespace. The runtime's other tasks keep running meanwhile.
 fn on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     let ended = in_place(|| thread::scope(|scope| scope.spawn(work).join()));
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -1,5 +1,5 @@
-//! Runs the `nft` command for the node's firewall and inside containers: how long it may take, and the errors "nft did not" and
-//! "nft refused to". The rules: `network/core/firewall.rs` and `network/core/sandbox.rs`.
+//! Runs the `nft` command with a deadline, for the node's firewall and inside containers. The errors "nft did not" and
+//! "nft refused to" come from here. The rules are in `network/core/firewall.rs` and `network/core/sandbox.rs`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -79,7 +79,7 @@ pub async fn remove() -> Result<(), NftError> {
     run("remove table skep", &["-f", "-"], &script).await
 }
 
-/// Leaves the connections of a container out of connection tracking in its own network namespace, given by its path.
+/// Exempts a container's connections from connection tracking in its own network namespace. `namespace` is the namespace's path.
 ///
 /// # Errors
 /// When the namespace is gone, or nft is not there or refuses.
@@ -91,7 +91,7 @@ pub async fn untrack(namespace: &str) -> Result<(), NftError> {
 /// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.
 ///
 /// # Errors
-/// When nft is not there or refuses one of them.
+/// When nft is not there or refuses a rule.
 pub async fn check() -> Result<(), NftError> {
     for script in samples::scripts() {
         run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
@@ -137,7 +137,7 @@ async fn finish(operation: &'static str, mut command: Command, input: &str) -> R
         .await
         .map_err(|_| NftError::TimedOut { operation })?;
     let output = output.map_err(run_error)?;
-    // An nft that refuses may end before it has read everything. Its reason says more than the broken pipe.
+    // When nft refuses a script, it may exit before it has read all input. Its error message says more than the broken pipe.
     if output.status.success() {
         return written.map_err(run_error);
     }

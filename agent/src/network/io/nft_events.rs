@@ -1,5 +1,5 @@
-//! Listens to the kernel for the removal of rules that let Skep's packets pass, for example by `nft flush ruleset` or a restart of a
-//! firewall. What the node does then: `network/lookout.rs`.
+//! Listens for kernel messages that report the removal of rules that Skep's packets need, for example by `nft flush ruleset` or a
+//! firewall restart. `network/lookout.rs` reacts to such a loss.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -23,7 +23,7 @@ pub struct NftEvents(AsyncFd<OwnedFd>);
 
 impl NftEvents {
     /// # Errors
-    /// When the kernel has no nftables, or without CAP_NET_ADMIN.
+    /// When the kernel has no nftables, or the process lacks CAP_NET_ADMIN.
     pub fn open() -> io::Result<Self> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let netfilter = SockProtocol::NetlinkNetFilter;
@@ -32,7 +32,7 @@ impl NftEvents {
         Ok(Self(readable(socket)?))
     }
 
-    /// Waits until Skep's rules were removed, or may have been: the kernel drops messages that are not read in time.
+    /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, which may have reported a removal.
     ///
     /// # Errors
     /// When the socket fails.

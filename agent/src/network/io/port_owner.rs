@@ -4,8 +4,8 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-/// The name and pid of the process that has the port. `None` if it has ended or is in another pid namespace. `transport`: `tcp` or
-/// `udp`.
+/// The name and pid of the process that has the port, or `None` if it has ended or is in another pid namespace. `transport` is `tcp`
+/// or `udp`.
 pub fn find(address: IpAddr, port: u16, transport: &str) -> Option<(String, u32)> {
     let tables = [transport.to_string(), format!("{transport}6")];
     // A kernel without IPv6 has no such table.
@@ -26,7 +26,7 @@ fn inodes(table: &str, address: IpAddr, port: u16) -> Vec<String> {
     let lines = table.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (local, number) = fields.get(1)?.split_once(':')?;
-        // Connections are skipped: they have the port of their server, too.
+        // Connected sockets are skipped, because they share the port of the listening socket.
         let is_connected = fields.get(2)?.split_once(':')?.1 != "0000";
         let local = parse(local)?;
         let is_ours = !is_connected && u16::from_str_radix(number, 16) == Ok(port);

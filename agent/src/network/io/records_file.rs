@@ -1,8 +1,8 @@
-//! The two files `driver.json`, one on disk and one in memory: which networks and containers Skep's network driver knows after a
-//! restart. What happens if the disk is full or a file is damaged. Their content: `network/core/records.rs`.
+//! Stores the network driver's records (`network/core/records.rs`), so that the driver knows its networks and containers after a
+//! restart. There are two files `driver.json`, one on disk and one in memory. This module handles a full disk and damaged files.
 //!
-//! The file in memory can be written even when the disk is full or broken. So containers can still join and leave networks, and a new
-//! agent knows them. After a reboot, that file is gone, but so are the containers. The file on disk still has the networks.
+//! The file in memory can be written even when the disk is full or broken. So containers can still join and leave networks, and a
+//! restarted agent knows them. A reboot removes both that file and the containers. The file on disk still has the networks.
 
 use std::fs;
 use std::io;
@@ -52,16 +52,16 @@ impl RecordsFile {
         })
     }
 
-    /// Reads the newest undamaged records; they are empty if there are none. A damaged file is kept aside. Lost networks are
-    /// learned from the Engine when they are needed.
+    /// Reads the newest undamaged records, or returns empty records. A damaged file is moved aside. The driver learns lost networks
+    /// from the Engine when it needs them.
     pub fn load(&mut self) -> DriverRecords {
         let (memory, disk) = (read(&self.memory), read(&self.disk));
         self.is_behind = memory.is_some() && memory != disk;
         memory.or(disk).unwrap_or_default()
     }
 
-    /// Replaces both files. With `durable`, the records are on the disk when this returns. Networks need that, but endpoints do not
-    /// outlive a reboot anyway. If the disk fails, it gets the records later: see [`RecordsFile::is_behind`].
+    /// Replaces both files. With `durable`, the records are on the disk when this returns. Networks need `durable`; endpoints do not,
+    /// because they never outlive a reboot. A failed write to the disk is repeated later: see [`RecordsFile::is_behind`].
     ///
     /// # Errors
     /// When the file in memory cannot be written. Its old content then stays.
@@ -121,7 +121,7 @@ mod tests {
     fn a_full_or_damaged_disk_costs_no_endpoint() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, memory) = (dir.path().join("disk"), dir.path().join("memory"));
-        // No folder can be made there.
+        // A file at this path keeps the folder from being made.
         fs::write(&disk, "").unwrap();
         let mut file = RecordsFile::open(&disk, &memory).unwrap();
         file.save(&records(1), true).unwrap();
@@ -130,14 +130,14 @@ mod tests {
         fs::remove_file(&disk).unwrap();
         file.save(&records(2), true).unwrap();
         assert!(!file.is_behind());
-        // As after a boot.
+        // This simulates a reboot.
         fs::remove_dir_all(&memory).unwrap();
         assert_eq!(RecordsFile::open(&disk, &memory).unwrap().load(), records(2));
         let damage = || fs::write(disk.join("network/driver.json"), "{}").unwrap();
         damage();
         assert_eq!(file.load(), records(0));
         assert_eq!(checked::kept_aside(&disk.join("network")).len(), 1);
-        // The next boot shall find it whole.
+        // The damaged file must be written again before the next boot.
         file.save(&records(3), true).unwrap();
         damage();
         assert_eq!(file.load(), records(3));

@@ -1,5 +1,5 @@
-//! Which name servers of the node are asked for names outside the swarm: those in `/etc/resolv.conf`, or those behind
-//! systemd-resolved. The resolv.conf of containers: `core/resolv.rs`.
+//! Finds the name servers that the node asks for names outside the swarm: those in `/etc/resolv.conf`, or those behind
+//! systemd-resolved. `core/resolv.rs` handles the resolv.conf of containers.
 
 use std::fs;
 use std::io;

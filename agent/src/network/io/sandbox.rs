@@ -1,5 +1,5 @@
 //! Redirects a container's DNS queries to the node's DNS, and back to Docker's resolver when the container leaves the swarm's
-//! networks. How long it waits for the container's network namespace. The rules for that: `network/core/sandbox.rs`.
+//! networks. Waits for the container's network namespace if necessary. The nftables rules are in `network/core/sandbox.rs`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use crate::network::io::namespace::{self, NamespaceError};
 use crate::network::io::nft::{self, NftError};
 use crate::network::io::sysctl::{self, SysctlError};
 
-/// How long to wait for a container's namespace. Older Engines make it only after their network drivers have answered, and then need
-/// tens of milliseconds more before the container's process starts.
+/// How long to wait for a container's namespace. Older Engines make the namespace only after their network drivers have answered. The
+/// container's process starts tens of milliseconds later.
 const MADE_WITHIN: Duration = Duration::from_secs(30);
 const GLANCE: Duration = Duration::from_millis(5);
 
@@ -67,7 +67,7 @@ pub async fn lead_names(namespace: PathBuf) -> Result<(), SandboxError> {
 async fn lead(namespace: &Path) -> Result<(), SandboxError> {
     let script = names_table(RESOLVER);
     nft::apply_inside(namespace, "lead a container's names", &script).await?;
-    // Only after the table is in place, because the table keeps other hosts away from the loopback.
+    // This must come after the table, because the table keeps other hosts away from the loopback.
     route_localnet(namespace, true)
 }
 

@@ -5,8 +5,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The least limits of a table of neighbours: where the kernel begins to evict entries, and where it refuses new ones. The kernel's
-/// defaults are 512 and 1,024.
+/// The minimum limits for a neighbour table. The kernel begins to evict entries at `gc_thresh2` (default 512), and refuses new entries
+/// at `gc_thresh3` (default 1,024).
 const NEIGHBOURS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_thresh2", 16_384)];
 
 #[derive(Debug, thiserror::Error)]
@@ -26,8 +26,8 @@ pub enum SysctlError {
 /// # Errors
 /// When a setting cannot be written.
 pub fn container_facing(interface: &str) -> Result<(), SysctlError> {
-    // Loose mode, because a container on two networks may send through either. The kernel takes the larger of `all` and the
-    // interface's own value, and 2 (loose) is larger than 1 (strict).
+    // Loose mode is needed, because a container on two networks may send through either one. The kernel uses the larger of `all` and
+    // the interface's own value, and 2 (loose) is larger than 1 (strict).
     write_ipv4(interface, "rp_filter", "2")?;
     write_ipv4(interface, "send_redirects", "0")?;
     write_ipv4(interface, "forwarding", "1")?;
@@ -49,7 +49,7 @@ pub fn route_localnet(interface: &str, allow: bool) -> Result<(), SysctlError> {
     write_ipv4(interface, "route_localnet", if allow { "1" } else { "0" })
 }
 
-/// Whether the kernel drops packets that come in by the interface if the way back to their sender leads through another one.
+/// Whether the interface has a strict reverse-path filter, which drops a packet if the route to its sender uses another interface.
 ///
 /// # Errors
 /// When the setting cannot be read.
@@ -73,8 +73,8 @@ pub fn is_forwarding() -> Result<bool, SysctlError> {
     Ok(value.trim() == "1")
 }
 
-/// Makes the node forward packets. Call this only once dockerd has its rules in place, because dockerd sets the FORWARD policy to DROP
-/// only if it finds forwarding off.
+/// Turns on IP forwarding. Call this only after dockerd has installed its rules, because dockerd sets the FORWARD policy to DROP only
+/// if it finds forwarding off.
 ///
 /// # Errors
 /// When the setting cannot be written.
@@ -82,7 +82,7 @@ pub fn forward() -> Result<(), SysctlError> {
     write(PathBuf::from("/proc/sys/net/ipv4/ip_forward"), "1")
 }
 
-/// Raises the limits of the kernel's tables of neighbours (ARP, and its IPv6 counterpart). Higher limits stay. The host and all its
+/// Raises the limits of the kernel's neighbour tables (ARP and its IPv6 counterpart), but never lowers them. The host and all its
 /// containers share these tables, so 35 containers that talk to each other fill a table of the default size.
 ///
 /// # Errors

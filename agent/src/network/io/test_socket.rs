@@ -1,5 +1,5 @@
-//! Sockets for the packets by which nodes test the path of overlay networks. These packets leave as VXLAN packets, and come in through
-//! the VXLAN device. Their content: `network/core/reach/frame.rs`.
+//! Sockets for the packets with which nodes test the path of overlay networks. These packets leave as VXLAN packets, and come in
+//! through the VXLAN device. `network/core/reach/frame.rs` defines their format.
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, UdpSocket};
@@ -13,7 +13,7 @@ use crate::network::core::reach::frame::Way;
 use crate::network::io::namespace::{Namespace, NamespaceError};
 use crate::network::io::readable::readable;
 
-/// A manager of a large swarm gets many answers at once.
+/// The buffer is large, because a manager of a large swarm gets many answers at once.
 const RECEIVE_BUFFER: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub struct TestSocket {
 }
 
 impl TestSocket {
-    /// `address`: this node's address for packets between nodes. `port`: the UDP port that tests are sent to.
+    /// `address` is this node's address for packets between nodes. `port` is the UDP port that tests are sent to.
     ///
     /// # Errors
     /// When the kernel gives no socket.
@@ -73,7 +73,7 @@ impl TestSocket {
     }
 }
 
-/// A packet socket for the tests' EtherType only, so that it costs other packets nothing.
+/// A packet socket that receives only the tests' EtherType, so it does not slow down other packets.
 fn packets() -> io::Result<AsyncFd<Socket>> {
     let protocol = Protocol::from(i32::from(ETHERTYPE_TEST.to_be()));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;

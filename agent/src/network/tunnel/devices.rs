@@ -1,7 +1,7 @@
-//! Makes and ends WireGuard devices: the kernel's if it has WireGuard, else a process `skep tunnel` for each. How long a new
-//! device may take to start, and how long a process may be silent before it is replaced.
+//! Makes and ends WireGuard devices. They are kernel devices if the kernel has WireGuard. Otherwise one `skep tunnel` process serves
+//! each device, and is replaced if it stays silent for too long.
 //!
-//! Both kinds of device are in a namespace that has nothing else. Their encrypted packets leave through the node's namespace.
+//! Both kinds of device are in an otherwise empty namespace. Their encrypted packets leave through the node's namespace.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ use crate::network::io::key_file::KeyFileError;
 use crate::network::io::links::{LinkError, Links};
 use crate::network::io::namespace::{Namespace, NamespaceError};
 
-/// How long a new device may take until it answers, or until its name is free.
+/// How long to wait until the name of a new device is free and the device answers.
 const START: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
 /// A process that does not answer for this long is replaced.
@@ -93,7 +93,6 @@ impl Devices {
         Ok(Self { inside: inside?, way })
     }
 
-    /// Links of the namespace that the devices are in.
     pub fn links(&self) -> &Links {
         &self.inside
     }
@@ -177,8 +176,7 @@ impl Devices {
     }
 }
 
-/// Waits a little if the kernel has not yet freed the previous device's name. Returns any other error, and any error after the
-/// deadline.
+/// Waits briefly if `error` says that the old device's name is still taken. Returns `error` otherwise, or after the deadline.
 async fn wait_for_name<E>(error: E, is_taken: impl Fn(&E) -> bool, deadline: Instant) -> Result<(), E> {
     if !is_taken(&error) || Instant::now() > deadline {
         return Err(error);
@@ -199,7 +197,7 @@ async fn start(site: &Site, slot: u32, deadline: Instant, died: Arc<Notify>) -> 
             }
         }
     };
-    // The running program itself, even if its file was replaced meanwhile.
+    // This path names the running program, even if its file was replaced meanwhile.
     let mut command = Command::new("/proc/self/exe");
     command
         .arg("tunnel")

@@ -1,6 +1,6 @@
-//! Chooses the certificate for DNS over TLS. That is one of the gateway's, if it covers the name that the client asks for, or a zone's
-//! name if the client names none. Otherwise it is the node's own certificate, which a client can check against the swarm's authority
-//! (`docker swarm ca`).
+//! Chooses the certificate for DNS over TLS. A gateway certificate is used if it covers the name that the client asks for. If the
+//! client sends no name, the zones' names are tried instead. Without a match, the node's own certificate is used, which a client can
+//! check against the swarm's authority (`docker swarm ca`).
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ struct Known {
 }
 
 impl Certificates {
-    /// Reads the certificates that have changed. Returns a text if the node's own certificate cannot be used.
+    /// Reads the certificates that have changed. Returns an error text if the node's own certificate cannot be used.
     pub fn follow(&self, identity: &Identity, items: &Items) -> Option<String> {
         let mut known = self.0.write();
         let known = &mut *known;

@@ -1,7 +1,6 @@
-//! Tests one way between two nodes: how many packets are sent before it counts as broken, in which direction it is broken, and when
-//! it is tested again.
+//! Tests one way between two nodes. Decides when the way counts as broken, in which direction, and when it is tested again.
 //!
-//! A run first sends a small packet, which the other node answers. Then it sends a packet as large as a container may send.
+//! A test run first sends a small packet, which the other node answers. The run then sends a packet of the full container MTU.
 
 use std::time::Duration;
 
@@ -16,12 +15,12 @@ const AGAIN: Duration = Duration::from_secs(10);
 /// How many more packets are sent when a way that worked falls silent. Either direction may be broken. The extra packets give the
 /// other node time to test the way, too, which shows the direction.
 const DOUBT: u32 = 18;
-/// The other node tests a broken way at least once in this time. If nothing came, its packets do not arrive.
+/// The other node tests a broken way at least once in this time. So if nothing arrives for this long, its packets are being lost.
 const RECENT: Duration = Duration::from_secs(20);
-/// A node that repeats a question this often does not hear the answers.
+/// If the other node repeats a question this often, it does not receive our answers.
 const REPEATS: u32 = 3;
 
-/// What does not arrive where.
+/// How a way is broken. `Here` is this node, and `There` is the other node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Broken {
     /// Nothing comes from the other node. It is not known whether that node hears this one.
@@ -56,7 +55,7 @@ pub struct Check {
 }
 
 impl Check {
-    /// `is_old`: the other node has not just come up, so it may not test at the same time.
+    /// `is_old` says that the other node has been up for a while, so it might not run its own test at the same time.
     pub fn new(now: Duration, rest: Duration, is_old: bool) -> Self {
         Self {
             due: now,
@@ -86,7 +85,7 @@ impl Check {
         }
     }
 
-    /// Discards the last result, and goes back to the result `before`.
+    /// Replaces the last result with the earlier result `before`.
     pub fn forget(&mut self, before: Option<Broken>) {
         self.broken = before;
     }
@@ -122,7 +121,7 @@ impl Check {
         self.broken
     }
 
-    /// What to ask now, and the number to send with it. The caller passes a `number` that was never used before.
+    /// Returns the question to send now, and its number. The caller must pass a `number` that was never used before.
     pub fn poll(&mut self, now: Duration, number: u64) -> Option<(Word, u64)> {
         if now < self.due {
             return None;

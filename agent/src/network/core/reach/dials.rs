@@ -1,4 +1,4 @@
-//! Decides how often a node tries whether it reaches the managers over TCP, and after how many failures that is a fault.
+//! Decides how often a node tests its TCP connections to the managers, and how many failures make a fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ const SOON: Duration = Duration::from_secs(3);
 const AGAIN: Duration = Duration::from_secs(30);
 const LATER: Duration = Duration::from_secs(600);
 
-/// The connection attempts to each manager, by its `host:port`.
+/// The connection attempts to each manager, by the manager's `host:port`.
 #[derive(Debug, Default)]
 pub struct Dials(BTreeMap<String, Dial>);
 
@@ -42,7 +42,7 @@ impl Dials {
         .collect()
     }
 
-    /// Records the result of an attempt. `error`: why it failed; empty if it succeeded.
+    /// Records the result of an attempt. `error` is empty if the attempt succeeded.
     pub fn hear(&mut self, address: &str, error: String, now: Duration) {
         let Some(dial) = self.0.get_mut(address) else {
             return;

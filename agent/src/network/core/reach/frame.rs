@@ -1,13 +1,13 @@
-//! The bytes of the packets by which nodes test the way of overlay networks.
+//! The format of the packets with which nodes test the path of overlay networks.
 //!
 //! A test looks like a container's packet in VXLAN: a VXLAN header, an Ethernet header, and the test in place of an IP packet. The
-//! test is signed with the probes' key. Because of its EtherType, the programs take no shortcut: the packet passes the receiver's
-//! firewall and VXLAN device, and then reaches its agent.
+//! test is signed with the probes' key. The eBPF programs take no shortcut for the test's EtherType, so the packet passes the
+//! receiver's firewall and VXLAN device before it reaches the agent.
 
 use ring::hmac;
 use skep_ebpf_loader::ETHERTYPE_TEST;
 
-/// The VNI of test packets. It is below 16, where no network of the swarm is. The other low VNIs: `network/core/fixed.rs`.
+/// The VNI of test packets. The swarm's networks use no VNI below 16. The other low VNIs are in `network/core/fixed.rs`.
 const VNI: u32 = 3;
 const VXLAN: usize = 8;
 const ETHERNET: usize = 14;
@@ -17,7 +17,7 @@ const TAG: usize = 32;
 /// Locally administered MAC addresses that no interface has. The receiver's agent gets the packet by its EtherType.
 const MACS: [u8; 12] = [2, b's', b'k', 0, 0, 2, 2, b's', b'k', 0, 0, 1];
 
-/// What is asked or answered.
+/// The kind of a test packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Word {
     Ask,
@@ -59,7 +59,7 @@ pub struct Test {
     /// `sender` and `receiver` are node indexes.
     pub sender: u32,
     pub receiver: u32,
-    /// Chosen by the node that asks. An answer repeats the number.
+    /// The node that asks chooses this number, and the answer repeats it.
     pub number: u64,
 }
 
@@ -83,7 +83,7 @@ impl Test {
         bytes
     }
 
-    /// Reads a frame that came out of the VXLAN device, from its Ethernet header on. `None` if it is no test for node `own`.
+    /// Parses a frame from the VXLAN device, starting at its Ethernet header. Returns `None` unless it is a test for node `own`.
     pub fn open(key: &hmac::Key, own: u32, frame: &[u8]) -> Option<Test> {
         let (sealed, rest) = frame.get(ETHERNET..)?.split_at_checked(SEALED)?;
         hmac::verify(key, sealed, rest.get(..TAG)?).ok()?;

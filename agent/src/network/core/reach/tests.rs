@@ -37,7 +37,7 @@ fn items(count: u32) -> Items {
     peers.chain([Items::of(swarm)]).collect()
 }
 
-/// Nodes, and which packets between them are lost.
+/// The nodes of a simulated network.
 struct Net {
     items: Items,
     nodes: Vec<Reach>,
@@ -113,7 +113,7 @@ fn while_all_is_well_nearly_nothing_is_sent() {
             .iter()
             .all(|node| node.is_complete() && node.faults(net.now).is_empty())
     );
-    // Three pairs, each tested from both ends: two questions, three answers.
+    // Three pairs are each tested from both ends. One test has two questions and three answers.
     assert_eq!(net.sent, 3 * 2 * 5);
     // Neighbours are tested four times a minute.
     net.run(seconds(59), |_, _, _| false);
@@ -146,7 +146,7 @@ fn a_port_that_is_closed_later_is_named_within_a_minute_and_never_in_the_wrong_d
         }
         let of_seven = net.nodes[6].faults(net.now);
         assert_eq!(of_seven.len(), 11, "{of_seven:?}");
-        // Far nodes that hear nothing do not know yet that there is something to hear.
+        // A node that is no neighbour and receives nothing does not know yet that packets are missing.
         let telling = if is_inward {
             vec![1, 2, 3, 6, 8, 12]
         } else {
@@ -176,7 +176,7 @@ fn a_closed_port_is_named_alike_at_both_ends_until_it_is_open() {
     let remedy =
         "open UDP 4789 from 10.0.0.1 and 10.0.0.2 on host3. sudo skep doctor there names the command";
     assert!(here[0].remedy.starts_with(remedy), "{}", here[0].remedy);
-    // It stays the same sentence as long as it lasts.
+    // The text stays the same for as long as the fault lasts.
     for _ in 0..60 {
         net.run(seconds(1), closed);
         assert_eq!(
@@ -236,7 +236,7 @@ fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
     assert!(net.findings(1).is_empty());
     net.run(seconds(2), |_, _, _| true);
     assert_eq!(net.texts(1), [said]);
-    // Later it may take longer. Nothing else is said of it meanwhile.
+    // A node that is no longer new may be silent for longer. No other fault is reported for it meanwhile.
     net.nodes[0].hear_probes(&BTreeMap::new(), net.now);
     net.run(seconds(100), |_, _, _| false);
     net.nodes[0].hear_probes(&silent(2, Silence::Unheard), net.now);

@@ -2,7 +2,7 @@
 //! `docs/network.md` explains each.
 //!
 //! All faults of one kind make one sentence, however many nodes they concern. Both ends find a fault, but only the node that receives
-//! nothing reports it to the managers, because the fault can be mended there.
+//! nothing reports it to the managers, because the fault can be fixed on that node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use crate::network::core::fixed::VXLAN_PORT;
 /// How many nodes a text names.
 const NAMED: usize = 3;
 
-/// What does not pass between two nodes.
+/// The kind of packets that are lost between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Packets of the probes.
@@ -64,7 +64,7 @@ impl Fault {
         }
     }
 
-    /// The other node, if that is the one that receives nothing. That node reports the fault itself.
+    /// Returns the other node if it is the end that receives nothing. That node reports the fault itself.
     pub fn receiver(&self, own: u32) -> Option<u32> {
         match self {
             Self::Way { kind, from, to } if *kind != Kind::Tunnel && *from == own => Some(*to),
@@ -90,7 +90,6 @@ pub fn data_path_port(items: &Items) -> u16 {
 }
 
 impl Hosts<'_> {
-    /// The texts of all faults.
     pub fn findings(&self, faults: &BTreeSet<Fault>) -> Vec<Finding> {
         let mut findings = Vec::new();
         for kind in [Kind::Probes, Kind::Overlay, Kind::Large, Kind::Tunnel] {

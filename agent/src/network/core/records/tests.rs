@@ -135,7 +135,7 @@ fn endpoints_of_a_container_share_its_number_and_lead_to_the_resolver() {
     let second = records.join(&join("n2", "e2", "/s1"), RESOLVER).unwrap();
     records.join(&join("n1", "e3", "/s2"), RESOLVER).unwrap();
     let route = |plan: &JoinPlan| plan.answer.static_routes[0].destination.clone();
-    // Two routes that differ: the container keeps one when it leaves either network.
+    // The two routes differ, so the container keeps one when it leaves either network.
     assert_eq!(
         (&*route(&first), &*route(&second)),
         ("169.254.1.53/32", "169.254.1.52/31")

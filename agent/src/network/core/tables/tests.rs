@@ -103,7 +103,7 @@ fn address(host: u8) -> IpAddr {
     IpAddr::from([10, 0, 1, host])
 }
 
-/// Inputs with nothing but items, marks and local endpoints.
+/// Calls `then` with inputs that have only items, dead nodes, local endpoints and held ports.
 fn with<T>(
     items: &Items,
     dead: &[u32],
@@ -131,7 +131,7 @@ fn with<T>(
     })
 }
 
-/// With what the nodes say of their ended tasks.
+/// Builds the tables while nodes report the tasks in `withdrawn` as ended.
 fn build_without(items: &Items, withdrawn: &[(u32, &str)], locals: &[Local]) -> (Built, Items) {
     let mut hashes: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     for &(node, task) in withdrawn {
@@ -150,7 +150,7 @@ fn build_with(items: &Items, dead: &[u32], locals: &[Local]) -> Built {
     with(items, dead, locals, &BTreeSet::new(), build)
 }
 
-/// The bytes on which all nodes of a swarm agree. SHA-256 of "abc" is the first example of FIPS 180-4.
+/// All nodes of a swarm must compute these same hashes. SHA-256 of "abc" is the first example of FIPS 180-4.
 #[test]
 fn task_hash_is_golden() {
     assert_eq!(task_hash("abc"), 0xba78_16bf_8f01_cfea);
@@ -178,7 +178,7 @@ fn the_smaller_end_of_a_tunnel_counts() {
         items.peers.values_mut().for_each(|peer| peer.mtu = mtu);
         items
     };
-    // Unknown, jumbo frames, and another tunnel under the other end.
+    // Node 2's MTU is unknown, node 3 has jumbo frames, and node 4's underlay is itself a tunnel.
     let all = Items::from_iter([with_mtu(2, 0), with_mtu(3, 8950), with_mtu(4, 1230)]);
     let built = build_with(&all, &[], &[]);
     let mtus: Vec<u32> = built.tables.nodes.iter().map(|node| node.mtu).collect();
@@ -208,7 +208,7 @@ fn a_node_whose_agent_is_away_is_the_second_choice() {
         });
         let expected: Vec<IpAddr> = hosts.iter().copied().map(address).collect();
         assert_eq!(built.tables.services[0].backends, expected);
-        // Names and the gateway follow these.
+        // DNS and the gateway use the same endpoints.
         let named = visible.endpoints.values().filter(|endpoint| !endpoint.draining);
         let named: Vec<IpAddr> = named.map(|endpoint| endpoint.addresses[0].ip()).collect();
         assert_eq!(named, expected);
@@ -229,12 +229,12 @@ fn backends_run_and_answer() {
         endpoint(6, 2, true),
         endpoint(7, 3, false),
     ]);
-    // 10.0.1.4 is this node's, but not plugged in; 10.0.1.6 drains; node 3 is missed.
+    // 10.0.1.4 is on this node but not plugged in, 10.0.1.6 is draining, and the probes miss node 3.
     let built = build_with(&all, &[3], &[local(3, 30)]);
     assert_eq!(built.tables.services[0].backends, [address(3), address(5)]);
     let nodes: Vec<u32> = built.tables.nodes.iter().map(|node| node.index).collect();
     assert_eq!(nodes, [1, 2, 3]);
-    // Withdrawn ones stay reachable for the flows they have.
+    // Endpoints that are no backends stay reachable for their existing flows.
     let reachable: Vec<IpAddr> = built
         .tables
         .endpoints
@@ -328,8 +328,7 @@ fn what_cannot_be_done_is_said() {
 }
 
 proptest! {
-    /// No backend is draining, on a missed node, or on this node without being plugged in; and no address stands
-    /// twice in a network.
+    /// No backend is draining, on a dead node, or local but not plugged in. No address appears twice in a network.
     #[test]
     fn backends_can_answer(
         tasks in proptest::collection::vec((3u8..250, 1u32..6, any::<bool>()), 0..40),
@@ -366,7 +365,7 @@ fn tasks_that_ended_are_nowhere() {
     ]);
     let words = [(SELF, "task3"), (2, "task4"), (2, "t1"), (4, "task5"), (4, "t2")];
     let (built, seen) = build_without(&all, &words, &[local(3, 30)]);
-    // What node 4 says of a task of node 2 or 3 counts for nothing.
+    // Node 4's reports about tasks on nodes 2 and 3 are ignored.
     assert_eq!(built.tables.services[0].backends, [address(5)]);
     let tasks: Vec<u64> = built.tables.published[0]
         .tasks

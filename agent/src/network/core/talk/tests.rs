@@ -150,7 +150,7 @@ fn who_is_in_another_network_has_a_name_too() {
     };
     let named = |network: &str, task: &str| (network.to_string(), task.to_string());
     assert_eq!(to_db(Some(DropReason::OtherNetwork)), named("front", "db.1"));
-    // What leaves the swarm may have any address.
+    // A packet that was not dropped leaves the swarm, so its destination gets no name.
     assert_eq!(to_db(None), named("front", ""));
 }
 

@@ -1,5 +1,5 @@
-//! Reads interfaces, addresses and default routes from the kernel's rtnetlink messages, and distinguishes ingress addresses from
-//! the node's own. What follows from them: `network/core/links.rs`.
+//! Reads interfaces, addresses and default routes from the kernel's rtnetlink messages, and distinguishes ingress addresses from the
+//! node's own addresses. `network/core/links.rs` uses the results.
 
 use std::net::Ipv4Addr;
 
@@ -13,8 +13,7 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use crate::network::core::fixed::PROTOCOL;
 use crate::network::core::links::{Link, Vxlan};
 
-/// The address and prefix in a message. On point-to-point links, ADDRESS is the peer's. LOCAL is always ours, but IPv6 may leave it
-/// out.
+/// Reads the address and prefix. LOCAL is always our address, but IPv6 may omit it. ADDRESS names the peer on point-to-point links.
 pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
     let local = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(address) => Some(*address),

@@ -1,8 +1,6 @@
-//! Makes the interfaces of encrypted networks: their VXLAN device and the kernel's WireGuard devices, with address, MTU and
-//! route. When that happens: `network/tunnel.rs`.
+//! Makes the VXLAN device and the kernel WireGuard devices of encrypted networks, when `network/tunnel.rs` needs them.
 //!
-//! The socket of the VXLAN device is in a network namespace that has only the WireGuard devices, so packets have no other way in
-//! or out.
+//! The VXLAN device's socket is in a network namespace that has only the WireGuard devices, so packets have no other way in or out.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -15,12 +13,12 @@ use super::{LinkError, Links, NO_VNI, change};
 use crate::network::core::links::TUNNEL_NAME;
 use crate::network::io::namespace::Namespace;
 
-/// Length of the prefix of all tunnel addresses.
+/// The prefix length of the subnet that holds all tunnel addresses.
 const PREFIX: u8 = 4;
 
 impl Links {
-    /// Makes the VXLAN device of encrypted networks, unless it exists, and moves it to the node's namespace. `inside`: the links of
-    /// the tunnel's namespace.
+    /// Makes the VXLAN device of encrypted networks in the tunnel's namespace (`inside`), and moves it to the node's namespace. Does
+    /// nothing if the device exists.
     pub(super) async fn ensure_tunnel(&self, inside: &Links, port: u16) -> Result<(), LinkError> {
         if self.named(TUNNEL_NAME).await?.is_some() {
             return Ok(());
@@ -39,8 +37,8 @@ impl Links {
         inside.set("move", TUNNEL_NAME, change.build()).await
     }
 
-    /// Makes a kernel WireGuard device in the namespace `inside`. Its encrypted packets use the routes of the node's namespace,
-    /// because the request to make the device comes from there.
+    /// Makes a kernel WireGuard device in the namespace `inside`. The device's encrypted packets use the routes of the node's
+    /// namespace, because the device is created from the node's namespace.
     ///
     /// # Errors
     /// When the kernel refuses.
