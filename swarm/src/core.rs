@@ -1,8 +1,7 @@
-//! Decides what managers do, in pure functions: no clock, random numbers, files, sockets or async tasks. `check` and
-//! `apply` refuse or apply changes. `plan` creates, places, replaces and removes tasks; `assign` selects what each
-//! node is told.
+//! Decides what managers do. All functions are pure: they use no clock, random numbers, files, sockets or async tasks. `check` and
+//! `apply` refuse or apply changes. `plan` creates, places, replaces and removes tasks. `assign` selects what each node is told.
 //!
-//! [`template`] is expanded on nodes. [`level`] says by which rules commands are applied.
+//! Nodes expand templates with [`template`]. [`level`] selects the rules for applying commands.
 
 pub mod address;
 pub mod affinity;

@@ -1,5 +1,5 @@
-//! Limits the names and sizes of secrets and configs. Checks that those which a service names exist and have different targets, and selects
-//! those that a node needs. What is stored about them: `model/payload.rs`.
+//! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets and configs, with
+//! different targets. Selects the secrets and configs that a node needs. Their records are defined in `model/payload.rs`.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +68,6 @@ pub fn check_targets(spec: &ContainerSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// All secrets and configs that the spec refers to.
 pub fn references(spec: &ContainerSpec) -> impl Iterator<Item = (PayloadKind, &PayloadReference)> {
     let secrets = spec.secrets.iter().map(|r| (PayloadKind::Secret, r));
     secrets.chain(spec.configs.iter().map(|r| (PayloadKind::Config, r)))
@@ -95,7 +94,7 @@ pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<()
     Ok(())
 }
 
-/// The secrets and configs that a node needs for a task. Those removed since the task was created are left out.
+/// The secrets and configs that a node needs for a task. Leaves out any that were removed after the task was created.
 pub fn items(state: &ClusterState, task: &Task) -> impl Iterator<Item = PayloadItem> {
     references(&task.spec.container).filter_map(|(kind, reference)| {
         let payload = state.payloads(kind).get(&reference.id)?;

@@ -1,9 +1,9 @@
-//! The labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`: their values, and to
-//! which services they apply. Also decides which volumes have their data on only one node.
+//! Reads and checks the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`, and decides
+//! which services they apply to. Also decides which volumes have their data on only one node.
 
 use crate::model::*;
 
-/// `binpack` fills one node after the other, by reservations. `spread` is the default, as in Swarm.
+/// `binpack` fills one node after another, based on the tasks' reservations. `spread` is the default, as in Swarm.
 pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
 /// `true`: move running tasks when they are spread unevenly and another node has room.
 pub const REBALANCE_LABEL: &str = "skep.rebalance";
@@ -15,8 +15,8 @@ pub fn is_packed(spec: &ServiceSpec) -> bool {
     label(spec, STRATEGY_LABEL) == "binpack"
 }
 
-/// Whether running tasks may be moved to even out the spread. Packed services are uneven on purpose, and a task that stays with its data
-/// cannot move.
+/// Whether running tasks may be moved to even out the spread. This excludes `binpack` services, which are uneven on purpose, and
+/// services whose tasks must stay with their data.
 pub fn is_rebalanced(service: &Service) -> bool {
     let spec = &service.spec;
     label(spec, REBALANCE_LABEL) == "true" && !is_packed(spec) && !stays_with_data(service)

@@ -30,8 +30,8 @@ pub use rest::Rest;
 pub use round::Plan;
 use round::{MAX_ROUND, Round, Services, Slots};
 
-/// Orchestrates, updates, schedules, reaps, and ranks the owners of ingress addresses. `new_id` makes object ids. `rest` says which
-/// services can be skipped; its default value skips none.
+/// Plans one round: creates, updates, schedules and deletes tasks, and ranks the owners of ingress addresses. `new_id` makes object
+/// ids. `rest` says which services can be skipped. `Rest::default()` skips no service.
 ///
 /// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat an earlier leader's
 /// decisions. (Even then, `apply` never lets a slot have two wanted tasks.)
@@ -87,7 +87,7 @@ pub fn plan(
     round.plan
 }
 
-/// Returns the tasks of the services in `news`, and the tasks of all services that wait for an address or a node.
+/// Returns the tasks of the services in `news`. Also returns every task that waits for an address or a node, whatever its service.
 fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a Task>) {
     let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
     let mut waiting = Vec::new();

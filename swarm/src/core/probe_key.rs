@@ -1,10 +1,9 @@
-//! Decides when the next step in replacing the probe key may be taken, and which nodes the step waits for. The steps themselves:
-//! `core/apply/probe_key.rs`.
+//! Times the steps that replace the probe key, and finds the nodes that a step waits for. `core/apply/probe_key.rs` applies the steps.
 //!
-//! Nodes sign their probes with a shared key. A node that leaves or is removed still knows that key, so the key is replaced in three steps.
-//! First, every node learns and accepts the new key. Then all nodes sign with the new key, and still accept the old one. Last, the old key
-//! is dropped. A step begins only when every node has finished the previous step. No receiver ever refuses a probe's key, and no living
-//! node is taken for dead.
+//! Nodes sign their probes with a shared key. A node that leaves or is removed still knows that key, so the key is replaced in three
+//! steps. First, every node learns and accepts the new key. Then all nodes sign with the new key, and still accept the old one. Last,
+//! the old key is dropped. A step begins only when every node has finished the previous step. As a result, no node ever refuses a
+//! probe because of its key, and no live node is mistaken for dead.
 //!
 //! No step waits for a node that is down. Such a node learns the current key in its next session.
 
@@ -13,8 +12,8 @@ use std::collections::BTreeMap;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// The value of [`TurnProbeKey::done`] for the next step; `None` if there is nothing to do, or if nodes have not caught up yet. `tables`
-/// has the Raft index that each node with a session has applied, by node id.
+/// The value of [`TurnProbeKey::done`] for the next step; `None` if there is nothing to do, or if nodes have not caught up yet.
+/// `tables` maps the id of each node with a session to the Raft index that the node has applied.
 pub fn next(state: &ClusterState, tables: &BTreeMap<String, u64>) -> Option<u64> {
     let cluster = state.cluster.as_ref()?;
     match &cluster.probe_key_change {

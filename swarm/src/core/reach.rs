@@ -1,12 +1,12 @@
-//! Decides which nodes test the network between each other, which node counts as cut off, and whether new tasks avoid such nodes. Also has
-//! the texts for `docker node inspect` and `docker info`. The tests themselves: `agent/src/network/reach.rs`.
+//! Decides which pairs of nodes test their connectivity, which nodes count as cut off, and whether new tasks avoid those nodes. Also
+//! has the texts for `docker node inspect` and `docker info`. `agent/src/network/reach.rs` runs the tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::state::ClusterState;
 use crate::model::{Node, NodeState, Task};
 
-/// Besides the managers, each node tests this many nodes on either side of itself, in the order of their indexes.
+/// With the nodes ordered by index, each node tests this many neighbours on either side. It also tests the managers.
 const NEIGHBOURS: usize = 10;
 
 /// The message for a node that is cut off.
@@ -15,8 +15,7 @@ pub const CUT_OFF: &str =
 /// The warning for a swarm in which most nodes are cut off.
 pub const SPLIT: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect says why)";
 
-/// The nodes with which a node tests the network. A worker tests all managers and its neighbours, and a manager tests all nodes. The
-/// relation is symmetric.
+/// The nodes that `own` tests. A worker tests all managers and its neighbours. A manager tests all nodes. The relation is symmetric.
 pub fn partners(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut partners: BTreeSet<u32> = if managers.contains(&own) {
         nodes.clone()
@@ -44,8 +43,8 @@ pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     near.filter(|node| *node != own).collect()
 }
 
-/// The ready nodes whose cut-off state has changed, with the new state. `told` has, by node id, the indexes of the partners that failed
-/// this node's tests. A node keeps its state while results are known for fewer than half of its partners.
+/// Returns each ready node whose cut-off state has changed, with the new state. `told` maps a node's id to the indexes of the partners
+/// that the node could not reach. A node keeps its state while results are known for fewer than half of its partners.
 pub fn news(state: &ClusterState, told: &BTreeMap<String, BTreeSet<u32>>) -> Vec<(String, bool)> {
     // The usual case needs no further work, however large the swarm is.
     if told.values().all(BTreeSet::is_empty) && !state.nodes.values().any(|node| node.is_cut_off) {
@@ -84,7 +83,7 @@ fn is_cut_off(node: u32, partners: &BTreeSet<u32>, told: &BTreeMap<u32, &BTreeSe
     (2 * known >= partners.len()).then_some(2 * broken > partners.len())
 }
 
-/// Whether most nodes seem cut off. The scheduler then ignores the marks, because they single out no node and tasks must run somewhere.
+/// Whether most nodes seem cut off. The scheduler then ignores the marks: they single out no node, and tasks must run somewhere.
 pub fn is_split(state: &ClusterState) -> bool {
     let ready = || {
         state

@@ -1,5 +1,5 @@
 //! Builds the swarm's state after `skep restore`. The new host takes the place of the manager that made the backup, and is the only
-//! manager. The file: `backup.rs`; writing the state to disk: `run/restore.rs`.
+//! manager. `backup.rs` defines the backup file, and `run/restore.rs` writes the state to disk.
 //!
 //! No other manager ever applies these changes, so they need no level.
 
@@ -10,11 +10,10 @@ use super::root;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// Nodes and clients have seen Raft indexes beyond the backup's. The log continues this far ahead, so that no index and no object version
-/// is used twice.
+/// The restored log skips this many indexes, because nodes and clients have seen Raft indexes from after the backup. This way, no
+/// index and no object version is used twice.
 const INDEX_GAP: u64 = 1_000_000_000;
 
-/// The host that a backup is restored on.
 #[derive(Clone, Debug)]
 pub struct Host {
     /// The host's IP address, without a port.
@@ -53,15 +52,15 @@ pub fn take_over(
         return Err(BackupError::NoManager);
     };
     let (cluster, node) = (Arc::make_mut(cluster), Arc::make_mut(node));
-    // Restart the wait for the next level, so that an old backup does not use up the time in which nodes can be downgraded.
+    // Restart the wait for the next level. Otherwise an old backup would use up the period in which nodes can be downgraded.
     if cluster.next_level_since != 0 {
         cluster.next_level_since = now;
     }
-    // A swarm that comes from Docker Swarm has never run here, and needs no warning about the age of its data.
+    // A swarm that was migrated from Docker Swarm has never run on Skep, so it needs no warning about the age of its data.
     if node.awaited_as.take().is_some() {
         cluster.restored = None;
     }
-    // The new Raft id stops the lost host's certificate from counting as a manager's.
+    // With a new Raft id, the lost host's certificate no longer counts as a manager certificate.
     state.last_raft_id += 1;
     node.raft_id = state.last_raft_id;
     node.spec.role = Role::Manager as i32;

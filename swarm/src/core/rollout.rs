@@ -1,6 +1,5 @@
-//! Labels and defaults for updates: how long a new task may take to run (`skep.update.deadline`), how long the stop
-//! signal waits for a task's connections (`skep.drain`), and the default of `--update-monitor`. How an update proceeds:
-//! `core/plan/update.rs`.
+//! Labels and defaults for updates. `skep.update.deadline` limits how long a new task may take to start. `skep.drain` limits how long
+//! the stop signal waits for a task's connections. Also has the default of `--update-monitor`. `core/plan/update.rs` runs updates.
 
 use super::duration;
 use crate::model::*;
@@ -32,7 +31,7 @@ pub fn config(service: &Service) -> UpdateConfig {
     config.unwrap_or_else(UpdateConfig::standard)
 }
 
-/// How long a new task is monitored. If it ends within this time, its update counts it as failed.
+/// How long a new task is monitored. If the task ends within this time, the update counts it as failed.
 pub fn monitor(config: &UpdateConfig) -> Nanos {
     match config.monitor {
         0 => DEFAULT_MONITOR,
@@ -55,8 +54,8 @@ pub fn drain(spec: &ServiceSpec) -> Nanos {
     label(spec, DRAIN_LABEL).ok().flatten().unwrap_or(DEFAULT_DRAIN)
 }
 
-/// Whether a task counts as running only once it listens on a port. This applies to services without a health check that publish a TCP port
-/// or update with start-first. Other services may never listen at all.
+/// Whether a task counts as running only once it listens on a port. This applies if the service has no health check, and either
+/// publishes a TCP port or updates with start-first. Other services may never listen at all.
 pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let start_first = spec.update.is_some_and(|u| u.order() == UpdateOrder::StartFirst);
     let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);

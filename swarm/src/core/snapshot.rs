@@ -1,5 +1,5 @@
-//! Writes the swarm's state as bytes for Raft snapshots, and reads it. A new kind of object needs a field here. When
-//! a snapshot is made: `raft/snapshots.rs`.
+//! Encodes and decodes the swarm's state for Raft snapshots. A new kind of object needs a field here. `raft/snapshots.rs` decides when
+//! a snapshot is made.
 //!
 //! Tags are part of the disk and wire format.
 
@@ -66,7 +66,6 @@ struct Resting {
     held_on: String,
 }
 
-/// Why a snapshot cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("snapshot does not decode")]
@@ -75,7 +74,7 @@ pub enum SnapshotError {
     Format(u32),
 }
 
-/// Equal states have equal bytes: records are in the order of their ids.
+/// Encodes the state. Records are ordered by id, so equal states give equal bytes.
 pub fn encode(state: &ClusterState) -> Vec<u8> {
     let resting = state
         .resting

@@ -1,5 +1,5 @@
-//! Decides which socket a container gets when it mounts Docker's (`/var/run/docker.sock`). By default it gets Skep's socket, so that tools
-//! in the container see the swarm. With the label `skep.docker-socket=engine`, it gets the Docker Engine's.
+//! Decides which socket a container gets when it mounts `/var/run/docker.sock`. By default it gets Skep's socket, so that tools in the
+//! container see the swarm. With the label `skep.docker-socket=engine`, it gets the Docker Engine's socket.
 
 /// Where clients expect Docker's socket.
 const PLAIN: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];

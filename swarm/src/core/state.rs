@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use super::answers::Answers;
 use crate::model::*;
 
-/// How long a freed address is reused only as a last resort. Old flows, DNS caches and lagging nodes may still refer to it.
+/// For this long, a freed address is reused only as a last resort. Old flows, DNS caches and lagging nodes may still refer to it.
 pub const REST: Nanos = 120_000_000_000;
 /// How long an address is held back if its task may still run on a node that is down. Swarm waits equally long before it gives up a lost
 /// task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
@@ -22,13 +22,12 @@ pub const LOST_REST: Nanos = 24 * 3600 * 1_000_000_000;
 pub struct Rested {
     /// Until this time, the address is reused only as a last resort.
     pub until: Timestamp,
-    /// The id of a node on which a container may still use the address; empty if there is none. If set, the address is not reused at all
-    /// before `until`.
+    /// The id of a node on which a container may still use the address, or empty. If set, the address is never reused before `until`.
     pub held_on: String,
 }
 
 impl Rested {
-    /// For an address that no container uses any more.
+    /// The restrictions for an address that no container uses any more.
     pub fn free(now: Timestamp) -> Rested {
         Rested {
             until: now + REST,
@@ -36,7 +35,7 @@ impl Rested {
         }
     }
 
-    /// For an address whose last container may still run on the given node.
+    /// The restrictions for an address whose last container may still run on the given node.
     pub fn held(node_id: &str, until: Timestamp) -> Rested {
         Rested {
             until,
@@ -72,10 +71,10 @@ pub struct ClusterState {
     /// The last VNI that was assigned. The VNI of a removed network is not reused until the numbers wrap around, because the network's
     /// tasks may still be stopping.
     pub last_vni: u32,
-    /// Last number of an ingress address; it only rises.
+    /// The last index that was assigned to an ingress address. It only rises.
     pub last_ingress_index: u32,
-    /// Recently freed addresses, by network id. They are reused last, or not yet at all. Subnets of removed networks have an empty network
-    /// id.
+    /// Recently freed addresses, by network id. [`Rested`] says when each may be reused. Subnets of removed networks are listed here
+    /// too, with an empty network id.
     pub resting: BTreeMap<(String, IpNet), Rested>,
     pub answers: Answers,
 }
@@ -138,7 +137,7 @@ impl ClusterState {
     }
 }
 
-/// The networks of a service: those in its task template, or else those in the older field of the service's spec.
+/// The networks of a service. They come from its task template, or else from the older field in the service's spec.
 pub fn networks_of(spec: &ServiceSpec) -> &[NetworkAttachmentConfig] {
     if spec.task.networks.is_empty() {
         &spec.networks
@@ -190,8 +189,8 @@ pub fn node_name(node: &Node) -> &str {
     if name.is_empty() { &node.id } else { name }
 }
 
-/// The container's name, as Swarm makes it (swarmkit api/naming/naming.go). The node's id stands in for slot 0, which tasks of global
-/// services and the first task of a replicated job have.
+/// The container's name, as Swarm makes it (swarmkit api/naming/naming.go). If the slot is 0, the name has the node's id instead. This
+/// applies to tasks of global services and to the first task of a replicated job.
 pub fn task_name(task: &Task) -> String {
     let slot = task.slot.to_string();
     let place = if task.slot == 0 { &task.node_id } else { &slot };
@@ -219,7 +218,7 @@ pub fn is_wanted(task: &Task) -> bool {
     task.desired_state <= TaskState::Complete as i32
 }
 
-/// Whether the task was assigned to its node. A node id alone does not show this: tasks of global services have one from the start.
+/// Whether the task was assigned to its node. A node id is no proof, because tasks of global services have a node id from the start.
 pub fn is_assigned(task: &Task) -> bool {
     !task.node_id.is_empty() && task.status.state >= TaskState::Assigned as i32
 }
@@ -244,8 +243,7 @@ pub fn is_evicted(task: &Task) -> bool {
     task.evicted_from != 0
 }
 
-/// The task's state on its node. This differs from its status after an eviction: the status says REJECTED at once, while the task may still
-/// run.
+/// The task's state on its node. After an eviction, the task's status says REJECTED at once, although the task may still be running.
 pub fn observed(task: &Task) -> i32 {
     if is_evicted(task) {
         task.evicted_from
@@ -254,13 +252,14 @@ pub fn observed(task: &Task) -> i32 {
     }
 }
 
-/// Whether the task still holds its addresses. It loses them when it ends, or when it becomes unwanted before being assigned.
+/// Whether the task still holds its addresses. It loses them when it ends, or when it becomes unwanted before it is assigned.
 pub fn holds_addresses(task: &Task) -> bool {
     !has_ended(task) && (is_wanted(task) || is_assigned(task))
 }
 
-/// Whether the task is in the tables of DNS, virtual IPs and published ports. `None`: it is not; `Some(true)`: it is there but drains. The
-/// tables hold only running tasks on nodes that are not down. A task that became unwanted before it ran never enters them.
+/// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is absent, and `Some(true)` if it
+/// is present but draining. The tables hold only running tasks on nodes that are not down. A task that became unwanted before it ran
+/// is never added.
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
     let runs = observed(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
     let draining = !is_wanted(task) || is_evicted(task);

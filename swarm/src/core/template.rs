@@ -1,11 +1,11 @@
-//! Templates in services, secrets and configs, and which values they can use, such as `{{.Node.Hostname}}`. Where a service
-//! may have them: `template/spec.rs`. Functions are in `template/functions.rs`, limits in `template/run.rs`.
+//! Expands templates in services, secrets and configs, and defines the values that they can use, such as `{{.Node.Hostname}}`.
+//! `template/spec.rs` lists the options that allow templates. Functions are in `template/functions.rs`, limits in `template/run.rs`.
 //!
 //! The syntax is the part of Go's text/template that Swarm's users need: fields, variables, pipelines, `if`, `with`, `range` and Swarm's
 //! functions. `define`, `template` and `block` are refused.
 //!
-//! In reading order: [`lex`] splits a text into tokens, [`parse`] builds a tree, and [`run`] evaluates the tree. Error texts are the same
-//! as Go's, because users search for them.
+//! [`lex`] splits a text into tokens, [`parse`] builds a tree, and [`run`] evaluates the tree. Error texts are the same as in Go,
+//! because users search for them.
 
 mod functions;
 mod lex;
@@ -37,7 +37,7 @@ pub struct TemplateValues<'a> {
     pub task_slot: String,
 }
 
-/// Expands `text` as a template. Only secrets and configs have `functions`.
+/// Expands `text` as a template. `functions` is given only for secrets and configs.
 ///
 /// # Errors
 /// [`TemplateError`] if the syntax is invalid, or if the template uses a value that is not available.

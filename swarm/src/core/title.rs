@@ -1,9 +1,9 @@
-//! Describes a change in a few words, such as "create service web". A manager uses this in its error when it has changes that the other
-//! managers lost.
+//! Describes a change in a few words, such as "create service web". If a manager has changes that the other managers have lost, its
+//! error message lists these descriptions.
 
 use crate::model::*;
 
-/// `None` for changes that the swarm makes by itself, such as plans and reports.
+/// Returns `None` for changes that the swarm makes by itself, such as plans and reports.
 pub fn title(change: &Change) -> Option<String> {
     let payload = |kind: i32| match PayloadKind::try_from(kind) {
         Ok(PayloadKind::Secret) => "secret",
@@ -28,7 +28,7 @@ pub fn title(change: &Change) -> Option<String> {
     Some(text)
 }
 
-/// The titles of the first `limit` commands, and the number of the rest: `create config a, create config b and 3 more`.
+/// Lists the titles of the first `limit` commands, and counts the rest: `create config a, create config b and 3 more`.
 pub fn titles<'a>(commands: impl Iterator<Item = &'a Command>, limit: usize) -> String {
     let all: Vec<String> = commands
         .filter_map(|command| title(command.change.as_ref()?))

@@ -1,16 +1,16 @@
-//! Decides which nodes may call the managers, and for what, and whom nodes accept as a manager. Returns the errors "the node
-//! was removed from the swarm" and "the node's certificate ended on ...". The list of methods: `control/build.rs`.
+//! Decides which nodes may call which methods of the managers, and which peers a node accepts as managers. Returns the errors "the
+//! node was removed from the swarm" and "the node's certificate ended on ...". `control/build.rs` lists the methods.
 //!
-//! The replicated state decides, not the certificate. A certificate only proves which node is calling, and it still exists after the node
-//! was demoted or removed. There is one exception. A manager that is new or was offline has an old state, which may not contain the leader,
-//! and only the leader can bring it up to date. Every certificate therefore names the state in which it was issued ([`Subject::since`]). A
-//! manager trusts an unknown manager only if that certificate is newer than its own state.
+//! The replicated state decides, not the certificate. A certificate only proves which node is calling, and it still exists after the
+//! node was demoted or removed. There is one exception. A manager that is new or was offline has an old state that may not contain the
+//! leader, yet only the leader can update that state. Every certificate therefore names the state in which it was issued
+//! ([`Subject::since`]). A manager trusts an unknown manager only if the caller's certificate is newer than the local state.
 //!
-//! Expiry matters in only two cases, so that one wrong clock cannot cut nodes off. It matters when the state is too old to decide, and for
-//! certificates that the node has since replaced: a stolen copy of an old disk is useless once its certificate has expired. A node's latest
-//! certificate stays valid while the node is in the state. Whoever has its key could renew it anyway, and a swarm that was off for a year
-//! comes back by itself. The price is that anybody who finds a discarded disk can use the swarm until somebody runs `docker node rm` for
-//! that node.
+//! Expiry is checked in only two cases, so that one wrong clock cannot cut nodes off. The first case is the exception above. The
+//! second is a certificate that the node has since replaced, so a stolen copy of an old disk is useless once its certificate expires.
+//! A node's latest certificate stays valid while the node is in the state. Anybody with its key could renew it anyway, and this lets a
+//! swarm restart by itself after a year offline. The drawback is that anybody who finds a discarded disk can use the swarm until
+//! somebody runs `docker node rm` for that node.
 
 use super::state::ClusterState;
 use crate::model::*;
@@ -18,13 +18,13 @@ use crate::model::*;
 /// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
-    /// Everybody, also without a certificate.
+    /// Any caller, even without a certificate.
     Anyone,
     /// All nodes, including those that have announced that they are leaving.
     Leaver,
     Node,
     Manager,
-    /// Managers, including those that the called manager's state is too old to know.
+    /// Managers, including new managers that are not yet in the local state.
     Member,
 }
 
@@ -57,7 +57,7 @@ fn date(unix_s: i64) -> String {
 /// What a manager knows when it judges a caller.
 pub struct View<'a> {
     pub state: &'a ClusterState,
-    /// The managers that this node was told about when it became a manager. This list counts until the node's own state is newer.
+    /// The list of managers that this node received when it became a manager. The list applies until the node's own state is newer.
     pub told: &'a Roster,
     /// Whether the caller is a Raft member, as far as this manager knows.
     pub is_member: bool,
@@ -150,14 +150,14 @@ impl View<'_> {
         subject.raft_id != 0 && node.raft_id == subject.raft_id && (stays || self.is_member)
     }
 
-    /// Whether another host has taken this manager's place by `skep restore`, which gives the node a new Raft id in a new
+    /// Whether the certificate belongs to a host that `skep restore` has replaced. A restore gives the node a new Raft id in a new
     /// generation. The lost host must not come back as the same node.
     fn is_of_lost_host(&self, node: &Node, subject: &Subject) -> bool {
         let is_older = subject.since.generation < moment(self.state).generation;
         is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
     }
 
-    /// Accepts the node's latest known certificate, a certificate newer than this state, and any other that has not expired.
+    /// Accepts a certificate if it is the node's latest known certificate, is newer than this state, or has not expired.
     fn counts(&self, node: &Node, names: &CertNames) -> Result<(), Denied> {
         let is_last = names.key == node.key || names.key == node.former_key;
         if !is_last && self.is_of_lost_host(node, &names.subject) {

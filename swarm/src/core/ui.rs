@@ -1,5 +1,5 @@
-//! The settings of the live page (`skep ui on`): labels of the swarm, a secret with the page's certificate and key, and the default address
-//! to listen on.
+//! The settings of the live page (`skep ui on`). They consist of labels of the swarm, a secret with the page's certificate and key,
+//! and a default listen address.
 //!
 //! All managers share the key. The key also signs the links that `skep ui` prints, so removing it invalidates all links.
 
@@ -10,7 +10,7 @@ use crate::model::Payload;
 
 /// Label of the swarm: the address and port on which each manager serves the page. Without this label, the page is off.
 pub const LISTEN: &str = "skep.ui.listen";
-/// Label of the swarm: `skep ui` may create links that allow changes.
+/// Label of the swarm: whether `skep ui` may create links that allow changes.
 pub const CHANGES: &str = "skep.ui.changes";
 /// Label of the secret with the page's certificate and key.
 pub const CERTIFICATE: &str = "skep.ui.certificate";
@@ -18,7 +18,6 @@ pub const CERTIFICATE: &str = "skep.ui.certificate";
 pub const SECRET: &str = "skep-ui";
 const PORT: u16 = 2378;
 
-/// The settings of the live page while it is on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub listen: SocketAddr,
@@ -27,7 +26,7 @@ pub struct Settings {
     pub pem: String,
 }
 
-/// `None`: the page is off.
+/// Reads the page's settings. Returns `None` if the page is off.
 ///
 /// # Errors
 /// The page is on but cannot work. The error says why.
@@ -55,7 +54,7 @@ pub fn certificate(state: &ClusterState) -> Option<&Payload> {
     found.map(|secret| &**secret)
 }
 
-/// Reads `ADDRESS` or `ADDRESS:PORT`; empty: the loopback address.
+/// Parses `ADDRESS` or `ADDRESS:PORT`. An empty text means the loopback address.
 ///
 /// # Errors
 /// The text has neither form, or its port is 0.

@@ -1,7 +1,7 @@
-//! Checks the options of a service: name, minimum CPU and memory, ports, restart, update and mode ("invalid memory value ..."). Also checks
-//! names of networks, and warns of options that have no effect. Image, mounts and health check: `core/validate/container.rs`.
+//! Checks a service's name, mode, ports, minimum CPU and memory ("invalid memory value ..."), and restart and update settings. Also
+//! checks network names, and warns about options that have no effect. `core/validate/container.rs` checks the container's options.
 //!
-//! These checks need no state. Error texts are the same as swarmkit's (manager/controlapi), where swarmkit has the same check.
+//! These checks need no state. Where swarmkit (manager/controlapi) has the same check, the error text is the same too.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,8 +18,8 @@ const MIN_NANO_CPUS: i64 = 1_000_000;
 const MIN_MEMORY: i64 = 4 * 1024 * 1024;
 const MAX_NAME: usize = 63;
 
-/// Names of services and networks: `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$`, at most 63 characters
-/// (swarmkit manager/controlapi/common.go).
+/// Checks a service or network name: `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$`, at most 63 characters (swarmkit
+/// manager/controlapi/common.go).
 pub fn name(name: &str) -> Result<(), Refused> {
     if name.is_empty() {
         return Err(invalid("meta: name must be provided"));
@@ -62,7 +62,7 @@ pub fn service(spec: &ServiceSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// swarmkit manager/controlapi/service.go `validateMode` and `validateJob`.
+/// Follows swarmkit manager/controlapi/service.go `validateMode` and `validateJob`.
 fn mode(spec: &ServiceSpec) -> Result<(), Refused> {
     let is_negative = |number: u64| i64::try_from(number).is_err();
     match &spec.mode {
@@ -115,7 +115,7 @@ fn resources(nano_cpus: i64, memory: i64) -> Result<(), Refused> {
     Ok(())
 }
 
-/// A number as Go's `%g` writes it: with an exponent below 0.0001 and from a million on.
+/// Formats a number as Go's `%g` does. Numbers below 0.0001, and numbers of a million or more, get an exponent.
 fn go_number(number: f64) -> String {
     let size = number.abs();
     if size != 0.0 && !(1e-4..1e6).contains(&size) {

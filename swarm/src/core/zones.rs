@@ -1,7 +1,7 @@
-//! The DNS zones that all nodes answer for clients outside of the swarm (`skep dns zone`). Checks the zones' names, and selects what nodes
-//! are told about services. The addresses of a name: `agent/src/core/zones.rs`; the answers: `dns/src/core/authority.rs`.
+//! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). Checks zone names, and selects what nodes are
+//! told about services. `agent/src/core/zones.rs` finds the addresses of a name, and `dns/src/core/authority.rs` builds the answers.
 //!
-//! A label of the swarm lists the zones. While there is no zone, nodes get none of these items.
+//! A label of the swarm lists the zones. If there are no zones, nodes get no zone data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use crate::model::*;
 
 /// Label of the swarm: the names of its zones, with commas between them.
 pub const LABEL: &str = "skep.dns.zones";
-/// Label of a node: the addresses at which clients reach the node, if they differ from its data path address.
+/// Label of a node: the addresses at which clients reach the node. It is needed only if they differ from the data path address.
 pub const ADDRESS_LABEL: &str = "skep.dns.address";
 /// Ports of DNS, and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
@@ -98,7 +98,7 @@ pub fn without(zones: &BTreeSet<String>, text: &str) -> Result<Option<String>, S
     Ok(Some(left).filter(|left| !left.is_empty()))
 }
 
-/// Why no zone can be added: a service already publishes a DNS port.
+/// Returns the reason why no zone can be added, if a service already publishes a DNS port.
 pub fn rival(state: &ClusterState) -> Option<String> {
     let mut services = state.services.values();
     services.find_map(|service| {
@@ -109,7 +109,7 @@ pub fn rival(state: &ClusterState) -> Option<String> {
     })
 }
 
-/// Why this service is refused: it would publish a DNS port that the swarm's zones use.
+/// Returns the reason to refuse a service, if it would publish a DNS port that the swarm's zones use.
 pub fn refusal(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
     let port = taken(spec)?;
     let zones = zones(state).into_iter().collect::<Vec<_>>();
@@ -121,7 +121,7 @@ pub fn refusal(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
 
 const APART: &str = "Give the service an ingress address of its own (label skep.ingress.address)";
 
-/// The DNS port that a service would publish on the addresses where nodes answer for zones, if any.
+/// Finds a DNS port that the service would publish on the same addresses where nodes answer for zones.
 fn taken(spec: &ServiceSpec) -> Option<u32> {
     let is_apart = address_of(spec).is_ok_and(|address| address.is_some());
     let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
@@ -141,7 +141,7 @@ pub fn client_addresses(labels: &Labels) -> Vec<Address> {
     addresses.map(Address::from).collect()
 }
 
-/// What every node is told while there is a zone.
+/// The items that every node gets if the swarm has a zone.
 pub fn items(state: &ClusterState) -> Items {
     let mut items = Items::default();
     let zones = zones(state);
@@ -172,7 +172,7 @@ pub fn items(state: &ClusterState) -> Items {
     items
 }
 
-/// Indexes of the nodes where a task takes new connections, by service.
+/// For each service, the indexes of the nodes on which one of its tasks accepts new connections.
 fn nodes(state: &ClusterState) -> BTreeMap<&str, Vec<u32>> {
     let mut nodes: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
     for task in state.tasks.values().filter(|task| serves(state, task)) {
@@ -186,7 +186,7 @@ fn nodes(state: &ClusterState) -> BTreeMap<&str, Vec<u32>> {
         .collect()
 }
 
-/// The service's DNS names: its own name, and in a stack also `SERVICE.STACK`, because many programs refuse names with an underscore.
+/// The service's DNS names. Besides its own name, a service in a stack gets `SERVICE.STACK`, because many programs refuse underscores.
 fn names(spec: &ServiceSpec) -> Vec<String> {
     let stack = spec.labels.get(STACK);
     let short = stack.and_then(|stack| {
@@ -196,8 +196,8 @@ fn names(spec: &ServiceSpec) -> Vec<String> {
     std::iter::once(spec.name.clone()).chain(short).collect()
 }
 
-/// The labels that decide which hosts the gateway answers for: a service's routes, or the gateway's settings. Middlewares are left out,
-/// because they may hold passwords and affect no name.
+/// The labels that decide which host names the gateway answers for: a service's routes, or the gateway's settings. Middlewares are
+/// left out, because they may hold passwords and do not affect names.
 fn routes(state: &ClusterState, spec: &ServiceSpec, is_strict: bool) -> Labels {
     let is_read = |key: &str| {
         let key = key.to_ascii_lowercase();

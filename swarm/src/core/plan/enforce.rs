@@ -1,5 +1,5 @@
-//! Rejects running tasks when their node no longer meets their constraints, or no longer has the CPUs, memory or generic
-//! resources that they reserved. Which node gets a new task: `core/plan/schedule/`.
+//! Rejects a running task when its node no longer meets the task's constraints, or no longer has the CPUs, memory or generic resources
+//! that the task reserved. `core/plan/schedule/` chooses the nodes for new tasks.
 //!
 //! In Swarm: swarmkit manager/orchestrator/constraintenforcer.
 
@@ -12,15 +12,15 @@ use crate::core::generic::Stock;
 use crate::core::state::*;
 use crate::model::*;
 
-/// The resources that an active node has left. Its tasks take their shares from the oldest to the newest.
+/// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest task first.
 struct Left {
     /// Nanoseconds of CPU per second, and bytes of memory. `None` until the node's Engine has reported them.
     capacity: Option<(i64, i64)>,
     generic: Stock,
 }
 
-/// Checks only active nodes: drained nodes lose their tasks anyway, and paused nodes keep theirs. Only a node that has changed can
-/// have less room than its tasks reserved (`may_lack_room`), because the scheduler never gives away more than a node has.
+/// Checks only active nodes, because drained nodes lose their tasks anyway and paused nodes keep their tasks. Resources are checked
+/// only if `may_lack_room` is set. The scheduler never overbooks a node, so a node can lack room only after it has changed.
 pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_room: bool) {
     let mut left: BTreeMap<&str, Left> = BTreeMap::new();
     let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();
@@ -47,8 +47,8 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_
     }
 }
 
-/// The spec that the task is checked against: the service's current spec, which may have changed without a new task. While an
-/// update has yet to replace the task, the task's own spec counts, because the update replaces tasks at its own pace.
+/// The spec that the task is checked against. This is normally the service's current spec, which can change without a new task. If an
+/// update has yet to replace the task, it is the task's own spec, because the update replaces tasks at its own pace.
 fn measure<'a>(state: &'a ClusterState, task: &'a Task) -> (&'a TaskSpec, u64) {
     let settled = |service: &Service| {
         let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());

@@ -1,5 +1,5 @@
-//! Connects the gateway's tasks to the networks of services with routes, and disconnects them from networks that nothing else is
-//! on. Which networks these are: `core/gateway.rs`.
+//! Connects the gateway's tasks to the networks of services with routes. Disconnects the tasks from networks that nothing else uses.
+//! `core/gateway.rs` selects the networks.
 
 use super::round::Round;
 use crate::core::address::AddressBook;
@@ -22,7 +22,7 @@ pub fn connect(round: &mut Round<'_, '_>) {
     for task in tasks {
         let is_joined = |id: &str| task.networks.iter().any(|network| network.network_id == id);
         let missing = routed.iter().filter(|id| !is_joined(id));
-        // A network without a free address is skipped, or every round would plan the same step.
+        // Skip a network that has no free address. Otherwise every round would plan the same step.
         let joined = missing.filter(|id| {
             let book = book.get_or_insert_with(|| AddressBook::new(state, round.now));
             let network = state.networks.get(**id);

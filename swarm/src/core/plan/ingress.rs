@@ -1,10 +1,9 @@
-//! Decides in which order nodes take over an ingress address, how several addresses are spread over the nodes, and when an address
-//! is moved for an even spread. Also chooses the nodes that grant an address's lease, and how many. Which nodes may hold an address
-//! at all: `core/ingress.rs`.
+//! Decides in which order nodes take over an ingress address, and spreads the addresses evenly over the nodes. Also chooses the
+//! observers, which are the nodes that grant an address's lease. `core/ingress.rs` decides which nodes may hold an address at all.
 //!
-//! As few addresses move as possible. The first owner stays if it may, and the others keep their order, because the nodes may
-//! have handed the address on in that order already. Otherwise, an address moves only to a node that has at least two fewer. A
-//! node that comes back is added at the end.
+//! As few addresses move as possible. The first owner stays as long as it is eligible. The other owners keep their order, because the
+//! nodes may already have passed the address on in that order. To even out the spread, an address moves only to a node that has at
+//! least two fewer addresses. A node that comes back is added at the end of the order.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +14,16 @@ use crate::model::*;
 /// The most observers that an address can have.
 const MAX_OBSERVERS: usize = 7;
 
-/// One address under consideration.
+/// An address whose owners are being ranked.
 struct Ranked<'a> {
     address: &'a IngressAddress,
     candidates: Candidates<'a>,
-    /// The address is not moved for an even spread, because a user put it where it is, or because connections would end.
+    /// If set, the address is not moved to even out the spread: either a user chose its node, or a move would end connections.
     is_settled: bool,
     owners: Vec<u32>,
 }
 
-/// The ranks that differ from those in the state.
+/// Ranks all addresses, and returns only the ranks that have changed.
 pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
     if state.ingress_addresses.is_empty() {
         return Vec::new();
@@ -89,8 +88,8 @@ fn spread(ranked: &[Ranked]) -> Vec<Option<u32>> {
     firsts
 }
 
-/// Moves an address while its node has at least two addresses more than another node that may hold it. Prefers an address that
-/// moves anyway, then the newest address. Each move narrows the gap between two nodes, so the loop ends.
+/// Moves addresses until no node has at least two more than another node that could take one of them. Prefers an address that moves
+/// anyway, then the newest address. Each move narrows the gap between two nodes, so the loop ends.
 fn even_out(ranked: &[Ranked], firsts: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let of = |node: u32| load.get(&node).copied().unwrap_or(0);
@@ -121,7 +120,7 @@ impl Ranked<'_> {
         self.candidates.all.iter().any(|n| n.index == node)
     }
 
-    /// The node that has the address by the current ranking: the first owner that may still be first.
+    /// The node that holds the address under the current ranking: the highest-ranked owner that is still eligible to be first.
     fn heir(&self) -> Option<u32> {
         let mut owners = self.address.owners.iter().copied();
         owners.find(|owner| self.may_be_first(*owner))
@@ -132,7 +131,7 @@ impl Ranked<'_> {
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
-    /// Keeps the remaining owners in their order, behind `first`. Owners that may be first come before owners that may not.
+    /// Puts the remaining owners behind `first` and keeps their order. Owners that are eligible to be first come before the rest.
     fn keep(&mut self, first: Option<u32>) {
         let known = self.address.owners.iter().copied();
         let (may, others): (Vec<u32>, Vec<u32>) = known
@@ -141,15 +140,15 @@ impl Ranked<'_> {
         self.owners = first.into_iter().chain(may).chain(others).collect();
     }
 
-    /// Adds the other candidates. Nodes that may be first come before nodes that may not. The second owner gets the address when
-    /// the first owner dies, so the addresses of one node get different second owners if there are enough nodes.
+    /// Adds the other candidates. Nodes that are eligible to be first come before the rest. The second owner gets the address when the
+    /// first owner dies, so the addresses of one node get different second owners if there are enough nodes.
     fn fill(&mut self, seconds: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;
         };
         let mut new: Vec<u32> = self.candidates.all.iter().map(|n| n.index).collect();
         new.retain(|node| !self.owners.contains(node));
-        // By node index, starting after the first owner and wrapping around.
+        // Sort by node index, starting after the first owner and wrapping around.
         new.sort_by_key(|node| (*node < first, *node));
         if self.owners.len() == 1 {
             let taken = |node: &u32| seconds.get(&(first, *node)).copied().unwrap_or(0);
@@ -165,11 +164,11 @@ impl Ranked<'_> {
     }
 }
 
-/// Chooses the observers of an address. Their number is odd, so that a split leaves no two equal halves. A swarm of two nodes has
-/// two observers, and a rule of its own.
+/// Chooses the observers of an address. Their number is odd, so that a network partition cannot leave two equal halves. A swarm of two
+/// nodes is a special case: it has two observers and a separate rule.
 ///
-/// Observers that are ready stay. If they are no majority of the current observers, no observer is removed: this manager may be the
-/// node that is cut off, and the silent observers may have granted the lease on their side.
+/// Observers that are ready stay. Silent observers are removed only if a majority of the current observers is ready. Without that
+/// majority, this manager may be the node that is cut off, and the silent observers may have granted the lease on their side.
 fn observers(state: &ClusterState, known: &[u32]) -> Vec<u32> {
     let mut nodes: Vec<(u32, bool)> = state
         .nodes

@@ -1,5 +1,5 @@
-//! Decides which tasks a service needs next. The file of the service's mode decides how many and where: `replicated.rs`, `global.rs` or
-//! `jobs.rs`. For a service with a schedule, `cron.rs` decides when. What all modes share: `core/plan/slot.rs`.
+//! Decides which tasks a service needs next. `replicated.rs`, `global.rs` and `jobs.rs` decide the number and places of tasks for each
+//! mode. `cron.rs` decides when a service with a schedule runs. The code that all modes share is in `core/plan/slot.rs`.
 
 mod cron;
 mod global;

@@ -1,5 +1,5 @@
-//! Deletes old tasks: how many of each slot `docker service ps` still shows (`--task-history-limit`). Also gives up tasks
-//! whose node has been down too long. How long that is: `core/state.rs`.
+//! Deletes old tasks, so that `docker service ps` shows only a limited history for each slot (`--task-history-limit`). Also gives up
+//! tasks whose node has been down too long. That time limit is in `core/state.rs`.
 //!
 //! In Swarm: swarmkit manager/orchestrator/taskreaper/task_reaper.go.
 
@@ -29,8 +29,8 @@ pub fn reap<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     lost(round, services);
 }
 
-/// How many tasks a slot keeps, including the live task. `None` means all. Restart attempts are counted in the history, so a
-/// service that limits them keeps that many old tasks.
+/// How many tasks a slot keeps, including the live task. `None` means all. Restart attempts are counted from the history, so a service
+/// with a limit on attempts keeps one old task for each allowed attempt.
 fn kept(limit: i64, service: Option<&Service>) -> Option<usize> {
     match service.map_or(0, max_attempts) {
         0 => usize::try_from(limit).ok(),
@@ -43,8 +43,8 @@ fn max_attempts(service: &Service) -> u64 {
     policy.map_or(0, |p| p.max_attempts)
 }
 
-/// Deletes a task that is marked for removal once it has ended, was never on a node, or its node is down. When such a node comes
-/// back, its first set of assignments tells it to stop the container.
+/// Deletes tasks that are marked for removal. A task is deleted if it has ended, if it was never assigned, or if its node is down.
+/// When such a node comes back, its first set of assignments tells it to stop the container.
 fn removed(round: &mut Round, slot: &[&Task]) {
     for task in slot
         .iter()
@@ -66,9 +66,8 @@ fn under_way(service: &Service) -> u64 {
     }
 }
 
-/// Trims a slot's history, oldest first. The newest task stays, because it stands for the slot. A task that the current update made
-/// also stays, because it shows that the slot was updated and with what result. If restart attempts are limited, that many attempts
-/// stay.
+/// Trims a slot's history, oldest first. The newest task stays, because it represents the slot. A task that the current update made
+/// also stays, because it records the update's result for this slot. If restart attempts are limited, that many failed attempts stay.
 fn history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], kept: Option<usize>, service: Option<&Service>) {
     let (Some(kept), Some(service)) = (kept, service) else {
         return;
@@ -89,7 +88,7 @@ fn history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], kept: Option<usize>
             return;
         }
         let is_new = update != 0 && update == task.update;
-        // Completed tasks of a job stay wanted. Those of an earlier run no longer count.
+        // Completed tasks of a job stay wanted, but they no longer count if they belong to an earlier run.
         let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
         let past = is_done || !is_wanted(task) && (has_ended(task) || !is_assigned(task));
         if is_new || !past || task.desired_state >= TaskState::Remove as i32 {

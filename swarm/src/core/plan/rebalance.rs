@@ -90,7 +90,7 @@ struct Branch<'a> {
     most: Option<(usize, &'a str)>,
 }
 
-/// The node that a task should leave: its branch has at least two tasks more than another branch that has room.
+/// Finds a node to move a task away from. The node's branch must have at least two tasks more than another branch that has room.
 fn crowded_node<'a>(ask: &Ask, rooms: &'a [Room]) -> Option<&'a str> {
     let mut branches: BTreeMap<Vec<&str>, (usize, bool)> = BTreeMap::new();
     for room in rooms {

@@ -1,4 +1,4 @@
-//! Makes planning faster: skips services that had nothing to do, if neither they nor the nodes have changed since.
+//! Makes planning faster. A service is skipped if it needed no work last time, and neither the service nor the nodes have changed.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,12 +9,12 @@ use crate::core::placement;
 use crate::core::state::ClusterState;
 use crate::model::*;
 
-/// The last state in which the planners had nothing to do. Records are compared by their address in memory. Keeping the state
-/// ensures that no other record gets the same address.
+/// The last state in which the planners had nothing to do. Records are compared by their address in memory. This struct keeps the old
+/// records alive, so that no new record can get the same address.
 #[derive(Clone, Debug, Default)]
 pub struct Rest {
     state: Option<Arc<ClusterState>>,
-    /// For each service, when it has something to do even if the state does not change.
+    /// The time at which each service must be planned again, even if the state does not change.
     wakes: BTreeMap<String, Timestamp>,
 }
 
@@ -26,7 +26,7 @@ pub enum News<'a> {
 }
 
 impl Rest {
-    /// Remembers `state`. Call this when `plan`, the plan for that state, has no changes.
+    /// Remembers `state`. Call this when planning that state gave a `plan` without changes.
     pub fn begin(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         *self = Rest {
             state: Some(state),
@@ -34,7 +34,7 @@ impl Rest {
         };
     }
 
-    /// The services without news that still wait for a time, each with that time.
+    /// The wake-up times of the services that are not in `news`.
     pub(super) fn waking<'a>(&'a self, news: &News<'a>) -> impl Iterator<Item = (&'a str, Timestamp)> {
         let all = self.wakes.iter().map(|(id, at)| (id.as_str(), *at));
         all.filter(|(id, _)| !news.has(id))

@@ -1,6 +1,6 @@
-//! The restart policy of a service: whether a task that ended is replaced (`--restart-condition`, `--restart-max-attempts`,
-//! `--restart-window`) and when (`--restart-delay`). Also decides when tasks leave a node that is down or drained, and lets
-//! a new task wait until the old one has stopped.
+//! Applies a service's restart policy. Decides whether a task that ended is replaced (`--restart-condition`, `--restart-max-attempts`,
+//! `--restart-window`) and when (`--restart-delay`). Also decides when tasks leave a node that is down or drained, and makes a new
+//! task wait until the old task has stopped.
 //!
 //! In Swarm: swarmkit manager/orchestrator/restart/restart.go.
 
@@ -33,12 +33,10 @@ pub fn is_lost(node: Option<&Node>) -> bool {
     node.is_none_or(|n| n.state() == NodeState::Down || n.spec.availability() == Availability::Drain)
 }
 
-/// Whether the policy wants another task in place of `task`, the newest of its place. A job that is done is not run again,
-/// whatever the policy says.
+/// Whether the restart policy replaces `task`, which is the newest task of its place. A completed job task is never replaced.
 ///
-/// The limit on attempts applies only to tasks that ended by themselves, not to tasks whose node was drained, down or gone.
-/// Attempts are counted for one version of the spec, and for one iteration of a job. Only attempts that are still in the history
-/// count.
+/// The limit on attempts applies only to tasks that ended by themselves, not to tasks whose node was drained, down or gone. Attempts
+/// are counted separately for each version of the spec and each iteration of a job. Only attempts still in the history count.
 pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
     let policy = task.spec.restart.as_ref();
     let completed = task.status.state == TaskState::Complete as i32;
@@ -77,21 +75,21 @@ pub fn start_not_before(round: &Round, task: &Task, leaving: Leaving) -> Timesta
     }
 }
 
-/// Whether the task ended while it still waited for its own start, for example because its image is missing. Its replacement is
-/// created only when the delay is over. Otherwise the slot would be retried without any pause.
+/// Whether the task ended before its restart delay was over, for example because its image is missing. The replacement is then created
+/// only after the delay. Otherwise the slot would be retried without any pause.
 pub fn is_delayed(round: &Round, task: &Task, leaving: Leaving) -> bool {
     leaving == Leaving::Ended
         && task.desired_state == TaskState::Ready as i32
         && task.start_not_before > round.now
 }
 
-/// Whether an unwanted task of the slot may still run on a reachable node. Its successor waits until then.
+/// Whether an unwanted task of the slot may still be running on a reachable node. The successor must wait until that task has stopped.
 pub fn is_blocked(round: &Round, slot: &[&Task]) -> bool {
     slot.iter()
         .any(|t| !is_wanted(t) && !has_ended(t) && is_assigned(t) && round.state.may_run(&t.node_id))
 }
 
-/// READY becomes RUNNING (for a job COMPLETE) when the delay is over and the predecessor has stopped.
+/// Starts a waiting task once its delay is over and its predecessor has stopped. READY becomes RUNNING, or COMPLETE for a job.
 pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     for (service_id, slot) in services.slots() {
         round.service_id = service_id;

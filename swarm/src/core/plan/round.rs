@@ -1,4 +1,4 @@
-//! What all planners share in one round: the tasks by service and place, the plan that collects their steps, and the limits on its size.
+//! The data that all planners share in one round: the tasks by service and place, and the plan with its size limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +13,18 @@ pub const MAX_ROUND: usize = 8 * MAX_STEPS;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     pub steps: Vec<TaskStep>,
-    /// Owners and observers of ingress addresses that changed.
+    /// The owners and observers of each ingress address whose ranking changed.
     pub ranks: Vec<IngressRank>,
-    /// The earliest time at which there is new work without any change of the state, such as the end of a restart delay or the release of a
-    /// lost task's address.
+    /// The earliest time at which the leader must plan again even if the state does not change. For example, a restart delay ends, or
+    /// a lost task's address is released.
     pub wake_at: Option<Timestamp>,
-    /// The time to wake for each service whose tasks wait for a time.
+    /// The wake-up time of each service that has one.
     pub(super) wakes: BTreeMap<String, Timestamp>,
 }
 
 impl Plan {
-    /// The changes to propose; empty if nothing is left to do. Ranks come first, so that ingress addresses leave a drained node before its
-    /// tasks do.
+    /// The changes to propose; empty if nothing is left to do. Ranks come first, so that a drained node loses its ingress addresses
+    /// before it loses its tasks.
     pub fn changes(&self) -> Vec<Change> {
         let ranks = (!self.ranks.is_empty()).then(|| {
             Change::RankIngressAddresses(RankIngressAddresses {
@@ -59,7 +59,6 @@ impl<'a> Services<'a> {
     }
 }
 
-/// The working state of one round.
 pub struct Round<'a, 'n> {
     pub state: &'a ClusterState,
     pub now: Timestamp,

@@ -1,5 +1,5 @@
-//! Finds a node for every pending task. `schedule/ask.rs` decides which nodes can take it ("no suitable node"),
-//! `schedule/tree.rs` which of them gets it, and `schedule/room.rs` counts what a node has left.
+//! Finds a node for every pending task. `schedule/ask.rs` decides which nodes can take the task ("no suitable node").
+//! `schedule/tree.rs` picks one of those nodes. `schedule/room.rs` counts the resources that a node has left.
 //!
 //! In Swarm: swarmkit manager/scheduler.
 
@@ -61,8 +61,7 @@ fn groups(pending: Vec<&Task>) -> Vec<Vec<&Task>> {
     groups
 }
 
-/// Assigns each task in turn to the best node. A task changes only the rank of its own node, so the nodes are sorted once for all
-/// tasks.
+/// Assigns each task in turn to the best node. The nodes are sorted only once, because an assignment changes only one node's rank.
 fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>], tasks: &[&'a Task]) {
     let mut failed: BTreeMap<Filter, usize> = BTreeMap::new();
     let mut tree = Tree::default();

@@ -1,5 +1,5 @@
-//! What all modes and updates do with one place: decide which of its tasks stands for it, whether that task stays, is replaced or has
-//! finished, and create or remove its tasks.
+//! Operations on one place, shared by all modes and by updates. Decides which task represents the place, and whether that task stays,
+//! is replaced or has finished. Also creates and removes the place's tasks.
 
 use super::restart::{self, Leaving};
 use super::round::Round;
@@ -14,7 +14,7 @@ pub enum Fate<'a> {
     Kept(&'a Task),
     /// The wanted task must go, and a new task takes its place.
     Replaced(&'a Task, Leaving),
-    /// The task has ended, and its restart policy allows no successor. The task stands for the place until the service changes.
+    /// The task has ended, and its restart policy allows no successor. The task represents the place until the service changes.
     Finished(&'a Task),
     /// The place has only old tasks that are no longer wanted.
     Dead,
@@ -44,7 +44,7 @@ pub fn fate<'a>(round: &Round<'a, '_>, service: &Service, slot: &[&'a Task]) -> 
     }
 }
 
-/// The wanted task that stands for a slot. An up-to-date task is preferred, then a task that serves, then the newer task.
+/// The wanted task that represents a slot. Prefers an up-to-date task, then a task that serves, then the newer task.
 fn standing<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&'a Task> {
     let wanted = || slot.iter().copied().filter(|t| is_wanted(t));
     if wanted().count() < 2 {
@@ -61,7 +61,7 @@ fn standing<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&
         .or_else(|| wanted().next_back())
 }
 
-/// Shuts down the slot's other wanted tasks. A task that serves stays until `standing` serves.
+/// Shuts down the slot's wanted tasks other than `standing`. A task that serves is kept until `standing` serves.
 pub fn clear<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], standing: &Task) {
     for task in slot.iter().filter(|t| is_wanted(t) && t.id != standing.id) {
         if serves(round, standing) || !serves(round, task) {
@@ -70,7 +70,7 @@ pub fn clear<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], standing: &Task) 
     }
 }
 
-/// Whether a task other than `standing` serves the slot until another runs.
+/// Whether a task other than `standing` currently serves the slot.
 fn is_served(round: &Round, slot: &[&Task], standing: &Task) -> bool {
     slot.iter().any(|t| t.id != standing.id && serves(round, t))
 }
@@ -93,7 +93,7 @@ pub fn shut_down<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task]) {
     }
 }
 
-/// Shuts `task` down and creates its successor. `by_update`: the current update watches the successor.
+/// Shuts `task` down and creates its successor. If `by_update` is set, the current update monitors the successor.
 pub fn replace<'a>(
     round: &mut Round<'a, '_>,
     service: &Service,
@@ -121,7 +121,7 @@ pub fn replace<'a>(
     });
 }
 
-/// A new task for a place. If it `waits`, the task is prepared but not started yet.
+/// Describes a new task for a place. If `waits` is set, the task is prepared but not started yet.
 pub fn new_task(service: &Service, place: Place, waits: bool) -> CreateTask {
     let desired = if waits {
         TaskState::Ready
@@ -141,7 +141,7 @@ pub fn new_task(service: &Service, place: Place, waits: bool) -> CreateTask {
     }
 }
 
-/// Creates a task in an empty place. `slot` has the place's old tasks. `by_update`: the current update watches the new task.
+/// Creates a task in an empty place. `slot` has the place's old tasks. If `by_update` is set, the current update monitors the task.
 pub fn fill(round: &mut Round, service: &Service, slot: &[&Task], place: Place, by_update: bool) {
     let task = new_task(service, place, restart::is_blocked(round, slot));
     round.create(CreateTask { by_update, ..task });

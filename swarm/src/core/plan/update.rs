@@ -1,17 +1,17 @@
-//! Updates a service: how many tasks are replaced at a time (`--update-parallelism`), and how long to wait before the next
-//! ones (`--update-delay`). Failures, pause and rollback: `update/outcome.rs`. `--update-order`: `update/order.rs`.
+//! Updates a service. Decides how many tasks are replaced at a time (`--update-parallelism`), and how long to wait between batches
+//! (`--update-delay`). `update/outcome.rs` handles failures, pause and rollback. `update/order.rs` handles `--update-order`.
 //!
 //! In Swarm: swarmkit manager/orchestrator/update/updater.go.
 //!
-//! A place is a slot, or a node of a global service. The planner remembers nothing between rounds. Each task records which
-//! update made it, when it ran and how it ended. The service records when the update began, and with how many places.
+//! A place is a slot, or a node of a global service. The planner remembers nothing between rounds. Each task records which update made
+//! it, when it ran and how it ended. The service records when the update began and how many places it had to replace.
 //!
 //! The rules (`core/tests/updates.rs` looks for cases that break them):
-//! - The first task that a place gets during an update is its *new task*, whether the update, the restart policy or a drain
-//!   made room for it. If its node is lost before the monitor's time is over, the next one is watched instead.
-//! - No place is emptied while `parallelism` others wait for a new task that has neither run nor failed.
-//! - A new task that ends by itself before it ran, or within the monitor's time after, is a failure of the update.
-//! - The update is complete when the monitor's time has passed for every new task.
+//! - The first task that a place gets during an update is its *new task*. It may come from the update, the restart policy or a drain.
+//!   If the task's node is lost within the monitor time, the place's next task becomes the new task.
+//! - No place is emptied while `parallelism` other places wait for a new task that has neither run nor failed.
+//! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the monitor time.
+//! - The update is complete when the monitor time has passed for every new task.
 
 mod order;
 mod outcome;
@@ -26,11 +26,11 @@ use crate::core::rollout;
 use crate::core::state::*;
 use crate::model::*;
 
-/// If the update's delay is at least its monitor time, the last new task is watched for the delay plus this time.
+/// If the update's delay is at least as long as its monitor time, the last new task is monitored for the delay plus this margin.
 const AFTER_DELAY: Nanos = 1_000_000_000;
 
-/// With `start-first`, the longest time that the next place waits for the old task to end. The tables of published ports have room
-/// for only one ending task. A connection that began meanwhile would be lost if its task ended next.
+/// With `start-first`, the update waits at most this long for an old task to end before it goes on to the next place. The tables of
+/// published ports have room for only one ending task. If a second task began to end, its recent connections would be lost.
 const DRAINING: Nanos = 5_000_000_000;
 
 /// The state of a service's update in one round. It also exists when no update is under way.
@@ -41,14 +41,14 @@ pub struct Update<'a> {
     number: u64,
     /// How many places the update had to replace when it began.
     places: u64,
-    /// The new tasks, of all places.
+    /// The new tasks of all places.
     made: Vec<&'a Task>,
-    /// The tasks that stand for places without a new task yet. Places where nothing runs come first, because replacing them loses
+    /// One task for each place that still needs its new task. Places where nothing runs come first, because replacing them loses
     /// nothing.
     open: Vec<&'a Task>,
     /// New tasks that have not run yet.
     waiting: Vec<&'a Task>,
-    /// Old tasks that are ending after their new tasks were started first.
+    /// With `start-first`, the old tasks that were replaced and have not ended yet.
     draining: Vec<&'a Task>,
     /// How many places are being replaced now. They count against the update's parallelism.
     under_way: usize,
@@ -57,7 +57,7 @@ pub struct Update<'a> {
 }
 
 impl<'a> Update<'a> {
-    /// `fates` has the places that take part.
+    /// Reads the update's progress from the service and its tasks. `fates` has the places that take part in the update.
     pub fn read(
         round: &Round<'a, '_>,
         service: &'a Service,
@@ -95,13 +95,13 @@ impl<'a> Update<'a> {
                 update.waiting.push(task);
             }
         }
-        // The task that stands for a place may not run yet, while an older task serves.
+        // An older task may still serve a place whose current task does not run yet.
         let is_served = |place| tasks_at(slots, place).iter().any(|t| slot::serves(round, t));
         update.open.sort_by_key(|t| (is_served(place_of(t)), place_of(t)));
         update
     }
 
-    /// A paused update goes on only with the next change of the spec. A completed update has left only the places that it gave up.
+    /// A paused update resumes only when the spec changes again. A completed update does not retry the places that it gave up.
     fn may_go_on(&self) -> bool {
         let state = self.service.update_status.as_ref().map_or("", |s| &s.state);
         matches!(state, "" | "updating" | "rollback_started")
@@ -111,8 +111,8 @@ impl<'a> Update<'a> {
         self.number != 0 && task.update == self.number
     }
 
-    /// Whether the place still needs its new task: the place had none yet, or lost it too early. `task` stands for the place, or is
-    /// the place's newest task.
+    /// Whether the place still needs its new task, because it has not had one or lost it too early. `task` is the task that represents
+    /// the place, or the place's newest task.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
         if !self.may_go_on() {
             return false;
@@ -126,7 +126,7 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Whether a new task had to go, without a failure, before the monitor's time was over.
+    /// Whether a new task had to leave within the monitor time, although it had not failed.
     fn is_lost(&self, round: &Round, new: &Task) -> bool {
         let left_at = match restart::leaving(round, new) {
             _ if !is_wanted(new) => new.left_at,
@@ -137,9 +137,9 @@ impl<'a> Update<'a> {
         new.failed_at == 0 && (new.ran_at == 0 || left_at < watched_until)
     }
 
-    /// Begins the update if one is due, and takes the failure action if the update has failed. Returns true in the second case: the
-    /// service changes then, and its places are planned in the next round. Call this before any task is created for the places, so
-    /// that the task is known to belong to the update.
+    /// Begins the update if one is due. If the update has failed, takes the failure action and returns true. That action changes the
+    /// service, so its places are planned in the next round. Call this before creating any task, so that the task counts for the
+    /// update.
     pub fn stops(&mut self, round: &mut Round<'a, '_>) -> bool {
         if !self.may_go_on() || self.number == 0 && self.open.is_empty() {
             return false;
@@ -193,7 +193,7 @@ impl<'a> Update<'a> {
         draining
     }
 
-    /// Creates a task in an empty place. If the place still needs its new task, this task is watched as such.
+    /// Creates a task in an empty place. If the place still needs its new task, the update monitors the created task.
     pub fn fill(&self, round: &mut Round, slot: &[&Task], place: Place) {
         let by_update = slot.last().is_some_and(|last| self.is_due(round, slot, last));
         slot::fill(round, self.service, slot, place, by_update);
@@ -241,14 +241,14 @@ impl<'a> Update<'a> {
     }
 }
 
-/// Whether this update or an earlier one emptied the place, and no task has come up there since. This also holds if the new task
-/// was lost with its node and `task` replaced it.
+/// Whether an update (this one or an earlier one) emptied the place, and no task has come up there since. Also true if `task` replaces
+/// a new task that was lost with its node.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
     came_up(task) == 0 && newest.is_some_and(|t| came_up(t) == 0)
 }
 
-/// When a new task first ran, or failed without running. 0 until then. From this time on, its place counts as replaced.
+/// The time at which a new task first ran, or failed without running; 0 if neither has happened. Its place then counts as replaced.
 fn came_up(task: &Task) -> Timestamp {
     if task.ran_at != 0 {
         task.ran_at

@@ -1,5 +1,5 @@
-//! The functions of templates: Go's own such as `index`, `eq` and `printf`, and `join`. Only secrets and configs can
-//! also call `secret`, `config` and `env`. Returns the errors "error calling ...".
+//! The functions that templates can call: `join`, and Go's built-in functions such as `index`, `eq` and `printf`. Templates in secrets
+//! and configs can also call `secret`, `config` and `env`. Returns the errors "error calling ...".
 //!
 //! In Go: text/template/funcs.go.
 
@@ -14,7 +14,7 @@ pub trait PayloadFunctions {
     fn secret(&self, target: &str) -> Result<String, String>;
     /// Data of the task's config with that target.
     fn config(&self, target: &str) -> Result<String, String>;
-    /// A variable of the task's environment, as it stands in the service's spec; empty if there is none.
+    /// The value of a task's environment variable as written in the service's spec; empty if the variable is not set.
     fn env(&self, name: &str) -> String;
 }
 
@@ -40,7 +40,7 @@ pub fn call(
         ("and" | "or" | "not" | "len", _) if arguments.is_empty() => {
             return Err(format!("wrong number of args for {name}: want at least 1 got 0"));
         }
-        // The caller stopped evaluating arguments at the one that decides the result.
+        // The caller stopped evaluating at the argument that decides the result, so the last argument is the result.
         ("and" | "or", _) => return Ok(arguments.into_iter().next_back().unwrap_or(Value::Bool(false))),
         ("not", _) => Value::Bool(!arguments[0].is_true()),
         ("len", _) => Value::Number(length(&arguments[0]).map_err(called)?),
@@ -110,7 +110,7 @@ fn length(value: &Value) -> Result<i64, String> {
     }
 }
 
-/// A missing key gives an empty string here. With the syntax of a field, it is an error.
+/// `index` returns an empty string for a missing key. With field syntax (`.Name`), a missing key is an error.
 fn index(arguments: &[Value]) -> Result<Value, String> {
     match arguments {
         [value] => Ok(value.clone()),
@@ -148,7 +148,7 @@ fn slice(arguments: &[Value]) -> Result<Value, String> {
     Ok(Value::Text(part.to_string()))
 }
 
-/// `eq` with several arguments is true if one of them equals the first.
+/// With more than two arguments, `eq` is true if the first argument equals any of the others.
 fn compare(name: &str, arguments: &[Value]) -> Result<bool, String> {
     use std::cmp::Ordering;
     let Some((first, others)) = arguments.split_first().filter(|(_, others)| !others.is_empty()) else {
@@ -225,7 +225,7 @@ fn url_query(text: &str) -> String {
     out
 }
 
-/// Go's verbs for strings, numbers and booleans, with `-`, `0`, a width and (for strings) a precision.
+/// Supports Go's format verbs for strings, numbers and booleans, with the flags `-` and `0`, a width and (for strings) a precision.
 fn printf(arguments: &[Value]) -> Result<String, String> {
     let Some((Value::Text(format), values)) = arguments.split_first() else {
         return Err("the first argument is no format".to_string());

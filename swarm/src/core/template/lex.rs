@@ -4,11 +4,11 @@
 #[derive(Clone, Debug, PartialEq)]
 pub enum Piece {
     Text(String),
-    /// Where the action's first word stands, and its words.
+    /// The position of the action's first word, and all words of the action.
     Action(usize, Vec<Token>),
 }
 
-/// A word of an action, with its place in the text.
+/// A word of an action, with its position in the text.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Token {
     pub word: Word,
@@ -49,8 +49,7 @@ pub fn fail(text: &str, at: usize, reason: impl Into<String>) -> TemplateError {
     }
 }
 
-/// Splits the text into pieces, without comments. `{{- ` removes the white space before an action, and ` -}}` the white space after
-/// it.
+/// Splits the text into pieces, and drops comments. `{{- ` trims white space before an action, and ` -}}` trims white space after it.
 pub fn pieces(text: &str) -> Result<Vec<Piece>, TemplateError> {
     let mut pieces = Vec::new();
     let mut at = 0;

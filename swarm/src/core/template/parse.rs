@@ -1,21 +1,20 @@
-//! Reads the structure of a template: `if`, `with`, `range`, variables and pipelines. Returns the errors for unknown
-//! functions and variables ("not defined") and for `define` or `block` ("is not supported"), and limits how deep a
-//! template is nested.
+//! Parses the structure of a template: `if`, `with`, `range`, variables and pipelines. Limits the nesting depth. Returns the errors
+//! for unknown functions and variables ("not defined") and for `define` or `block` ("is not supported").
 
 use std::ops::Range;
 
 use super::functions;
 use super::lex::{Piece, TemplateError, Token, Word, fail, pieces};
 
-/// Deeper nesting than anybody writes by hand.
+/// The nesting limit. Nobody nests this deeply by hand.
 const MAX_DEPTH: usize = 100;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Node {
     Text(String),
-    /// Prints the value, unless it is given to a variable.
+    /// Prints the value, unless it is assigned to a variable.
     Print(Pipeline),
-    /// `if`, and `with`, which makes the value the dot.
+    /// An `if` or `with` block. `with` also sets the dot to the value.
     If {
         is_with: bool,
         pipeline: Pipeline,
@@ -50,7 +49,7 @@ pub struct Operand {
     pub fields: Vec<String>,
     /// The operand's range in the text.
     pub source: Range<usize>,
-    /// The position that Go's errors name. In a chain of fields, this is the position of the second field.
+    /// The position that Go reports in errors. In a chain of fields, this is the position of the second field.
     pub at: usize,
 }
 
@@ -80,7 +79,7 @@ pub fn parse(text: &str, is_payload: bool) -> Result<Vec<Node>, TemplateError> {
     }
 }
 
-/// What ended a list of nodes: `end` or `else`, where it stands, and the words behind it.
+/// The action that ended a list of nodes: its position, its keyword (`end` or `else`), and the words after the keyword.
 type End = Option<(usize, String, Vec<Token>)>;
 
 struct Parser<'a> {
@@ -150,7 +149,7 @@ impl Parser<'_> {
         })
     }
 
-    /// What follows `else`, up to the end. `{{else if}}` is a block of its own that shares the end.
+    /// Parses the `else` branch up to `{{end}}`. `{{else if}}` starts a nested block that shares the same `{{end}}`.
     fn otherwise(&mut self, keyword: &str, end: End) -> Result<Vec<Node>, TemplateError> {
         let Some((at, word, words)) = end else {
             return Err(fail(self.text, self.text.len(), "unexpected EOF"));
@@ -193,7 +192,7 @@ impl Parser<'_> {
             *words = &words[1..];
             commands.push(self.command(at, words)?);
         }
-        // A variable is declared only now, because its own value cannot use it.
+        // Declare the variable only after parsing its value, because the value must not refer to the variable.
         if declares {
             self.variables.extend(variables.iter().cloned());
         }
@@ -204,7 +203,7 @@ impl Parser<'_> {
         })
     }
 
-    /// `$x :=`, `$x =` or `$k, $v :=`.
+    /// Parses the start of an assignment: `$x :=`, `$x =` or `$k, $v :=`.
     fn assigned(&mut self, words: &mut &[Token]) -> Result<(Vec<String>, bool), TemplateError> {
         let word = |index: usize| words.get(index).map(|token| &token.word);
         let (names, sign) = match (word(0), word(1), word(2), word(3)) {

@@ -1,5 +1,5 @@
-//! Expands a template that was parsed. Limits its steps and the size of its text ("the template does not come to an
-//! end"). Returns the errors for missing fields and labels, such as "map has no entry for key".
+//! Expands a parsed template. Limits the number of steps and the size of the output ("the template does not come to an end"). Returns
+//! the errors for missing fields and labels, such as "map has no entry for key".
 
 use super::functions::{PayloadFunctions, call};
 use super::lex::TemplateError;
@@ -35,7 +35,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// An error with its position, counted as Go's `ErrorContext` does: lines from 1, columns from 0.
+    /// Builds an error with its position. Lines count from 1 and columns from 0, as in Go's `ErrorContext`.
     fn fail(&self, at: usize, source: &std::ops::Range<usize>, reason: impl Into<String>) -> TemplateError {
         let before = &self.text[..at];
         let line = before.matches('\n').count() + 1;
@@ -145,13 +145,13 @@ impl Run<'_> {
         Ok(value)
     }
 
-    /// Each command's value is the last argument of the next.
+    /// Evaluates a pipeline. Each command's value becomes the last argument of the next command.
     fn commands(&mut self, commands: &[Command], dot: &Value) -> Result<Value, TemplateError> {
         let mut last = None;
         for command in commands {
             last = Some(self.command(command, dot, last)?);
         }
-        // The parser makes no pipeline without a command.
+        // The parser never produces an empty pipeline.
         Ok(last.unwrap_or_else(|| Value::Text(String::new())))
     }
 
@@ -246,7 +246,7 @@ impl Run<'_> {
     }
 }
 
-/// Where commands stand in the text.
+/// The range of the commands in the text.
 fn source_of(commands: &[Command]) -> std::ops::Range<usize> {
     let operands = || commands.iter().flat_map(|command| &command.operands);
     let start = operands().next().map_or(0, |operand| operand.source.start);

@@ -1,5 +1,4 @@
-//! Decides which options of a service may have templates: environment, mounts and hostname. Returns the errors
-//! "expanding env failed" and the like.
+//! Expands templates in a service's environment, mounts and hostname. Returns errors such as "expanding env failed".
 //!
 //! In Swarm: swarmkit template/expand.go.
 
@@ -8,7 +7,7 @@ use std::collections::BTreeMap;
 use super::{TemplateError, TemplateValues, expand};
 use crate::model::{ContainerSpec, Mount, ServiceSpec};
 
-/// A template's error with the option that it occurred in, in Swarm's words.
+/// A template error and the option in which it occurred. The texts are the same as in Swarm.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{context}: {source}")]
 pub struct ExpandError {
@@ -65,9 +64,9 @@ fn expand_map(
     Ok(())
 }
 
-/// Expands the service's container with placeholder values for the node and the task, so that it can be checked (swarmkit
-/// manager/controlapi/service.go `validateContainerSpec`). The service's labels are known here. Swarm leaves them out, and refuses
-/// templates that use them.
+/// Expands the service's container spec with placeholder values for the node and the task, so that the spec can be checked (swarmkit
+/// manager/controlapi/service.go `validateContainerSpec`). Templates may use the service's labels here. Swarm leaves the labels out,
+/// and so refuses such templates.
 pub fn on_some_node(spec: &ServiceSpec) -> Result<ContainerSpec, ExpandError> {
     let values = TemplateValues {
         service_id: "serviceid",

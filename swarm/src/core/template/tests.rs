@@ -1,4 +1,4 @@
-//! What templates expand to, and the texts of their errors. The answers are those of Go's text/template.
+//! Tests the output and the error texts of templates. The expected results are the same as with Go's text/template.
 
 use proptest::prelude::*;
 
@@ -142,7 +142,7 @@ fn errors_are_worded_as_in_go() {
     }
 }
 
-/// Managers expand what anybody sends them.
+/// Managers expand any template that a user sends, so the work must be limited.
 #[test]
 fn what_would_never_end_is_given_up() {
     let doubled = "{{$x = print $x $x}}".repeat(64);

@@ -1,11 +1,10 @@
-//! The values that expressions in templates evaluate to, with Go's names of their types and Go's formatting.
+//! The values that template expressions evaluate to. Type names and formatting are the same as in Go.
 
 use std::collections::BTreeMap;
 
 /// The most bytes that an expansion or a function may produce.
 pub const MAX_OUTPUT: usize = 4 << 20;
 
-/// What expressions evaluate to.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Text(String),

@@ -1,4 +1,4 @@
-//! Who may connect to published ports: the swarm level that the setting needs, what nodes are told, and what is refused.
+//! Tests the restriction on who may connect to published ports: the level it needs, what nodes are told, and what is refused.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ pub fn set_default(text: &str) -> Change {
     })
 }
 
-/// As a manager does: the level first.
+/// Checks the swarm's level and then applies the change, as a manager does.
 pub fn ask(world: &mut World, change: Change) -> Result<(), String> {
     level::check(&world.state, &change).map_err(|refused| refused.message)?;
     match world.apply(change).refused {
@@ -65,7 +65,7 @@ pub fn raise(world: &mut World, level: u32) {
     assert_eq!(applied.refused, None);
 }
 
-/// What a node is told of a service.
+/// The allowed networks that node `n1` receives for a service.
 fn told(world: &World, service: &str) -> String {
     let items = assign(&world.state, "n1", &BTreeSet::new());
     items.published[service]
@@ -92,17 +92,17 @@ fn before_its_level_nobody_is_kept_out() {
     assert!(error.starts_with("this needs level 2 of the swarm"), "{error}");
     let error = ask(&mut world, set_default("10.0.0.0/8")).unwrap_err();
     assert!(error.starts_with("this needs level 2 of the swarm"), "{error}");
-    // A manager of the earlier version takes any label.
+    // A manager of the earlier version accepts any label.
     assert_eq!(world.apply(new).refused, None);
     let odd = limited("odd", 81, mesh, Some("odd"));
     assert_eq!(world.apply(create(odd.clone())).refused, None);
     assert_eq!((told(&world, "web"), own(&world.state).len()), (String::new(), 0));
-    // The service is updated as ever, as long as the label stays.
+    // The service can still be updated, as long as the label does not change.
     let same = update(&world, odd.clone());
     assert_eq!(ask(&mut world, same), Ok(()));
     let other = update(&world, limited("odd", 81, mesh, Some("10.0.0.0/8")));
     assert!(ask(&mut world, other).is_err());
-    // From then on the label counts. One that says nothing is ignored until somebody updates the service.
+    // From level 2 on, the label takes effect. An invalid label is ignored until somebody updates the service.
     raise(&mut world, 2);
     assert_eq!(
         (told(&world, "web"), told(&world, "odd")),
@@ -155,7 +155,7 @@ fn ports_of_the_host_are_limited_with_their_task() {
         networks.map(ToString::to_string).collect()
     };
     assert_eq!(allowed(&world), ["10.0.0.0/8"]);
-    // Also while the task of a removed service runs to its end.
+    // The restriction still applies while the task of a removed service is stopping.
     world.apply(Change::RemoveService(RemoveService { id: "db".into() }));
     assert_eq!(allowed(&world), ["10.0.0.0/8"]);
     let mut spec = spec;
@@ -178,7 +178,7 @@ fn too_many_networks_are_refused() {
     }
     let error = ask(&mut world, set_default("10.0.0.0/8")).unwrap_err();
     assert!(error.contains("65537 networks, the limit is 65536"), "{error}");
-    // Another list in place of its own is no more.
+    // A service can replace its list with another of the same size, because the total does not grow.
     let other = limited("s1", 1001, PublishMode::Ingress, Some(&many(100)));
     let other = update(&world, other);
     assert_eq!(ask(&mut world, other), Ok(()));

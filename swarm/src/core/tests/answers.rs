@@ -1,4 +1,4 @@
-//! A command that is proposed again, because its answer was lost.
+//! Tests commands that are proposed again because their answer was lost.
 
 use super::world::World;
 use crate::core::snapshot::{decode, encode};
@@ -37,7 +37,7 @@ fn a_command_is_applied_once_and_answered_twice() {
     let index = world.state.index;
     let first = world.state.apply(index + 1, &again);
     assert_eq!(first.refused, None);
-    // A leader that knows it from a snapshot only answers the same.
+    // A leader that was restored from a snapshot gives the same answer.
     world.state = decode(&encode(&world.state)).unwrap();
     assert_eq!(world.state.apply(index + 2, &again), first);
     assert_eq!(world.state.index, index + 2);
@@ -51,7 +51,7 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
     let slow = create(&world, "slow", ticket(1, 1));
     let mut index = world.state.index + 1;
     let first = world.state.apply(index, &slow);
-    // Years pass by somebody's clock, and thousands of commands.
+    // Thousands of other commands are applied, and their proposer's clock is years ahead.
     for number in 2..5000 {
         index += 1;
         let ticket = Ticket {
@@ -64,7 +64,7 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
         world.state.apply(index, &other);
     }
     assert_eq!(world.state.apply(index + 1, &slow), first);
-    // It has its answer now, and says so with its next command.
+    // The proposer has its answer now, and confirms this in its next command.
     world
         .state
         .apply(index + 2, &create(&world, "next", ticket(5000, 5000)));

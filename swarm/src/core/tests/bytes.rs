@@ -1,5 +1,4 @@
-//! Golden bytes of what is stored and sent, such as commands and snapshots. If a test here fails, old logs can no longer be
-//! read.
+//! Golden bytes of stored and sent data, such as commands and snapshots. If a test here fails, old logs can no longer be read.
 
 use prost::Message;
 
@@ -14,7 +13,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.chunks(32).map(line).collect::<Vec<_>>().join("\n")
 }
 
-/// A small swarm in which every kind of record stands.
+/// A small swarm that has every kind of record.
 fn swarm() -> World {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
@@ -242,7 +241,7 @@ fn payload_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// An update under way, of a service that says how: it must go on whoever leads, and whatever build does.
+/// A service with update settings, in the middle of an update. The update must continue under any leader and any version of Skep.
 #[test]
 fn update_bytes() {
     let mut world = World::new();
@@ -359,7 +358,7 @@ fn cron_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// The items of a node whose swarm encrypts everything.
+/// The items that a node gets when the swarm encrypts all networks.
 #[test]
 fn item_bytes() {
     let mut world = swarm();

@@ -1,4 +1,4 @@
-//! Services with a schedule while leaders die: each scheduled time has exactly one run, whoever plans it and however often.
+//! Tests services with a schedule while leaders die. Each scheduled time must get exactly one run, however often it is planned.
 
 use std::sync::Arc;
 
@@ -12,15 +12,15 @@ use crate::model::*;
 
 const DEATHS: usize = 100;
 
-/// What becomes of the plan of a leader that dies at the moment when a run is due.
+/// What happens to a leader's plan when the leader dies just as a run is due.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Lost,
-    /// The next leader knows it.
+    /// The plan is committed before the next leader plans.
     Committed,
-    /// It is committed after the next leader has made its plan.
+    /// The plan is committed after the next leader has made its own plan.
     Late,
-    /// Only its first entry is.
+    /// Only the plan's first entry is committed.
     Torn,
 }
 
@@ -36,7 +36,7 @@ fn commit(world: &mut World, plan: &Plan, entries: usize) {
     }
 }
 
-/// The leader dies, and the next one, whose clock shows something else, goes on.
+/// Kills the leader. The next leader takes over with a clock that is `ahead` seconds ahead.
 fn die(world: &mut World, fate: Fate, ahead: i64) {
     let old = world.next_plan();
     match fate {
@@ -102,7 +102,7 @@ fn an_earlier_swarm_takes_no_schedule() {
     at(&mut world, LEVEL - 1);
     let refused = check(&world.state, &create(SCHEDULE)).unwrap_err();
     assert!(refused.message.contains("skep upgrade finish"), "{refused:?}");
-    // Labels of swarm-cronjob need nothing: they only count when somebody says so, at the new level.
+    // Labels of swarm-cronjob are accepted at any level. They take effect only when a user enables them, which needs the new level.
     assert_eq!(check(&world.state, &create("swarm.cronjob.schedule")), Ok(()));
     assert!(check(&world.state, &Change::RunService(RunService::default())).is_err());
     at(&mut world, LEVEL);

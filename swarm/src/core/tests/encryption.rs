@@ -1,4 +1,4 @@
-//! Which nodes get which WireGuard keys, and what happens to networks when the swarm encrypts all of them.
+//! Tests which nodes get which WireGuard keys, and what changes when the swarm encrypts all networks.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +42,7 @@ fn make_network(world: &mut World, id: &str, encrypted: bool) {
     assert_eq!(applied.refused, None);
 }
 
-/// A service with a task on each of the nodes.
+/// Starts one task on each of the given nodes.
 fn serve(world: &mut World, name: &str, network: &str, nodes: &[&str]) {
     for node in nodes {
         let mut spec = service_spec(&format!("{name}-{node}"), 1);
@@ -70,7 +70,7 @@ fn encrypt(world: &mut World, value: Option<&str>) -> Applied {
     }))
 }
 
-/// Nodes whose keys this one is told, with the keys checked.
+/// Returns the peers whose keys `node` receives, and checks those keys.
 fn partners(world: &World, node: &str) -> Vec<String> {
     let items = assign(&world.state, node, &BTreeSet::new());
     let peers = items.peers.values().filter(|peer| !peer.tunnel_keys.is_empty());
@@ -100,7 +100,7 @@ fn keys_go_to_nodes_of_a_common_encrypted_network_only() {
         names: vec!["box".into()],
         ..Default::default()
     }));
-    // `secret` is not attachable: refused, and nobody learns anything.
+    // The attachment is refused because `secret` is not attachable, so n2 gets no keys.
     assert_eq!(partners(&world, "n2"), [""; 0]);
 }
 
@@ -126,7 +126,7 @@ fn a_swarm_that_always_encrypts_does_so_everywhere_and_for_as_long() {
     assert!(!is_encrypted(&world));
 
     assert_eq!(encrypt(&mut world, Some("always")).refused, None);
-    // Every node may be sent packets of the routing mesh.
+    // Any node may receive packets of the routing mesh, so n1 gets the keys of all nodes.
     assert_eq!(partners(&world, "n1"), ["n2", "n3"]);
     assert_eq!(plain_networks(&world.state), [""; 0]);
     assert!(is_encrypted(&world));

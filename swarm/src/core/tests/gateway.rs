@@ -1,4 +1,4 @@
-//! Which services have a route, what host names in their labels mean, and which networks the gateway joins for them.
+//! Tests which services have a route, how host names in their labels resolve, and which networks the gateway joins.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ fn swarm(level: u32) -> ClusterState {
     state
 }
 
-/// A service. One with a name such as `shop_web` is in the stack `shop`, and has the alias `web` on each of its networks.
+/// Adds a service. A name such as `shop_web` puts the service in the stack `shop`, with the alias `web` on each of its networks.
 fn add<'a>(
     state: &'a mut ClusterState,
     name: &str,
@@ -62,7 +62,7 @@ fn add<'a>(
     Arc::make_mut(state.services.get_mut(name).unwrap())
 }
 
-/// Gives a service a middleware that asks `host`. Returns what the name means.
+/// Gives a service a `forwardAuth` middleware that calls `host`. Returns what `host` resolves to.
 fn ask(state: &mut ClusterState, service: &str, host: &str) -> String {
     let labels = &mut Arc::make_mut(state.services.get_mut(service).unwrap())
         .spec
@@ -113,7 +113,7 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
     // Now the gateway's resolver knows the name.
     add(state, "b_web", &["b_back"], &[ROUTER]);
     assert!(ask(state, "a_web", "login.example.com").contains("is ambiguous"));
-    // Nor does it help to share a network with the asker, or to name a network like the domain.
+    // A stack cannot capture a name by sharing a network with the caller, or by naming a network after the domain.
     add(state, "b_sso.example.com", &["a_back"], &[ROUTER]);
     add(state, "b_id", &["example.com"], &[ROUTER]);
     add(state, "idp", &["example.com"], &[]);

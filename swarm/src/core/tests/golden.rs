@@ -1,5 +1,5 @@
-//! Golden transcripts: what the planners do in typical situations. A new transcript is taken with
-//! `INSTA_UPDATE=always cargo test -p skep-swarm golden`; read it before it is committed.
+//! Golden transcripts of what the planners do in typical situations. To record a new transcript, run
+//! `INSTA_UPDATE=always cargo test -p skep-swarm golden`. Read the transcript before you commit it.
 
 use super::script::run;
 

@@ -1,4 +1,4 @@
-//! Properties of the ranking of ingress addresses' owners.
+//! Property tests of how the owners of ingress addresses are ranked.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use proptest::sample::Index;
 use super::world::*;
 use crate::model::*;
 
-/// A swarm of `nodes` nodes, of which m1 is drained, and `addresses` addresses that all of the others may hold.
+/// A swarm with the drained manager m1, `nodes` workers and `addresses` addresses. Any worker may hold any address.
 fn swarm(nodes: usize, addresses: usize) -> World {
     let mut world = World::new();
     for n in 0..nodes {
@@ -57,7 +57,7 @@ fn firsts(world: &World) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// How many addresses each of the nodes has, the most and the least.
+/// The highest and the lowest number of addresses on any of `nodes`.
 fn extremes(world: &World, nodes: &[String]) -> (usize, usize) {
     let firsts = firsts(world);
     let count = |node: &String| firsts.values().filter(|first| *first == node).count();
@@ -80,7 +80,7 @@ fn living(world: &World) -> Vec<String> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
-    /// Whatever comes and goes: addresses are spread, and one that need not move does not.
+    /// While nodes come and go, addresses stay evenly spread and move only when they must.
     #[test]
     fn spread_and_calm(
         nodes in 1usize..12,
@@ -103,7 +103,7 @@ proptest! {
             prop_assert!(most - least <= 1, "{:?}", after);
             prop_assert!(after.values().all(|first| living.contains(first)));
             prop_assert_eq!(after.len(), addresses);
-            // As many as must: those of a node that fell, or those that a node lacks which came.
+            // Addresses have to move only away from a node that went down, or to a node that came up.
             let moved = after.iter().filter(|(id, first)| before.get(*id) != Some(*first));
             let of_it = |firsts: &BTreeMap<String, String>| firsts.values().filter(|f| **f == id).count();
             let due = of_it(&before).max(of_it(&after));
@@ -115,7 +115,7 @@ proptest! {
         }
     }
 
-    /// The node that has the address by the old ranking once the first is dead is the new first, unless the spread says otherwise.
+    /// When the first owner dies, the next owner in the old ranking becomes first, unless that would make the spread uneven.
     #[test]
     fn the_next_in_rank_inherits(nodes in 2usize..9, addresses in 1usize..9, dead in any::<Index>()) {
         let mut world = swarm(nodes, addresses);
@@ -135,7 +135,7 @@ proptest! {
         }
     }
 
-    /// A new observer comes for one that fell while most others are there, never by a minority's word.
+    /// An observer that is down is replaced only while a majority of the observers is ready.
     #[test]
     fn observers_are_replaced_by_a_majority_only(nodes in 1usize..12, downs in prop::collection::vec(any::<Index>(), 0..12)) {
         let mut world = swarm(nodes, 1);

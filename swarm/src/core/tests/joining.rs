@@ -1,4 +1,4 @@
-//! Nodes that join with tokens that expire, and nodes that join but never open a session.
+//! Tests join tokens that expire, and nodes that join but never open a session.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ fn create_token(world: &mut World, id: &str, expires_at: Timestamp, uses_left: O
     }))
 }
 
-/// Whether a node of that id came in by the token.
+/// Tries to join a node with the token. Returns whether the node was accepted.
 fn joins(world: &mut World, id: &str, token: &str) -> bool {
     let node = Node {
         state: NodeState::Unknown as i32,
@@ -105,7 +105,7 @@ fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
         assert!(joins(&mut world, id, ""));
     }
     report(&mut world, "real", NodeState::Ready);
-    // Not by the time of the join: the manager that took it in may have another clock.
+    // The hour does not count from the join, because the manager that admitted the node may have a different clock.
     world.now += 5 * PATIENCE;
     assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
     for id in ["fake", "real"] {
@@ -113,7 +113,7 @@ fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
     }
     world.now += PATIENCE - SECOND;
     assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
-    // Another leader misses it, too: that is no news.
+    // A second leader also reports the node as down. This does not restart the hour.
     report(&mut world, "fake", NodeState::Down);
     world.now += SECOND;
     let members = BTreeSet::from([1]);

@@ -28,7 +28,7 @@ proptest! {
             subnet_size: bits + more,
             ..Default::default()
         });
-        // The ingress network has the first.
+        // The ingress network uses the first subnet.
         let room = (2 << more) - 1;
         for number in 0..room {
             let id = format!("n{number}");

@@ -1,4 +1,4 @@
-//! The probe key is replaced after a node that knows it has left the swarm.
+//! Tests that the probe key is replaced after a node that knows the key has left the swarm.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use crate::core::assign::assign;
 use crate::core::probe_key::next;
 use crate::model::*;
 
-/// The leader, and up to which index each node in session follows the state.
+/// A simulated leader. `tables` has the Raft index that each node with a session has applied.
 struct Turning {
     world: World,
     tables: BTreeMap<String, u64>,
@@ -56,7 +56,7 @@ impl Turning {
         }
     }
 
-    /// The leader looks once: whether it took a step.
+    /// Lets the leader check once for a step that is due. Returns whether it took a step.
     fn look(&mut self) -> bool {
         let Some(done) = next(&self.world.state, &self.tables) else {
             return false;
@@ -68,7 +68,7 @@ impl Turning {
         true
     }
 
-    /// First bytes of the key that nodes sign with, and of the other one that they accept.
+    /// The first byte of the signing key, and the first byte of the other key that nodes accept.
     fn told(&self) -> (u8, Option<u8>) {
         let items = assign(&self.world.state, "m1", &Default::default());
         let swarm = items.swarm.expect("the swarm");
@@ -95,7 +95,7 @@ fn a_key_that_a_removed_node_knows_is_replaced_step_by_step() {
     assert_eq!(swarm.told(), (1, Some(0)));
     swarm.acknowledge(&["m1", "n2"]);
     assert!(!swarm.look(), "n1 signs with the old one");
-    // It dies, and is not waited for.
+    // n1 dies. The step stops waiting for n1 once it is marked as down.
     swarm.tables.remove("n1");
     assert!(!swarm.look());
     swarm.report("n1", NodeState::Down, false);
@@ -111,14 +111,14 @@ fn a_node_that_leaves_during_a_change_knows_no_key_in_the_end() {
     swarm.report("n3", NodeState::Down, true);
     assert!(swarm.look());
     assert_eq!(swarm.told(), (0, Some(1)));
-    // Nobody signs with the new one yet: a third one takes its place.
+    // No node signs with the new key yet, so a third key replaces it.
     swarm.remove("n2");
     assert!(swarm.look());
     assert_eq!(swarm.told(), (0, Some(2)));
     swarm.acknowledge(&["m1", "n1"]);
     assert!(swarm.look());
     assert_eq!(swarm.told(), (2, Some(0)));
-    // Now it is in use: the change ends before the next one begins.
+    // The new key is in use now, so this change finishes before the next change begins.
     swarm.remove("n1");
     assert!(!swarm.look());
     swarm.acknowledge(&["m1"]);
@@ -144,7 +144,7 @@ fn who_was_never_in_session_knows_no_key() {
     assert!(swarm.look());
     swarm.acknowledge(&["m1", "n1", "n2"]);
     assert!(swarm.look(), "it is not waited for");
-    // Its session begins in the middle of the change.
+    // The new node's session begins in the middle of the change.
     swarm.report("new", NodeState::Ready, false);
     swarm.acknowledge(&["m1", "n1", "n2"]);
     assert!(!swarm.look());

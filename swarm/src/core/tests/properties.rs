@@ -72,7 +72,7 @@ proptest! {
         prop_assert_eq!(&restored, &whole);
     }
 
-    /// Left alone with obedient nodes, every swarm comes to rest, and then each service has what it asks for.
+    /// If no more events happen and the nodes obey, every swarm settles, and each service gets the tasks that it asks for.
     #[test]
     fn swarms_come_to_rest(events in events()) {
         let mut world = World::new();
@@ -126,8 +126,8 @@ proptest! {
         }
     }
 
-    /// Under an update with stop-first, never more slots than may be replaced at once do not run; with start-first, all
-    /// slots run at any time, and there are never more tasks than as many again.
+    /// With stop-first, at most `parallelism` slots are down at a time. With start-first, all slots always run, and there are at most
+    /// `parallelism` extra tasks.
     #[test]
     fn updates_take_a_few_slots_at_a_time(nodes in 1usize..5, replicas in 1u64..9, config in update_config()) {
         let mut world = World::new();

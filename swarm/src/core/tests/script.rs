@@ -1,4 +1,4 @@
-//! The script language of the golden tests: one command in each line, answered as a user or a log would see it.
+//! The script language of the golden tests. Each line has one command. The output shows what a user or a log would see.
 //!
 //! ```text
 //! node add|down|up|unknown|cut-off|reached|left|drain|pause|active|rm NAME [--label K=V] [--manager] [--local CIDR]
@@ -39,7 +39,7 @@ use super::world::*;
 use crate::core::explain;
 use crate::model::*;
 
-/// Runs a script; the answer is its transcript.
+/// Runs a script and returns its transcript.
 pub fn run(script: &str) -> String {
     let mut world = World::new();
     let mut transcript = String::new();
@@ -153,7 +153,7 @@ fn answer(world: &mut World, line: &str) -> String {
     }
 }
 
-/// What `skep explain` says of a service, or of the task in a place.
+/// The output of `skep explain` for a service, or for the task in a place.
 fn explained(world: &World, name: &str) -> String {
     let told = match world.state.services.get(name) {
         Some(service) => explain::service(&world.state, service, world.now),
@@ -226,7 +226,7 @@ fn step(world: &mut World) -> String {
     text
 }
 
-/// Node ids of indexes, in the order given.
+/// Converts node indexes to node ids, and keeps their order.
 fn node_names(world: &World, indexes: &[u32]) -> String {
     let name = |index: &u32| {
         let node = world.state.nodes.values().find(|n| n.index == *index);
@@ -285,7 +285,7 @@ fn describe(action: &TaskAction) -> String {
     }
 }
 
-/// `--name value` pairs; flags have an empty value.
+/// Parses `--name value` pairs. Flags have an empty value.
 fn options<'a>(words: &[&'a str]) -> Vec<(&'a str, &'a str)> {
     let mut pairs: Vec<(&str, &str)> = Vec::new();
     for word in words {
@@ -505,7 +505,7 @@ fn payload_command(world: &mut World, kind: PayloadKind, verb: &str, name: &str,
     said(world, change)
 }
 
-/// The id of an ingress address is its text without prefix length.
+/// The id of an ingress address is the address without its prefix length.
 fn ingress_command(world: &mut World, verb: &str, words: &[&str]) -> String {
     let id = words[0].split('/').next().unwrap_or_default().to_string();
     let change = match (verb, words) {

@@ -1,5 +1,5 @@
-//! An update names the version that its user saw. It is refused if another user's update came first, but not if a node only
-//! reported something.
+//! Tests version conflicts. An update carries the version that its user saw. The update is refused if another user's update came
+//! first. A report from a node causes no conflict.
 
 use std::sync::Arc;
 

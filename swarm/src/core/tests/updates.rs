@@ -1,5 +1,5 @@
-//! Updates during which tasks and nodes fail at random, checked against the rules in `core::plan::update`. Also checks
-//! that only failures use up restart attempts.
+//! Runs updates while tasks and nodes fail at random, and checks the rules in `core::plan::update`. Also checks that only failures use
+//! up restart attempts.
 
 mod referee;
 mod trial;
@@ -12,7 +12,7 @@ use crate::core::state::*;
 use crate::model::*;
 use trial::{Trial, trial};
 
-/// One task in each, on one node.
+/// All service modes. Each mode has exactly one task in a swarm with one active node.
 fn modes() -> Vec<ServiceMode> {
     let job = ReplicatedJob {
         max_concurrent: 1,
@@ -32,7 +32,7 @@ proptest! {
         trial.run();
     }
 
-    /// A task is replaced until it has failed once more than the policy allows, whatever becomes of its node meanwhile.
+    /// A task is replaced until its failures exceed the policy's limit. Draining or losing its node does not count as a failure.
     #[test]
     fn only_failures_use_up_attempts(
         mode in select(modes()),
@@ -79,8 +79,7 @@ proptest! {
     }
 }
 
-/// Two replicas, of which one has a new task that does not fail before the monitor's time is over: the last one's failure
-/// counts all the same.
+/// The first new task runs well. The second fails while starting, after more than the monitor time. That failure still counts.
 #[test]
 fn the_last_place_is_watched_as_long_as_it_starts() {
     let mut trial = Trial::plain(2);
@@ -98,7 +97,7 @@ fn a_single_replica_can_fail_an_update() {
         let mut trial = Trial::plain(1);
         trial.courses = vec![course];
         assert_eq!(trial.run(), "paused");
-        // What runs again is what was there before.
+        // The rollback's task has the old spec, and runs well.
         trial.update.failure_action = FailureAction::Rollback as i32;
         trial.courses.push(trial::Course::runs());
         assert_eq!(trial.run(), "rollback_completed");

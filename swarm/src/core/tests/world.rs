@@ -10,7 +10,7 @@ use crate::core::plan::{Plan, Rest, plan};
 use crate::core::state::*;
 use crate::model::*;
 
-/// More rounds than this and the planners do not settle.
+/// A test fails if the planners have not settled after this many rounds.
 pub const MAX_ROUNDS: usize = 60;
 
 #[derive(Clone)]
@@ -25,12 +25,12 @@ pub struct World {
 }
 
 impl World {
-    /// A swarm of one manager `m1`, drained so that scripts see their own nodes only.
+    /// A swarm with one manager, `m1`. The manager is drained, so that tasks run only on the nodes that a script adds.
     pub fn new() -> World {
         World::of(Cluster::default())
     }
 
-    /// As [`World::new`], with what the swarm's record has to say.
+    /// Like [`World::new`], but with the given cluster record.
     pub fn of(cluster: Cluster) -> World {
         let mut world = World {
             state: ClusterState::default(),
@@ -59,7 +59,7 @@ impl World {
         world
     }
 
-    /// Checks and applies, as a manager does.
+    /// Checks and applies a change, as a manager does.
     pub fn apply(&mut self, change: Change) -> Applied {
         if let Err(refused) = check::change(&change) {
             return Applied {
@@ -82,7 +82,7 @@ impl World {
         applied
     }
 
-    /// The states from `start` to now, as pairs of one and the next.
+    /// The states before and after each command since `start`.
     pub fn history(&self, start: &ClusterState) -> Vec<(ClusterState, ClusterState)> {
         let mut state = start.clone();
         let later = self.log.iter().filter(|(index, _)| *index > start.index);
@@ -95,7 +95,7 @@ impl World {
             .collect()
     }
 
-    /// What the leader would do. It is the same for one that remembers when the swarm last rested and for a new one.
+    /// The leader's next plan. Also checks that skipping services with [`Rest`] gives the same plan as planning all services.
     pub fn next_plan(&mut self) -> Plan {
         self.failures.observe(&self.state, self.now);
         let (plan, next_id) = self.plan_after(&self.rest);
@@ -108,7 +108,7 @@ impl World {
         whole
     }
 
-    /// The plan, and the last number that an id was made from.
+    /// Returns the plan and the number of the last id that was generated.
     fn plan_after(&self, rest: &Rest) -> (Plan, u32) {
         let mut next = self.next_id;
         let mut new_id = || {
@@ -119,7 +119,7 @@ impl World {
         (plan, next)
     }
 
-    /// Plans until nothing is left to do; answers when time will make more.
+    /// Plans until nothing is left to do. Returns the planner's next wake-up time.
     pub fn plan(&mut self) -> Option<Timestamp> {
         for _ in 0..MAX_ROUNDS {
             let plan = self.next_plan();
@@ -135,7 +135,7 @@ impl World {
         panic!("the planners do not come to rest");
     }
 
-    /// Each node in reach does what its tasks are desired to be, once. Answers whether anything was reported.
+    /// Lets each reachable node bring its tasks to their desired states, once. Returns whether any node reported a change.
     pub fn obey(&mut self) -> bool {
         let nodes: Vec<String> = self.state.nodes.keys().cloned().collect();
         let mut acted = false;
@@ -168,7 +168,7 @@ impl World {
         (task.observed_state < goal as i32).then(|| report(&task.id, goal, self.now))
     }
 
-    /// Plans and obeys in turn until the swarm rests.
+    /// Alternates between the planner and the nodes until neither has anything to do.
     pub fn settle(&mut self) -> Option<Timestamp> {
         for _ in 0..MAX_ROUNDS {
             let wake_at = self.plan();
@@ -179,7 +179,7 @@ impl World {
         panic!("the swarm does not come to rest");
     }
 
-    /// The newest task of `service.slot` (of `service.node` where there is no slot) that is on a node, or the task of that id.
+    /// Finds a task by its id or by its [`place_name`]. For a place, returns the newest task that is assigned to a node.
     pub fn task(&self, name: &str) -> Option<&Task> {
         if let Some(task) = self.state.tasks.get(name) {
             return Some(task);
@@ -210,7 +210,7 @@ impl World {
         self.report_as(name, state, false)
     }
 
-    /// The health check of a running task fails.
+    /// Reports that a running task has failed its health check.
     pub fn fall_ill(&mut self, name: &str) -> Applied {
         self.report_as(name, TaskState::Running, true)
     }
@@ -219,14 +219,14 @@ impl World {
         let task = self.task(name).expect("no such task").clone();
         let mut report = report(&task.id, state, self.now);
         report.status.unhealthy = unhealthy;
-        // Of two reports of one state the later counts.
+        // If two reports have the same state, the later report wins.
         report.status.timestamp += i64::from(unhealthy);
         let (node_id, reports) = (task.node_id.clone(), vec![report]);
         self.apply(Change::ReportTasks(ReportTasks { node_id, reports }))
     }
 }
 
-/// `service.slot`, or `service.node`.
+/// The name of the task's place: `service.slot` or `service.node`.
 pub fn place_name(task: &Task) -> String {
     match place_of(task) {
         Place::Slot(slot) => format!("{}.{slot}", task.service.name),
@@ -251,7 +251,7 @@ fn report(task_id: &str, state: TaskState, now: Timestamp) -> TaskReport {
     }
 }
 
-/// A worker of two CPUs and 4 GiB that is ready.
+/// A ready worker with two CPUs and 4 GiB of memory.
 pub fn node(id: &str) -> Node {
     Node {
         id: id.to_string(),
@@ -270,7 +270,7 @@ pub fn node(id: &str) -> Node {
     }
 }
 
-/// A replicated service of one image.
+/// The spec of a replicated service that runs `busybox`.
 pub fn service_spec(name: &str, replicas: u64) -> ServiceSpec {
     let mut spec = ServiceSpec {
         name: name.to_string(),

@@ -38,7 +38,7 @@ fn node(id: &str, raft_id: u64, role: Role) -> Node {
     node
 }
 
-/// In generation 2, at index 100.
+/// A state in generation 2, at index 100.
 fn state(nodes: impl IntoIterator<Item = Node>) -> ClusterState {
     let cluster = Cluster {
         generation: 2,
@@ -70,7 +70,7 @@ fn a_manager_is_one_by_the_state() {
     assert_eq!(as_member(names("n", 3, (2, 50), NOW)), Err(Denied::NoManager));
     assert_eq!(as_member(names("n", 0, (2, 50), NOW)), Err(Denied::NoManager));
     assert_eq!(as_member(names("gone", 4, (2, 50), NOW)), Err(Denied::Removed));
-    // Of a group that was left behind, whatever its index.
+    // A certificate from an earlier generation is older than the state, even if its index is higher.
     assert_eq!(as_member(names("gone", 4, (1, 900), NOW)), Err(Denied::Removed));
 }
 
@@ -82,7 +82,7 @@ fn one_that_lags_behind_believes_newer_managers_while_their_certificates_last() 
         assert_eq!(admit(&state, &names(NOW), Access::Member), Ok(()));
         let ended = admit(&state, &names(NOW - 1), Access::Member);
         assert!(matches!(ended, Err(Denied::Ended { .. })), "{ended:?}");
-        // Nobody else has to be believed.
+        // Only `Access::Member` makes an exception for newer certificates.
         assert_eq!(admit(&state, &names(NOW), Access::Manager), Err(Denied::Early));
     }
     let worker = names("new", 0, (2, 101), NOW);
@@ -153,7 +153,7 @@ fn the_last_certificate_counts_after_its_end() {
             Err(Denied::Replaced(NOW - 1))
         );
     }
-    // Given by a state that this one has yet to reach.
+    // This certificate was issued in a state that is newer than the local state.
     let newer = CertNames {
         key: b"newer".to_vec(),
         ..names("n", 4, (2, 101), 1)
@@ -175,7 +175,7 @@ fn a_reason_names_dates() {
 }
 
 proptest! {
-    /// Nothing that an outdated certificate says makes its holder more than the state has.
+    /// An outdated certificate never gives its holder more access than the state allows.
     #[test]
     fn the_state_decides(raft_id in 0u64..4, claimed in 0u64..4, is_worker: bool, has_left: bool, index in 0u64..=100, generation in 0u64..=2) {
         let role = if is_worker { Role::Worker } else { Role::Manager };

@@ -1,18 +1,18 @@
 //! Checks the container options of a service: image, stop grace period, mounts and health check. Returns the errors
 //! "ContainerSpec: ...", such as "duplicate mount point".
 //!
-//! The checks are no stricter than Swarm's, because `docker stack deploy` creates one service after another and stops at the first
-//! that is refused. If no node can create the container, its task shows the error.
+//! The checks are no stricter than in Swarm, because `docker stack deploy` creates services one by one and stops at the first refusal.
+//! If no node can create the container, the task shows the error.
 
 use std::collections::BTreeSet;
 
 use crate::core::refusal::invalid;
 use crate::model::*;
 
-/// The shortest time in a health check that the Engine accepts, in nanoseconds.
+/// The shortest duration that the Engine accepts in a health check, in nanoseconds.
 const MIN_HEALTH_TIME: Nanos = 1_000_000;
 
-/// `spec` has its templates expanded.
+/// Checks a container spec whose templates are already expanded.
 pub fn check(spec: &ContainerSpec) -> Result<(), Refused> {
     if spec.image.is_empty() {
         return Err(invalid("ContainerSpec: image reference must be provided"));
@@ -35,7 +35,7 @@ pub fn check(spec: &ContainerSpec) -> Result<(), Refused> {
     }
 }
 
-/// swarmkit manager/controlapi/service.go `validateHealthCheck`.
+/// Follows swarmkit manager/controlapi/service.go `validateHealthCheck`.
 fn health(config: &HealthConfig) -> Result<(), Refused> {
     let times = [
         ("Interval", config.interval),

@@ -1,7 +1,7 @@
 //! Starts the runs of services with a schedule (`skep.cron.schedule`), and notes how they ended. Decides which times are missed or
 //! skipped. A run works like a job: `jobs.rs` plans its tasks.
 //!
-//! Several leaders may plan the same run, and more than once. `apply` accepts only the first decision for each scheduled time.
+//! A run may be planned more than once, even by different leaders. `apply` accepts only the first decision for each scheduled time.
 
 use super::jobs::{self, Part, Progress};
 use crate::core::cron::schedule::Due;
@@ -49,8 +49,8 @@ pub fn service<'a>(
     }
 }
 
-/// Whether tasks are running that belong to no run, because they began before the service had a schedule. Shuts down those tasks
-/// that would never end by themselves.
+/// Returns whether any running task belongs to no run. Such a task began before the service had a schedule, and is shut down if it
+/// would never end by itself.
 fn strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
     let mut any = false;
     for task in slots.values().flatten().filter(|t| takes_place(t)) {
@@ -96,7 +96,7 @@ fn reason(task: &Task) -> &str {
     }
 }
 
-/// Decides the times that are due. Only the newest time can have a run, and earlier times are missed.
+/// Handles the scheduled times that are due. Only the newest time can get a run. Earlier times count as missed.
 fn decide(round: &mut Round, service: &Service, settings: &Settings, due: Due, goes_on: bool) {
     let step = |state: RunState, tick: Timestamp| RunService {
         service_id: service.id.clone(),

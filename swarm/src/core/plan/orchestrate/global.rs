@@ -1,5 +1,4 @@
-//! Services with `--mode global`: on which nodes they have a task, and what becomes of it when its node is drained, paused
-//! or down. Jobs on every node: `jobs.rs`.
+//! Decides which nodes get a task of a service with `--mode global`. Global jobs are planned in `jobs.rs`.
 //!
 //! A node that is drained or down loses its task. A paused node keeps its task but gets no new one. In Swarm: swarmkit
 //! manager/orchestrator/global/global.go.
@@ -58,7 +57,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
     update.go_on(round, slots);
 }
 
-/// The nodes that should have a task, or may keep theirs.
+/// The nodes that should have a task, or may keep the task that they have.
 fn fitting<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
     let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();
@@ -68,7 +67,7 @@ fn fitting<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'
         .collect()
 }
 
-/// Whether the node meets the service's constraints. Their syntax was checked when the service was created.
+/// Whether the node meets the service's constraints. The constraints' syntax was checked when the service was created.
 pub fn meets_constraints(service: &Service, node: &Node) -> bool {
     let texts = service.spec.task.placement.as_ref();
     let texts = texts.map_or(&[][..], |placement| &placement.constraints);
@@ -79,8 +78,8 @@ fn is_paused(node: &Node) -> bool {
     node.spec.availability() == Availability::Pause
 }
 
-/// The places that take part in an update. A paused node keeps an outdated task. It takes part only if its task is up to date,
-/// because that task may still have to start.
+/// The places that take part in an update. A paused node keeps an outdated task, and does not take part. A paused node with an
+/// up-to-date task does take part, because that task may still have to start.
 fn following<'a>(
     service: &Service,
     nodes: &BTreeMap<&'a str, &'a Node>,
@@ -97,9 +96,9 @@ fn following<'a>(
         .collect()
 }
 
-/// Whether the node was paused while the service was updated. The task is replaced when the node is active again, regardless of the
-/// update's pace, and the update's status does not change. If a newer task is up to date, the node did take part, and `task` serves
-/// because the newer task failed.
+/// Whether the node was paused while the service was updated. If so, `task` is replaced as soon as the node is active again. This
+/// ignores the update's pace and does not change its status. Returns false if the slot has a newer, up-to-date task: the node did take
+/// part, and `task` serves only because the newer task failed.
 fn missed_update(service: &Service, slot: &[&Task], task: &Task, node: &Node) -> bool {
     let state = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_current = |task: &Task| is_up_to_date(service, task, Some(node));

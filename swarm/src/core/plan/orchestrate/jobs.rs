@@ -1,7 +1,7 @@
-//! Jobs (`--mode replicated-job` and `global-job`): how many of their tasks run at a time, and when they are complete. An
-//! update runs the job again and removes tasks of the earlier run. Jobs with a schedule: `cron.rs`.
+//! Plans jobs (`--mode replicated-job` and `global-job`). Decides how many tasks run at a time, and when a job is complete. An update
+//! runs the job again and removes tasks of the earlier run. `cron.rs` starts jobs that have a schedule.
 //!
-//! Each run is an iteration, and only its tasks count. In Swarm: swarmkit manager/orchestrator/jobs.
+//! Each run has an iteration number, and counts only the tasks with that number. In Swarm: swarmkit manager/orchestrator/jobs.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::model::*;
 /// The run whose tasks are being planned.
 pub struct Part<'s> {
     pub iteration: u64,
-    /// The iterations of other runs that go on at the same time, in their own places.
+    /// The iteration numbers of other runs that are active at the same time. Those runs use other places.
     pub others: &'s [u64],
 }
 
@@ -34,7 +34,6 @@ impl Part<'_> {
     }
 }
 
-/// How far a run has come.
 #[derive(Default)]
 pub struct Progress<'a> {
     pub is_over: bool,
@@ -71,8 +70,8 @@ fn fate<'a>(round: &Round, slot: &[&'a Task]) -> Fate<'a> {
     }
 }
 
-/// Returns the place's tasks of this iteration, and removes older tasks that have not ended. Ended tasks stay as the history of a
-/// slot. A global job keeps no such history.
+/// Returns the place's tasks that belong to this iteration. Removes tasks of older iterations, unless they have ended: ended tasks
+/// stay as the slot's history. A global job keeps no such history.
 fn of_iteration<'a>(round: &mut Round<'a, '_>, part: &Part, slot: &[&'a Task]) -> Vec<&'a Task> {
     let is_current = |task: &&Task| task.job_iteration == Some(part.iteration);
     let (current, older): (Vec<&Task>, Vec<&Task>) = slot.iter().copied().partition(is_current);
@@ -116,7 +115,7 @@ pub fn replicated<'a>(
     }
     let open = job.total_completions.saturating_sub(over + running);
     let mut missing = open.min(job.max_concurrent.saturating_sub(running));
-    // Slots of jobs are numbered from 0. Those of other services with a schedule are numbered from 1.
+    // Jobs number their slots from 0. Other services with a schedule number their slots from 1.
     let mut number = u64::from(!is_job(&service.spec));
     while missing > 0 && round.plan.steps.len() < MAX_ROUND {
         let place = Place::Slot(number);
@@ -132,8 +131,8 @@ pub fn replicated<'a>(
     }
 }
 
-/// Plans a global job: one completed task on every node that meets the constraints, now or later. The run is over when no node
-/// lacks its task, but not before at least one node has had a task.
+/// Plans a global job. Every node that meets the constraints, now or later, must complete one task. The run is over when at least one
+/// node has had a task and no node still needs one.
 pub fn global<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,

@@ -1,6 +1,6 @@
-//! Decides whether a node can take a task: its network to other nodes, resources, plugins, constraints, platform, host ports,
-//! `--replicas-max-per-node` and local volumes. Returns the error "no suitable node" with its reasons, such as "insufficient
-//! resources". The reasons of each node in full sentences: `why.rs`.
+//! Decides whether a node can take a task. Checks the node's connectivity, resources, plugins, platform and host ports, and the task's
+//! constraints, `--replicas-max-per-node` and local volumes. Builds the error "no suitable node" with reasons such as "insufficient
+//! resources". `why.rs` explains each node's reasons in full sentences.
 //!
 //! In Swarm: swarmkit manager/scheduler/filter.go, pipeline.go.
 
@@ -13,11 +13,11 @@ use crate::core::state::*;
 use crate::core::{placement, reach};
 use crate::model::*;
 
-/// Why a node cannot take a task, in the order the filters are asked.
+/// Why a node cannot take a task. The filters are checked in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Filter {
     Ready,
-    /// Most other nodes do not reach the node, and the task has an overlay network.
+    /// The task has an overlay network, and most other nodes cannot reach the node.
     Reach,
     Resources,
     Plugin,
@@ -63,8 +63,8 @@ impl Filter {
     }
 }
 
-/// The error of a task that fits no node. The most common reason comes first, as in Swarm. If a node cannot work, its own message
-/// is added, so that the user need not look it up.
+/// The error for a task that fits on no node. The most common reason comes first, as in Swarm. If a node is unable to work, the error
+/// includes that node's status message, so that the user need not look it up.
 pub fn explain<'a>(failed: &BTreeMap<Filter, usize>, nodes: impl IntoIterator<Item = &'a Node>) -> String {
     let text = reasons(failed);
     if !failed.contains_key(&Filter::Ready) {
@@ -94,7 +94,7 @@ pub struct Ask<'a> {
     pub packed: bool,
     /// Any task of the group. The tasks do not differ in anything that the filters check.
     task: &'a Task,
-    /// `None` if the constraints cannot be parsed. No node meets them then.
+    /// `None` if the constraints cannot be parsed. In that case no node passes.
     constraints: Option<Vec<Constraint>>,
     stays_with_data: bool,
     avoids_cut_off: bool,
@@ -117,8 +117,8 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// The only node that this task can run on, if there is such a node: the node that the task was made for, or the node with its
-    /// data while that node is in the swarm.
+    /// The node that the task is pinned to, if any. A task that was made for one node is pinned to that node. A task with local data
+    /// is pinned to the node that has the data, as long as that node is in the swarm.
     pub fn pin<'t>(&self, state: &ClusterState, task: &'t Task) -> Option<&'t str> {
         if task.preassigned {
             return Some(&task.node_id);
@@ -132,8 +132,7 @@ impl<'a> Ask<'a> {
         penalty.copied().unwrap_or(0)
     }
 
-    /// The node's value for each placement preference, outermost first. A preference whose key names no property of nodes is
-    /// ignored.
+    /// The node's value for each placement preference, outermost first. Ignores a preference if its key is not a node property.
     pub fn branches<'n>(&self, node: &'n Node) -> Vec<&'n str> {
         let placement = self.task.spec.placement.as_ref();
         let preferences = placement.map_or(&[][..], |p| &p.preferences).iter();
@@ -142,7 +141,7 @@ impl<'a> Ask<'a> {
             .collect()
     }
 
-    /// What keeps a node from taking the task, in the order of [`Filter`].
+    /// The filters that the node fails, in the order of [`Filter`].
     pub fn lacks(&self, room: &Room) -> impl Iterator<Item = Filter> {
         OF_NODE.into_iter().filter(|filter| !self.passes(*filter, room))
     }
@@ -192,8 +191,8 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// Whether the node has the task's volume and log drivers, apart from those that are built in. A node that reports no plugins of a
-/// kind passes for that kind.
+/// Whether the node has the task's volume and log drivers. Built-in drivers are not checked. If the node reports no plugins of one
+/// kind, drivers of that kind are not checked either.
 fn has_plugins(node: &Node, task: &Task) -> bool {
     let plugins = node.description.as_ref().map_or(&[][..], |d| &d.plugins);
     let has = |kind: &str, name: &str| {

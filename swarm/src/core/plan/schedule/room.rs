@@ -1,5 +1,5 @@
-//! Counts what a node has left for tasks: CPUs, memory, generic resources and host ports. Also counts its tasks for
-//! the spread. A task that is about to stop still keeps its reservations.
+//! Counts the CPUs, memory, generic resources and host ports that a node has left. Also counts the node's tasks, so that new tasks can
+//! be spread evenly. A task that is about to stop still keeps its reservations.
 //!
 //! In Swarm: swarmkit manager/scheduler/nodeinfo.go.
 
@@ -20,7 +20,7 @@ pub struct Room<'a> {
     by_service: BTreeMap<&'a str, usize>,
 }
 
-/// All nodes with what is on them, in the order of their ids.
+/// The free resources and the tasks of every node, ordered by node id.
 pub fn rooms(state: &ClusterState) -> Vec<Room<'_>> {
     let mut rooms: Vec<Room> = state.nodes.values().map(|n| Room::new(n)).collect();
     let numbers: BTreeMap<&str, usize> = state.nodes.keys().map(String::as_str).zip(0..).collect();
@@ -46,7 +46,7 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// A task that is about to stop still holds its share and its ports, but no longer counts for the spread.
+    /// Counts a task. A task that is about to stop still holds its reservations and ports, but no longer counts for the spread.
     pub fn add(&mut self, task: &'a Task, generic: &[GenericResource]) {
         let (nano_cpus, memory) = reserved(&task.spec);
         self.nano_cpus -= nano_cpus;

@@ -1,5 +1,5 @@
-//! Decides which of the nodes that can take a task gets it. It prefers few recent failures, then few tasks of the same service,
-//! then few tasks at all; with `binpack`, full nodes. Also `--placement-pref spread=...`.
+//! Picks the best of the nodes that can take a task. It prefers the node with the fewest recent failures, then the fewest tasks of the
+//! same service, then the fewest tasks overall. With `binpack`, it prefers full nodes. Also implements `--placement-pref spread=...`.
 //!
 //! Placement preferences make a tree of the nodes: tasks are spread evenly over the branches of each level, from the top down
 //! (swarmkit manager/scheduler/decision_tree.go).
@@ -20,12 +20,12 @@ pub struct NodeRank {
     pub number: usize,
 }
 
-/// The service's number of tasks in each branch on the way down to a node, and that node's rank.
+/// The service's task count in each branch on the path to a node, followed by that node's rank.
 type Rank = (Vec<usize>, NodeRank);
 
 #[derive(Debug, Default)]
 pub struct Tree {
-    /// The service's tasks on all nodes below this branch, including nodes that have no room.
+    /// The number of the service's tasks on all nodes in this branch, including nodes that have no room.
     tasks: usize,
     nodes: BinaryHeap<Reverse<NodeRank>>,
     numbers: BTreeMap<String, usize>,
@@ -35,7 +35,7 @@ pub struct Tree {
 }
 
 impl Tree {
-    /// Adds a node at the end of `branches`. The node has `tasks` tasks of the service. `rank` is `None` if it has no room.
+    /// Adds a node under the path `branches`. The node has `tasks` tasks of the service. `rank` is `None` if the node has no room.
     pub fn add(&mut self, branches: &[&str], tasks: usize, rank: Option<NodeRank>) {
         self.tasks += tasks;
         let Some((first, rest)) = branches.split_first() else {
@@ -62,7 +62,7 @@ impl Tree {
         }
     }
 
-    /// The rank of the best node in this branch, as the parent branch compares it.
+    /// The rank of the best node in this branch. The parent branch orders its children by this value.
     fn best(&self) -> Option<Rank> {
         let (mut crowd, rank) = match (self.nodes.peek(), self.order.peek()) {
             (Some(Reverse(rank)), _) => (Vec::new(), *rank),
@@ -105,7 +105,7 @@ mod tests {
         }
     }
 
-    /// Places `count` tasks on nodes that hold `room` each, and says how many each node got.
+    /// Places `count` tasks on nodes that each have a given capacity. Returns how many tasks each node got.
     fn placed(nodes: &[(&[&str], usize)], count: usize) -> Vec<usize> {
         let mut tree = Tree::default();
         for (number, (branches, room)) in nodes.iter().enumerate() {

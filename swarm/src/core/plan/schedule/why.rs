@@ -1,5 +1,5 @@
-//! Explains in sentences why a node cannot take a task, with what is missing and what to do. Lists all reasons, while the scheduler
-//! stops at the first. The rules are those of `ask.rs`.
+//! Explains in sentences why a node cannot take a task, what is missing and what the user can do. It uses the rules of `ask.rs`, but
+//! lists all reasons. The scheduler stops at the first reason.
 
 use super::ask::{Ask, Filter};
 use super::room::{Room, generic, host_ports, reserved, rooms};
@@ -20,7 +20,7 @@ pub struct Answer {
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Reason {
     pub text: String,
-    /// A command, or what to do.
+    /// A command or an instruction for the user.
     pub remedy: String,
 }
 
@@ -31,15 +31,14 @@ fn reason(text: impl Into<String>, remedy: impl Into<String>) -> Reason {
     }
 }
 
-/// The answer of each node for a task that waits for a node. Nodes with the fewest reasons come first, because they are the easiest
-/// to fix.
+/// Explains for each node whether it can take a pending task. Nodes with the fewest reasons come first, as they are easiest to fix.
 pub fn answers(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<Answer> {
     let memory = FailureMemory::default();
     let failures = memory.by_version(now);
     let ask = Ask::new(state, task, &failures);
     let pin = ask.pin(state, task);
     let rooms = rooms(state);
-    // A task that was made for one node gets only that node's answer.
+    // If the task was made for one node, only that node is checked.
     let asked = rooms.iter().filter(|room| !room.node.has_left);
     let asked = asked.filter(|room| !task.preassigned || pin == Some(&room.node.id));
     let mut asked: Vec<&Room> = asked.collect();

@@ -6,7 +6,7 @@ use crate::core::plan::slot::{new_task, serves};
 use crate::core::state::*;
 use crate::model::*;
 
-/// Starts the new task beside the serving task. If no task serves, there is nothing to keep, and the order is `stop-first`.
+/// Starts the new task beside the serving task. If no task serves, there is nothing to keep, so this falls back to `stop-first`.
 pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let Some(serving) = slot.iter().rfind(|t| serves(round, t)) else {
         return stop_first(round, service, slot, task);
@@ -21,7 +21,7 @@ pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a
     });
 }
 
-/// Stops the slot's tasks. The new task is prepared meanwhile, and starts when they have stopped.
+/// Stops the slot's tasks. The new task is prepared meanwhile, and starts when the old tasks have stopped.
 pub fn stop_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let mut waits = restart::is_blocked(round, slot);
     for old in slot.iter().filter(|t| is_wanted(t)) {

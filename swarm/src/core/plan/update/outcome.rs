@@ -1,6 +1,5 @@
-//! Decides when an update has failed (`--update-monitor`, `--update-max-failure-ratio`, or a task that does not run in
-//! time), and whether it is then paused or rolled back. Contains the texts of the update's status, such as "update
-//! paused due to failure".
+//! Decides whether an update has failed (`--update-monitor`, `--update-max-failure-ratio`, or a task that does not run in time).
+//! Pauses or rolls back a failed update. Also has the status texts, such as "update paused due to failure".
 
 use crate::core::plan::round::Round;
 use crate::core::rollout;
@@ -92,7 +91,7 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
     false
 }
 
-/// The task whose failure was one too many. `made` are the update's new tasks, and `places` is how many places the update has to replace.
+/// The task whose failure exceeded the allowed ratio. `made` has the update's new tasks. `places` is the number of places to replace.
 pub fn failed<'a>(config: &UpdateConfig, made: &[&'a Task], places: u64) -> Option<&'a Task> {
     let monitor = rollout::monitor(config);
     let counts = |task: &&&Task| {

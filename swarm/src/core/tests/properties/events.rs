@@ -15,7 +15,7 @@ const NETWORKS: [&str; 3] = ["app", "db", "tiny"];
 const SECRETS: [&str; 2] = ["s1", "s2"];
 const SERVICES: [&str; 4] = ["web", "api", "WEB", "bad_"];
 
-/// Something that may happen in a swarm. Much of it is refused.
+/// A random event in a swarm. Many events are refused.
 #[derive(Clone, Debug)]
 pub enum Event {
     Node(&'static str, NodeState),
@@ -33,7 +33,7 @@ pub enum Event {
     Address(u8, Option<&'static str>),
     RemoveAddress(u8),
     MoveAddress(u8, &'static str),
-    /// The nth task is reported in a state, by its own node or another.
+    /// A node reports a state for the nth task. The reporting node may be the task's own node or another one.
     Report(usize, TaskState, Option<&'static str>),
     Advance(i64),
     PlanOnce,
@@ -205,7 +205,7 @@ pub fn events() -> impl Strategy<Value = Vec<Event>> {
     prop::collection::vec(event(), 1..60)
 }
 
-/// The command that an event stands for; `None` for time, plans and reports of the nodes' own.
+/// The change that an event causes. `None` if the event only advances time, runs the planner or lets nodes report by themselves.
 fn change(world: &World, event: &Event) -> Option<Change> {
     let named = |spec: &ServiceSpec, name: &str| {
         let mut spec = spec.clone();

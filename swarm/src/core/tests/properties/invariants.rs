@@ -7,7 +7,7 @@ use crate::core::ingress::{MAX_OWNERS, scope_of};
 use crate::core::state::*;
 use crate::model::*;
 
-/// Every address has one holder, every VNI, subnet and published port too.
+/// Checks that no address, VNI, subnet or published port is allocated twice.
 pub fn assert_allocation(state: &ClusterState) {
     let mut held: BTreeSet<(String, String)> = BTreeSet::new();
     let mut hold = |network: &str, cidr: &str| {
@@ -15,7 +15,7 @@ pub fn assert_allocation(state: &ClusterState) {
         let address = cidr.split('/').next().unwrap().to_string();
         if let Some(network) = network_of {
             let inside = network.ipam.iter().any(|c| {
-                // The gateway may stand outside of the range that others get their addresses from.
+                // The gateway's address may be outside the range that other addresses come from.
                 let pool = if c.range.is_empty() || c.gateway == address {
                     &c.subnet
                 } else {
@@ -86,7 +86,7 @@ pub fn assert_allocation(state: &ClusterState) {
     }
 }
 
-/// Owners and observers are what they are meant to be, and every change of them has an epoch of its own.
+/// Checks that the lists of owners and observers are valid, and that every change to them starts a new epoch.
 pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
     for (id, address) in &after.ingress_addresses {
         let unique = |nodes: &[u32]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
@@ -111,8 +111,8 @@ pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
     }
 }
 
-/// A place has one wanted task, or two while one starts beside the other. Tasks made for a node are there and nowhere else.
-/// A job never has more tasks at a time than it says, nor more that completed.
+/// Checks that a place has at most two wanted tasks (the second starts beside the first), and that a task made for a node is on that
+/// node. Also checks that a job exceeds neither its concurrency nor its total completions.
 pub fn assert_slots(state: &ClusterState) {
     let mut wanted: BTreeMap<_, usize> = BTreeMap::new();
     for task in state.tasks.values().filter(|t| takes_place(t)) {
@@ -156,7 +156,7 @@ pub fn addresses_freed(before: &ClusterState, after: &ClusterState) {
     }
 }
 
-/// What the node may see: itself, the mesh, its networks, its own tasks.
+/// Checks that the node is told only about itself, the mesh, its networks and its own tasks.
 pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
     let items = assign(state, node_id, &BTreeSet::new());
     let own_tasks = state
@@ -182,7 +182,7 @@ pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
     for id in items.attachments.keys() {
         assert_eq!(state.attachments[id].node_id, node_id);
     }
-    // Of secrets it is told those that its own tasks use, as long as they are there.
+    // The node gets only the secrets that its own tasks use and that still exist.
     let used: BTreeSet<String> = own_tasks
         .clone()
         .flat_map(|t| &t.spec.container.secrets)
@@ -202,7 +202,7 @@ pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
     }
 }
 
-/// What a service has once its swarm rests. `fit`: some node takes tasks.
+/// Checks that a service has the right tasks once the swarm has settled. `fit` says whether any node accepts tasks.
 pub fn assert_served(state: &ClusterState, service: &Service, fit: bool) {
     let iteration = service.job.map(|job| job.iteration);
     let tasks: Vec<&Task> = state

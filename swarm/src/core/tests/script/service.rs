@@ -4,7 +4,6 @@ use super::super::world::*;
 use crate::core::cron::SCHEDULE;
 use crate::model::*;
 
-/// Sets one option of a service.
 pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
     let task = &mut spec.task;
     match option {
@@ -96,7 +95,7 @@ fn reservations(task: &mut TaskSpec) -> &mut Resources {
     resources.reservations.get_or_insert_default()
 }
 
-/// `SSD=3,GPU=a,GPU=b`
+/// Parses generic resources such as `SSD=3,GPU=a,GPU=b`.
 pub fn generic(text: &str) -> Vec<GenericResource> {
     let one = |term: &str| {
         let (kind, value) = term.split_once('=').expect("KIND=VALUE");
@@ -145,7 +144,7 @@ fn port(text: &str) -> PortConfig {
     }
 }
 
-/// `NAME`, or `NAME:TARGET`.
+/// Parses `NAME` or `NAME:TARGET`.
 fn payload_reference(text: &str) -> PayloadReference {
     let (name, target) = text.split_once(':').unwrap_or((text, text));
     PayloadReference {

@@ -1,4 +1,4 @@
-//! What `show` answers: a line for each object.
+//! The output of the script command `show`: one line for each object.
 
 use std::collections::BTreeMap;
 
@@ -104,7 +104,7 @@ fn texts(addresses: &[Address]) -> Vec<String> {
     addresses.iter().map(ToString::to_string).collect()
 }
 
-/// Without the prefix length.
+/// The first address, without its prefix length.
 fn first(addresses: &[Address]) -> String {
     addresses
         .first()

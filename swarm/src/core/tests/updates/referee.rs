@@ -1,4 +1,4 @@
-//! Checks an update from outside: by the desired and observed states of the tasks, not by the planner's own records.
+//! Checks an update from outside. It uses only the desired and observed states of the tasks, and ignores the planner's own records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,31 +19,31 @@ fn home(task: &Task) -> OwnedPlace {
     }
 }
 
-/// What became of a task made since the first update.
+/// The history of a task that was created after the first update began.
 #[derive(Clone, Debug)]
 struct Life {
     id: String,
     home: OwnedPlace,
     made: Timestamp,
     ran: Option<Timestamp>,
-    /// It ended or fell ill by itself.
+    /// When the task ended by itself or became unhealthy.
     failed: Option<Timestamp>,
-    /// It was told to go although it was well.
+    /// When the task was told to stop although it was healthy.
     dropped: Option<Timestamp>,
 }
 
 pub struct Referee {
     /// Version of the spec before the first update.
     first: u64,
-    /// Version of the spec that the service is led to.
+    /// Version of the spec that the service is being updated to.
     spec_version: u64,
     /// Oldest first.
     lives: Vec<Life>,
-    /// How many of them are older than the last change of the spec.
+    /// How many entries of `lives` are older than the last change of the spec.
     before: usize,
-    /// Places with an outdated task when the spec changed, that were always there since.
+    /// Places that had an outdated task when the spec changed, and have taken part in the update ever since.
     outdated: BTreeSet<OwnedPlace>,
-    /// Places emptied by an update, and how many lives are older than that.
+    /// Places that an update emptied, each with the length of `lives` at that moment.
     emptied: BTreeMap<OwnedPlace, usize>,
 }
 
@@ -60,7 +60,7 @@ impl Referee {
         }
     }
 
-    /// Applies what the managers decided.
+    /// Applies a change from the managers, and checks its effects.
     pub fn watch(&mut self, world: &mut World, change: Change) {
         let before = world.state.clone();
         assert_eq!(world.apply(change).refused, None);
@@ -85,7 +85,7 @@ impl Referee {
         }
     }
 
-    /// Takes in what a machine says of its task.
+    /// Applies and records a node's report about a task.
     pub fn hear(&mut self, world: &mut World, task: &Task, state: TaskState, unhealthy: bool) {
         if unhealthy {
             world.fall_ill(&task.id);
@@ -103,7 +103,7 @@ impl Referee {
         }
     }
 
-    /// The spec has changed.
+    /// Starts tracking a new update after the spec has changed.
     fn begin(&mut self, state: &ClusterState) {
         self.spec_version = service(state).spec_version;
         self.before = self.lives.len();
@@ -120,7 +120,7 @@ impl Referee {
         let serves = served(state);
         self.emptied.retain(|home, _| !serves.contains(home));
         for (home, before) in &mut self.emptied {
-            // What failed there before is another update's.
+            // Earlier failures in this place belong to another update.
             if self.outdated.contains(home) {
                 *before = self.before;
             }
@@ -150,7 +150,7 @@ impl Referee {
         self.emptied.retain(|home, _| is_there(home));
     }
 
-    /// The new task of a place, and what came before it and was lost.
+    /// The new task of a place, preceded by any new tasks that were lost before it.
     fn new_tasks(&self, home: &OwnedPlace, monitor: Nanos, now: Timestamp) -> Vec<&Life> {
         let mut tasks = Vec::new();
         let since = &self.lives[self.before..];
@@ -163,12 +163,12 @@ impl Referee {
         tasks
     }
 
-    /// The update made a place go without a task.
+    /// Checks that the update was allowed to leave this place without a serving task.
     fn check_emptied(&self, state: &ClusterState, home: &OwnedPlace, now: Timestamp) {
         let service = service(state);
         let status = service.update_status.clone().unwrap_or_default();
         if status.state.ends_with("completed") && !home.1.is_empty() {
-            // A node that was paused meanwhile follows at once.
+            // A node that was paused during the update catches up at once.
             return;
         }
         assert!(
@@ -226,7 +226,7 @@ impl Referee {
         }
     }
 
-    /// An update is stopped for a new task that failed in time, or that did not run for long.
+    /// Checks the task that is blamed for stopping the update. It must have failed within the monitor time, or missed its deadline.
     fn check_blame(&self, service: &Service, message: &str, now: Timestamp) {
         let id = message.split_once(" task ").map_or("", |(_, rest)| rest);
         let id = id.split(' ').next().unwrap_or_default();
@@ -241,13 +241,13 @@ impl Referee {
         }
         let monitor = rollout::monitor(&rollout::config(service));
         let tasks = self.new_tasks(&life.home, monitor, now);
-        // A place whose up-to-date task was given up later has its new task since then, which nobody noted.
+        // If a place's up-to-date task was given up later, the place got its new task late. `outdated` does not track such places.
         let is_late = !self.outdated.contains(&life.home);
         let is_new = is_late || tasks.last().is_some_and(|last| last.id == life.id);
         assert!(is_new && life.fails_update(monitor), "{message}: {life:?}");
     }
 
-    /// What became of the update, long after it began. There is none where all nodes are paused or gone.
+    /// Checks that the update has ended, and returns its final state. No update begins if all nodes are paused or gone.
     pub fn check_end(&self, state: &ClusterState) -> String {
         let status = service(state).update_status.clone().unwrap_or_default();
         let goes_on = ["updating", "rollback_started"].contains(&status.state.as_str());
@@ -256,7 +256,7 @@ impl Referee {
         status.state
     }
 
-    /// To be called when the planner has nothing to do.
+    /// Checks that a failed update was stopped. Call this when the planner has nothing to do.
     pub fn check_rest(&mut self, state: &ClusterState, now: Timestamp) {
         self.note(state, now);
         let service = service(state);
@@ -270,7 +270,7 @@ impl Referee {
 }
 
 impl Life {
-    /// Whether it ran for as long as the update watches it.
+    /// Whether the task ran for the whole monitor time.
     fn is_proven(&self, monitor: Nanos, now: Timestamp) -> bool {
         let until = self.failed.or(self.dropped).unwrap_or(now);
         self.ran.is_some_and(|ran| until - ran >= monitor)

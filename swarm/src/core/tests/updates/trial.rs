@@ -1,4 +1,4 @@
-//! One update from beginning to end. What happens to each of its tasks is decided in advance.
+//! Simulates one update from beginning to end. The behaviour of each task is chosen in advance.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,19 @@ use super::referee::Referee;
 use crate::core::state::*;
 use crate::model::*;
 
-/// No update of a trial takes longer, one that turns back included.
+/// The time limit for a trial's update, including a rollback.
 const END: Nanos = 1_500 * SECOND;
-/// How long a new task may take to run, in seconds.
+/// How long a new task may take to start running, in seconds.
 pub const DEADLINE: i64 = 30;
 
-/// What becomes of a task once it may start.
+/// How a task behaves once it may start.
 #[derive(Clone, Copy, Debug)]
 pub enum Course {
-    /// Its image is not there.
+    /// The task's image is missing.
     Rejected,
-    /// Its health check fails after so many seconds: it never runs.
+    /// The task never runs. Its health check fails after this many seconds.
     FailsAfter(i64),
-    /// It runs after so many seconds, and for how long.
+    /// The task runs after this many seconds. The optional pair says how many seconds it then runs, and how it ends.
     Runs(i64, Option<(i64, End)>),
 }
 
@@ -31,7 +31,7 @@ pub enum Course {
 pub enum End {
     Fails,
     Completes,
-    /// Found unhealthy; it has ended three seconds later.
+    /// The task becomes unhealthy, and ends three seconds later.
     FallsIll,
 }
 
@@ -49,16 +49,16 @@ impl Course {
 pub enum Disturbance {
     Availability(Availability),
     State(NodeState),
-    /// A task that runs there ends with an error.
+    /// A running task on the node ends with an error.
     Crash,
-    /// The service is updated again, or back.
+    /// The service is updated again or rolled back.
     Update(Edit),
 }
 
 /// What another update changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Edit {
-    /// What no task can see.
+    /// A service label, which does not affect tasks.
     Label,
     Task,
     Back,
@@ -71,9 +71,9 @@ pub struct Trial {
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub restart: RestartPolicy,
-    /// Of the tasks made after the update, in turn.
+    /// The behaviours of the tasks that are created after the update begins. The list is used in order and repeats.
     pub courses: Vec<Course>,
-    /// Second, node, and what happens to it.
+    /// Each entry has a time in seconds, a node's number, and what happens to that node.
     pub disturbances: Vec<(i64, usize, Disturbance)>,
 }
 
@@ -151,7 +151,7 @@ pub fn trial() -> impl Strategy<Value = Trial> {
 }
 
 impl Trial {
-    /// Defaults everywhere, and tasks that run.
+    /// A trial with default settings, in which all tasks run well.
     pub fn plain(replicas: u64) -> Trial {
         Trial {
             nodes: 2,
@@ -177,7 +177,7 @@ impl Trial {
         spec
     }
 
-    /// Updates a service that runs, and answers how that ended.
+    /// Updates a running service, and returns the update's final state.
     pub fn run(&self) -> String {
         let mut world = World::new();
         for n in 0..self.nodes {
@@ -261,7 +261,7 @@ fn update(world: &mut World, referee: &mut Referee, edit: Edit) {
     referee.watch(world, Change::UpdateService(update));
 }
 
-/// Plans and obeys in turn until only time can change anything; answers when the planner wants to be asked again.
+/// Alternates between the planner and the nodes until neither has anything to do. Returns the planner's next wake-up time.
 fn settle(world: &mut World, machines: &mut Machines, referee: &mut Referee) -> Option<Timestamp> {
     for _ in 0..8 * MAX_ROUNDS {
         let acted = machines.act(world, referee);
@@ -280,16 +280,16 @@ fn settle(world: &mut World, machines: &mut Machines, referee: &mut Referee) -> 
 
 struct Machines<'a> {
     courses: &'a [Course],
-    /// Number of the last task from before the update: those stay well.
+    /// The number of the last task that was created before the update. Tasks up to this number stay healthy.
     old: u32,
     /// When each task was told to run.
     begun: BTreeMap<String, Timestamp>,
-    /// When something happens next.
+    /// The time of the next change in any task's state.
     next: Option<Timestamp>,
 }
 
 impl Machines<'_> {
-    /// Each task in reach takes a step; answers whether any did.
+    /// Advances each task on a reachable node by one step. Returns whether any task changed.
     fn act(&mut self, world: &mut World, referee: &mut Referee) -> bool {
         self.next = None;
         let tasks: Vec<Task> = world.state.tasks.values().map(|t| Task::clone(t)).collect();
@@ -314,7 +314,7 @@ impl Machines<'_> {
         }
     }
 
-    /// The next state of the task, if it has one now, and whether it fell ill.
+    /// The task's next state if a change is due now, and whether the task became unhealthy.
     fn step(&mut self, task: &Task, now: Timestamp) -> Option<(TaskState, bool)> {
         let known = task.status.state;
         let course = self.course(task);
