@@ -1,5 +1,5 @@
-//! `skep agent`: the checks that refuse a host (kernel, no Docker, Docker in Swarm mode), and the order in which the agent's parts
-//! start and stop. Also when systemd is told that the agent is ready, the text in `systemctl status`, and who may use the API socket.
+//! `skep agent`: refuses unsuitable hosts (kernel, no Docker, Docker in Swarm mode), and starts and stops the agent's parts in order.
+//! Tells systemd when the agent is ready, sets the text in `systemctl status`, and decides who may use the API socket.
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Orders and renews the certificates of the gateway at an ACME server such as Let's Encrypt. What is ordered, and how failures are
-//! tried again: `certificates/core/`; the protocol: `certificates/io/acme.rs`.
+//! Orders and renews the gateway's certificates from an ACME server such as Let's Encrypt. `certificates/core/` decides what to order
+//! and when to retry. `certificates/io/acme.rs` implements the protocol.
 //!
 //! Only the leader orders certificates. It stores its progress in secrets and configs (`certificates/core/stock.rs`), so the next
 //! leader can continue an order.

@@ -1,5 +1,5 @@
-//! The subcommands of `skep`, with their help texts. The options of `skep agent` are in `options.rs`, those of `skep
-//! ingress`, `swarm` and `upgrade` in `cli/`. The tables that commands print: `cli/show.rs`.
+//! Defines the subcommands of `skep` and their help texts. The options of `skep agent` are in `options.rs`. The options of
+//! `skep ingress`, `swarm` and `upgrade` are in `cli/`. `cli/show.rs` prints the tables.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! What the parts of the agent share: what every agent has ([`Common`]), and the channels of its membership in a swarm ([`View`]).
-//! Nothing is started here.
+//! State shared by the parts of the agent. [`Common`] always exists, and [`View`] holds the channels of a swarm membership. Nothing is
+//! started here.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The configuration file `/etc/skep/skep.toml`, or the one that `SKEP_CONFIG` names: what may be in it, and the errors for unknown
-//! keys and wrong values. Its keys are the long options of `skep agent`. An option overrides the environment, which overrides the file.
+//! Reads `/etc/skep/skep.toml`, or the file that `SKEP_CONFIG` names, and rejects unknown keys and wrong values. The keys are the long
+//! options of `skep agent`. An option overrides the environment, and the environment overrides the file.
 
 use std::io::ErrorKind;
 use std::ops::Range;

@@ -1,10 +1,10 @@
-//! Rules of the agent as pure functions: no clock, no random numbers, no files, no sockets. When containers start and stop:
-//! `core/plan.rs`; names in DNS: `core/names.rs`; this node's address: `core/address.rs`.
+//! The agent's rules as pure functions, without clocks, random numbers, files or sockets. `core/plan.rs` decides when containers start
+//! and stop, `core/names.rs` defines the DNS names, and `core/address.rs` chooses this node's address.
 //!
 //! In reading order:
-//! - [`desired`]: what this node is asked to be.
-//! - [`plan`]: what to do next about it.
-//! - [`listing`]: what the Engine's list of containers adds to what the node knows.
+//! - [`desired`]: the assignments of this node.
+//! - [`plan`]: the next step for each task.
+//! - [`listing`]: which containers in the Engine's list need an inspection.
 //! - [`reports`]: which states of tasks the managers are told.
 //! - [`condition`]: what a node says of itself, and the list of its problems.
 //! - [`leftover`]: what was made for tasks and is no longer needed.
@@ -14,7 +14,7 @@
 //! - [`setting`]: a setting, and where it comes from.
 //! - [`sockets`]: which TCP connections a container has.
 //! - [`backoff`]: how long to wait before the next try.
-//! - [`causes`], [`time`]: how users read an error, and a point in time.
+//! - [`causes`], [`time`]: format errors and times for users.
 //! - [`room`]: whether the disk has room for what the node must store.
 //! - [`role`]: the next step for the node's certificate and manager.
 //! - [`address`]: which address a node joins a swarm with.

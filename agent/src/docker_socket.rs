@@ -1,5 +1,5 @@
 //! `skep docker-socket`: lets plain `docker` commands reach Skep. Skep takes `/var/run/docker.sock`, and the Docker Engine listens
-//! elsewhere. Taking the socket and giving it back: `docker_socket/switch.rs`; who answers there: `docker_socket/relay.rs`.
+//! elsewhere. `docker_socket/switch.rs` takes and releases the socket, and `docker_socket/relay.rs` serves it.
 
 use std::path::{Path, PathBuf};
 

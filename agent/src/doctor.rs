@@ -1,6 +1,6 @@
-//! `skep doctor`: looks for faults that stop or slow this node, and says how to mend each. Contains the command's options and exit
-//! codes, the delay before it shows its progress, and the ports that must be open. What counts as a fault: `doctor/core/`; what the
-//! running agent adds: `daemon/findings.rs`. Each finding's name is explained in `docs/troubleshooting.md`.
+//! `skep doctor`: looks for faults that stop or slow this node, and says how to fix each. Defines the command's options and exit
+//! codes, the delay before progress is shown, and the ports that must be open. `doctor/core/` defines the faults, and
+//! `daemon/findings.rs` adds those that the running agent knows. `docs/troubleshooting.md` explains each finding.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

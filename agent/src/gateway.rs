@@ -1,5 +1,5 @@
-//! This node's part in the gateway: gives its container the program, and tells it the routes, tasks and certificates. What the gateway
-//! does with them: the crate `ingress/`; which networks the gateway's container is on: `swarm/src/core/gateway.rs`.
+//! Supplies the gateway's container on this node with its program, routes, tasks and certificates. The gateway itself is the crate
+//! `ingress/`. `swarm/src/core/gateway.rs` decides which networks the container joins.
 //!
 //! The container has no access to Docker or to this node's files. It gets all it needs through one socket.
 

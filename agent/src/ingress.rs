@@ -1,6 +1,5 @@
-//! Ingress addresses on this node. All decisions are in the submodules. Which interface gets an address: `ingress/core/home.rs`; what
-//! happens when this node takes one over: `ingress/io/sink.rs`, then `ingress/io/caretaker.rs`. Which node holds one:
-//! `probe/src/core/lease.rs`.
+//! Manages ingress addresses on this node; the submodules make all decisions. `probe/src/core/lease.rs` decides which node holds an
+//! address, and `ingress/core/home.rs` chooses the interface. A takeover runs `ingress/io/sink.rs`, then `ingress/io/caretaker.rs`.
 //!
 //! The leases of [`skep_probe`] decide who holds an address. The immediate effects (the kernel's map of holders, ARP) happen on the
 //! probes' thread, in [`io::sink`]. Slower work (the address on the interface, the hook, log lines) happens in a separate task,

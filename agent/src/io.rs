@@ -1,5 +1,5 @@
-//! The agent's access to Docker, files and the host, one file per external system. The Docker Engine: `io/docker.rs`; assignments
-//! on disk: `io/ledger.rs`; secrets and configs of tasks: `io/task_files.rs`; facts about the host: `io/system.rs`.
+//! The agent's access to Docker, files and the host, with one file for each external system. The main files are `io/docker.rs` (Docker
+//! Engine), `io/ledger.rs` (assignments on disk), `io/task_files.rs` (secrets and configs) and `io/system.rs` (host facts).
 //!
 //! - [`blocking`]: keeps work that blocks off the async threads.
 //! - [`cards`]: which network cards had this node's addresses, on disk.

@@ -1,5 +1,5 @@
-//! Sends the logs of this node's containers to managers whose clients read them (`docker service logs`). How many logs are sent
-//! at a time, and the error when there are more. How the logs of several tasks are joined: `control/src/api/logs/gather.rs`.
+//! Sends the logs of this node's containers to managers for `docker service logs`. Limits how many logs are sent at a time, and
+//! refuses further requests. `control/src/api/logs/gather.rs` merges the logs of several tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Starts the `skep` command: its exit code, how errors are printed, and that a panic
-//! ends the agent. Subcommands and options: `cli.rs`.
+//! The entry point of `skep`. Sets the exit code, prints errors, and makes a panic end the agent. The subcommands are in `cli.rs`.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! Measures this node and its tasks: CPU, memory, network, disks, and packets dropped. Nothing is measured while nobody asks
-//! (`GET /skep/measure`). What each figure means: `swarm/src/model/measure.rs`.
+//! Measures CPU, memory, network, disks and dropped packets of this node and its tasks, but only on request (`GET /skep/measure`).
+//! `swarm/src/model/measure.rs` explains each figure.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

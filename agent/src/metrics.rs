@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `/metrics` | this node, and the tasks on it by service: [`core::node`] |
 //! | `/metrics/swarm` | on managers: nodes, services, managers, certificates: [`core::swarm`] |
-//! | `/metrics/cadvisor` | names that copied boards query: [`core::cadvisor`] |
-//! | `/targets` | where Prometheus finds the first two of all nodes; `/targets/cadvisor`: the third: [`core::readers`] |
+//! | `/metrics/cadvisor` | the cAdvisor metrics that existing dashboards use: [`core::cadvisor`] |
+//! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::readers`] |
 //!
 //! Nothing is counted while metrics are off. The setting: `swarm/src/core/metrics.rs`. This file sets how soon a port that is in use
 //! is tried again.

@@ -1,4 +1,4 @@
-//! Writes to a `watch` channel without waking its readers in vain.
+//! Writes to a `watch` channel only if the value has changed, so that readers are not woken needlessly.
 
 use tokio::sync::watch;
 

@@ -1,13 +1,12 @@
-//! Runs this node's tasks as containers. How often Docker is asked for all of them, how many start at a time, how soon a failed
-//! step is tried again, and when its error is shown. The next step of a task: `core/plan.rs`; sending states to the managers:
-//! `session.rs`.
+//! Runs this node's tasks as containers. Sets how often containers are listed, how many start at a time, and when a failed step is
+//! retried and its error shown. `core/plan.rs` chooses each task's next step, and `session.rs` sends the states to the managers.
 //!
-//! Reads `watch<Desired>`, the network and Docker's events; writes `watch<Statuses>`. The loop owns what is observed. Slow Engine calls
-//! run beside it, at most one action per task, and send back a result. Events and results only trigger a new inspection of their
-//! container. The exception is a container's exit, which is taken from the event itself.
+//! The loop reads `watch<Desired>`, the network and Docker's events, and writes `watch<Statuses>`. It owns the observed state. Slow
+//! Engine calls run concurrently, at most one per task, and send back a result. An event or a result only triggers a new inspection of
+//! its container. The exception is a container's exit, which is taken from the event itself.
 //!
-//! A call about one container that fails or hangs concerns only that container's task. The Engine counts as lost only when its list
-//! of containers or its stream of events fails.
+//! If a call about one container fails or hangs, only that container's task is affected. The Engine counts as lost only when its
+//! container list or its event stream fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

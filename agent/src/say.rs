@@ -1,7 +1,6 @@
-//! How commands print. Names and error texts come from other nodes, images and servers, so all output loses its control characters
-//! here: an escape sequence could rewrite the screen or fill the clipboard.
-//!
-//! Also, `println!` would panic when the reader closes the pipe early, as in `skep licences | head`.
+//! Prints the output of commands without control characters. Names and error texts come from other nodes, images and servers, and an
+//! escape sequence in them could rewrite the screen or fill the clipboard. Unlike `println!`, this module does not panic when the
+//! reader closes the pipe early, as in `skep licences | head`.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write, stderr, stdout};

@@ -1,5 +1,5 @@
-//! The node's connection to a manager: receives assignments, and sends the node's greeting and the states of its tasks. Sets how soon
-//! a report is sent again. What the greeting says: `core/condition.rs`; which states are reported: `core/reports.rs`.
+//! The node's connection to a manager. Receives assignments, and sends the node's greeting (`core/condition.rs`) and the states of its
+//! tasks (`core/reports.rs`). Sets how soon a report is sent again.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! `skep shutdown`: what happens when the host shuts down or reboots. Other nodes stop using this node's tasks, then Docker stops each
 //! container with its own stop signal and grace period. This file sets how long the node waits for the other nodes.
 //!
-//! With its option live-restore, Docker leaves containers alone when it stops. systemd would then end them after the network is gone,
-//! without their own stop signal, and wait 90 s for those that ignore it.
+//! With `live-restore`, containers keep running when Docker stops. Without this command, systemd would end them after the network is
+//! gone, would not use their own stop signal, and would wait 90 s for containers that ignore its signal.
 
 use std::fs;
 use std::path::Path;

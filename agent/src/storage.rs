@@ -1,6 +1,5 @@
-//! What a node does when its state directory is full, is read-only or does not answer: it keeps working, reports that (`storage
-//! error` in `skep status`), and gets no new tasks. How long it waits for a slow disk. When a disk counts as full:
-//! `core/room.rs`.
+//! Handles a state directory that is full, read-only or unresponsive. The node keeps working, gets no new tasks, and shows
+//! `storage error` in `skep status`. Sets the timeout for a slow disk. `core/room.rs` decides when a disk counts as full.
 //!
 //! The ledger is written whenever it changes. If the write fails, the node still follows its managers, because running containers
 //! matter more than the state after the next restart.

@@ -1,5 +1,5 @@
-//! Opens connections to managers that have a request about a container of this node (`docker exec` from another node), and hands them
-//! to this node's API. What such a connection may ask for: `control/src/api/visits/guest.rs`.
+//! Connects to a manager that has a request for one of this node's containers (`docker exec` from another node), and hands the
+//! connection to this node's API. `control/src/api/visits/guest.rs` limits what the manager may ask for.
 
 use skep_control::{Visit, VisitOrder};
 use tokio::sync::mpsc;

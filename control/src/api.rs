@@ -1,9 +1,8 @@
-//! Serves the Docker Engine API on this node's socket. Decides how long open requests may take at shutdown, which
-//! headers every answer has (`Api-Version`, `Server`), and that a change of the swarm goes on when its client
-//! disconnects. What a request does is in the file of its object, such as `api/services.rs`.
+//! Serves the Docker Engine API on this node's socket. Sets the shutdown timeout for open requests, and adds the headers `Api-Version`
+//! and `Server` to every answer. A change to the swarm continues even if its client disconnects.
 //!
-//! In reading order: [`route`] says who answers a request; one file per kind of object answers it; `pass` hands
-//! the rest on; `context` is what all of them see; `core` holds everything that is pure, `io` the Engine's socket.
+//! In reading order: [`route`] picks the handler for a request. Each kind of object has a file of handlers, such as `api/services.rs`.
+//! `pass` forwards all other requests, and `context` is the handlers' shared state. `core` is pure, and `io` has the Engine's socket.
 
 mod answer;
 mod containers;

@@ -1,5 +1,5 @@
-//! The time that a manager works by: its own clock, or the time of most managers if its own clock is wrong. How far a clock may
-//! be off: `core/clock.rs`. How often managers ask each other for the time: `raft/time.rs`.
+//! The time that a manager uses: its own clock, or the majority's time if its own clock is wrong. `core/clock.rs` sets how far a clock
+//! may be off, and `raft/time.rs` sets how often managers ask each other for the time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -1,7 +1,5 @@
-//! What the Docker API asks its node to do: init, join, leave and unlock a swarm, and get addresses for plain containers. This is
-//! only the interface, with the fields of each request. `agent/src/daemon.rs` implements it.
-//!
-//! With this interface, the API itself needs no access to the network driver, the kernel or files.
+//! The interface through which the Docker API asks its node to init, join, leave or unlock a swarm, and to get addresses for plain
+//! containers. `agent/src/daemon.rs` implements it, so the API needs no access to the network driver, the kernel or files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

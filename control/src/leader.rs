@@ -9,8 +9,8 @@
 //! | [`dispatcher`] | state, sessions | assignments to nodes |
 //! | [`reports`] | what nodes report | `ReportTasks`, `ReportNode` |
 //! | [`liveness`] | when nodes were last heard | `ReportNode` |
-//! | [`clocks`] | what time nodes have | `ReportNode` |
-//! | [`reach`] | whom nodes do not reach | `ReportNode` |
+//! | [`clocks`] | the nodes' clocks | `ReportNode` |
+//! | [`reach`] | which nodes cannot be reached | `ReportNode` |
 //! | [`repair`] | state, Raft membership | Raft membership |
 //! | [`rotation`] | state | `FinishRootRotation` |
 //! | [`upgrade`] | state | `RaiseLevel` |

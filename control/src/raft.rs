@@ -12,9 +12,9 @@
 //! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`machine`] (the state and its snapshot), [`store`] (opens them all),
 //!   [`seed`] (the store of a restored backup), [`snapshots`] (when one is due).
 //! - Between managers: [`network`] sends, [`answer`] answers. [`hearing`] and [`elect`] (elections), [`rounds`] (counts answers to
-//!   pulses), [`tickets`] (which write is which), [`hand_over`], [`catch_up`] (how far a new member is), [`health`] (who is
+//!   pulses), [`tickets`] (numbers writes), [`hand_over`], [`catch_up`] (a new member's progress), [`health`] (who is
 //!   reachable), [`time`] (whose clock is right), [`meet`] (members whose addresses have all changed).
-//! - Against disks that were set back: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed), [`history`]
+//! - Detecting disk rollbacks: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed), [`history`]
 //!   (holds both), [`confirmed`] (what each member confirmed to this leader), [`recall`] (asks the others), [`admit`] (what
 //!   openraft must not see), [`audit`] (hashes of the state).
 

@@ -1,4 +1,4 @@
-//! Pure functions from the bytes of a manager's files to Skep's state, and to the plan that users read.
+//! Pure functions that turn a Docker Swarm manager's files into Skep's state, and into a migration plan for users.
 
 pub mod firewall;
 pub mod notes;

@@ -1,3 +1,3 @@
-//! Talks to the outside world: the folder of a manager of Docker Swarm.
+//! File access: reads the folder of a Docker Swarm manager.
 
 pub mod folder;

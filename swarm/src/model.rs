@@ -1,8 +1,8 @@
 //! Types that are stored and sent, with one file for each subject. The options that users set are in `model/spec.rs` (services
 //! and nodes), `container.rs`, `network.rs` and `cluster.rs` (the swarm). What managers store besides them is in `object.rs`.
 //!
-//! A tag is part of the format on disks and wires: new fields get new tags, and no tag is used again. The specs, which users
-//! write, are also the JSON of the API ([`json`]): there is one type for both.
+//! Tags are part of the disk and wire formats: new fields get new tags, and no tag is reused. The specs that users write have one type
+//! for both storage and the API's JSON ([`json`]).
 
 pub mod address;
 pub mod assignment;

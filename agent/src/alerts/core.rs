@@ -1,7 +1,7 @@
 //! Rules of alerts as pure functions.
 //!
 //! - [`webhook`]: where alerts go, and where the swarm keeps that.
-//! - [`memory`]: since when something is wrong, and what was sent about it.
+//! - [`memory`]: when each fault began, and which alerts were sent.
 //! - [`message`]: what is sent.
 //! - [`shown`]: what `skep alert ls` and `skep status` show.
 

@@ -1,4 +1,4 @@
-//! Pure functions: which certificates are needed, what is to be done for them next, and what users see of it.
+//! Pure functions that decide which certificates are needed, what to do next for each, and what users are shown.
 //!
 //! In reading order:
 //! - [`certificate`]: what a certificate says, and whether a key fits it.
@@ -6,7 +6,7 @@
 //! - [`settings`]: whether the swarm wants certificates to be ordered, and where.
 //! - [`wanted`]: the names that services want certificates for.
 //! - [`stock`]: what the swarm has stored: certificates, orders, answers for the ACME server.
-//! - [`progress`]: how far an order is, and when it is tried again.
+//! - [`progress`]: an order's progress, and when it is tried again.
 //! - [`renewal`]: when a certificate is renewed.
 //! - [`turns`]: how many orders may be placed, and whose turn it is.
 //! - [`plan`]: the next steps.

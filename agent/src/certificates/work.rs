@@ -1,5 +1,5 @@
-//! Does what `core/plan.rs` decides: stores and removes secrets and configs, and speaks to the ACME server. Decides how often an order
-//! is looked at, and how long a server that cannot be reached is left alone.
+//! Carries out the steps from `core/plan.rs`: stores and removes secrets and configs, and calls the ACME server. Sets how often an
+//! order is polled, and how long to wait before retrying an unreachable server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! `skep alert`: options of `set`, `test`, `ls` and `off`, and the table that `ls` prints. The address is a secret of the swarm:
-//! `alerts/core/webhook.rs`. When something is sent: `alerts/core/memory.rs`.
+//! `skep alert set`, `test`, `ls` and `off`: their options, and the table that `ls` prints. The webhook address is stored as a secret
+//! (`alerts/core/webhook.rs`). `alerts/core/memory.rs` decides when an alert is sent.
 
 use std::io::stdin;
 

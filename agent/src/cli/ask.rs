@@ -1,5 +1,5 @@
-//! How `skep` commands reach the agent: which socket (`DOCKER_HOST`, else the configuration file), how long they wait for its
-//! answer, and the errors when it is not running, does not answer or refuses.
+//! Sends the requests of `skep` commands to the agent. Takes the socket from `DOCKER_HOST`, or else from the configuration file. Sets
+//! the timeout, and words the errors for an agent that is not running, does not answer or refuses.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `skep config`: which settings the agent uses, where each comes from, and what will change when it restarts. Also checks the
-//! configuration file: a mistake in it makes the command fail.
+//! `skep config`: shows the agent's settings, the source of each, and what a restart will change. The command fails if the
+//! configuration file contains a mistake.
 
 use serde::Serialize;
 

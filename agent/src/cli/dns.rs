@@ -1,5 +1,4 @@
-//! `skep dns zone`: options of `add`, `ls` and `rm`, and the tables they print. What a zone may be called, and what is refused:
-//! `control/src/api/dns.rs`.
+//! `skep dns zone add`, `ls` and `rm`: their options and tables. `control/src/api/dns.rs` checks the requests and zone names.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `skep explain`: prints why a task waits or failed, node by node, and what to do. The sentences: `swarm/src/core/explain.rs`.
+//! `skep explain`: prints for each node why a task waits or failed, and what to do. The texts are in `swarm/src/core/explain.rs`.
 
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
-//! `skep flows`: who talks to whom, and which packets are dropped. Options, the table, and the lines of `--follow`. The data of a flow:
-//! `swarm/src/model/flow.rs`.
+//! `skep flows`: shows who talks to whom and which packets are dropped, as a table or line by line (`--follow`).
+//! `swarm/src/model/flow.rs` defines a flow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

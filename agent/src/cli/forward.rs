@@ -1,5 +1,5 @@
-//! `skep forward`: listens on ports of this machine, and forwards each connection to a task. How the task is chosen and reached:
-//! `control/src/api/forward.rs`.
+//! `skep forward`: listens on local ports and forwards each connection to a task. `control/src/api/forward.rs` chooses the task and
+//! connects to it.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};

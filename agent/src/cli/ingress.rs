@@ -1,5 +1,5 @@
-//! `skep ingress`: options of `ls`, `move`, `allow`, `address add`, `address ls` and `address rm`. How long `move` waits until the
-//! node holds the address, and the error if it does not. The columns of the tables: `cli/show.rs`.
+//! `skep ingress ls`, `move`, `allow`, `address add`, `address ls` and `address rm`. Sets how long `move` waits for the node to take
+//! the address before it fails. The table columns are in `cli/show.rs`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! `skep licences`: the third-party parts of this program, each with its version, its licence and where its source is. `build.rs` makes
-//! the list. The full licence texts are in the package.
+//! `skep licences`: lists this program's third-party components with their versions, licences and source locations. `build.rs`
+//! generates the list. The full licence texts are in the package.
 
 use serde_json::{Value, json};
 

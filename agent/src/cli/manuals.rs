@@ -1,5 +1,4 @@
-//! `skep manuals`: writes the man pages and the shell completions for a package. They are made of the same definitions as
-//! `--help`.
+//! `skep manuals`: generates the package's man pages and shell completions from the same definitions as `--help`.
 
 use std::fs;
 use std::path::Path;

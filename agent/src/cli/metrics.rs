@@ -1,5 +1,5 @@
-//! `skep metrics`: options of `on` and `off`, and the text that says where the metrics are. How long a command waits until the change
-//! takes effect on this node. What is served: `metrics.rs`.
+//! `skep metrics on` and `off`. Waits a limited time for the change to take effect on this node, and prints where the metrics are.
+//! `metrics.rs` serves them.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! `skep migrate`: the commands that move a Docker swarm to Skep. This file has `plan` and `rescue`. `run` and `undo`:
-//! `migrate/in_place.rs`; `status`: `migrate/progress.rs`. Reading and translating the old swarm: the crate `skep-migrate`.
+//! `skep migrate`: moves a Docker swarm to Skep. `plan` and `rescue` are here, `run` and `undo` are in `migrate/in_place.rs`, and
+//! `status` is in `migrate/progress.rs`. The crate `skep-migrate` reads and translates the old swarm.
 
 mod in_place;
 mod progress;

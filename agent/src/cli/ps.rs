@@ -1,4 +1,4 @@
-//! `skep ps`: the containers of the swarm's tasks on all nodes. `docker ps` shows those of one node.
+//! `skep ps`: lists the containers of the swarm's tasks on all nodes. `docker ps` covers only one node.
 
 use serde_json::{Value, json};
 

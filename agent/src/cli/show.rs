@@ -1,5 +1,5 @@
-//! The tables that `skep` commands print: the columns of `skep ingress ls`, `skep net` and `skep swarm token ls`, and the texts
-//! when there is nothing to show. The values in them: mostly `daemon/page.rs`. `skep status`: `cli/status.rs`.
+//! Prints the tables of `skep ingress ls`, `skep net` and `skep swarm token ls`, or a message if a table is empty. Most values come
+//! from `daemon/page.rs`. `skep status` is in `cli/status.rs`.
 
 use comfy_table::{Table, presets};
 use serde_json::Value;

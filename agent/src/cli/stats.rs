@@ -1,5 +1,5 @@
-//! `skep stats`: CPU, memory and traffic of all nodes' tasks, as `docker stats` shows them for one node. The refresh interval is set
-//! here; the figures: `swarm/src/model/measure.rs`.
+//! `skep stats`: shows CPU, memory and traffic of the tasks on all nodes, as `docker stats` does for one node. Sets the refresh
+//! interval. `swarm/src/model/measure.rs` defines the figures.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;

@@ -1,5 +1,5 @@
-//! `skep swarm encrypt` sets whether all overlay networks are encrypted. Also how long `skep net rekey` waits until every node uses the
-//! new WireGuard keys. Join tokens: `cli/token.rs`.
+//! `skep swarm encrypt` sets whether all overlay networks are encrypted. `skep net rekey` waits a limited time until every node uses
+//! the new WireGuard keys. The commands for join tokens are in `cli/token.rs`.
 
 use std::time::Duration;
 

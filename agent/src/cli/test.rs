@@ -1,6 +1,5 @@
-//! `skep test network`: starts a container on every node, tests every kind of connection between them, prints what does not work, and
-//! removes everything again. Sets the time limit of the test. The program in the containers: `test/peer.rs`; what is printed:
-//! `test/shown.rs`.
+//! `skep test network`: starts a container on every node, tests every kind of connection between them within a time limit, prints the
+//! failures, and cleans up. The containers run `test/peer.rs`, and `test/shown.rs` formats the results.
 
 pub mod peer;
 mod shown;

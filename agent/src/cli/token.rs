@@ -1,5 +1,5 @@
 //! `skep swarm token`: creates, lists and revokes join tokens that expire (`--expires`) or work for a limited number of nodes
-//! (`--uses`). The values that are allowed: `control/src/api/join_tokens.rs`.
+//! (`--uses`). `control/src/api/join_tokens.rs` validates the values.
 
 use clap::Subcommand;
 use hyper::Method;

@@ -1,5 +1,5 @@
-//! `skep upgrade status` and `finish`: the text about the swarm's level, and which nodes need a newer version of Skep. When the
-//! level rises by itself: `control/src/leader/upgrade.rs`.
+//! `skep upgrade status` and `finish`: print the swarm's level and the nodes that need a newer version of Skep.
+//! `control/src/leader/upgrade.rs` raises the level automatically.
 
 use clap::Subcommand;
 use hyper::Method;

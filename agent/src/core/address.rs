@@ -1,7 +1,6 @@
-//! Which address a node advertises and listens on: what `--advertise-addr`, `--listen-addr` and `--data-path-addr` accept, the
-//! default port, and the errors when a node has no address or several. When the address changes later: `core/card.rs`.
-//!
-//! As in moby (daemon/cluster/listen_addr.go).
+//! Chooses the addresses that a node advertises and listens on, from `--advertise-addr`, `--listen-addr`, `--data-path-addr` and the
+//! default port. Returns an error if the node has no address or several. Follows moby (daemon/cluster/listen_addr.go). `core/card.rs`
+//! handles later address changes.
 
 use std::net::IpAddr;
 

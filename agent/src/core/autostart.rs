@@ -1,7 +1,7 @@
-//! Which plain containers (`docker run --restart`) the agent starts, because Docker could not start them without Skep's network. When
-//! the agent looks for them: `member/autostart.rs`.
+//! Selects the plain containers (`docker run --restart`) that the agent must start because Docker could not start them without Skep's
+//! network. `member/autostart.rs` decides when to look for them.
 //!
-//! Docker tries only once to restart a container. All that it keeps of a failure is the text of the error.
+//! Docker tries only once to restart a container, and records only the error text if that fails.
 
 /// The driver's error when the node has no data plane.
 pub const NOT_UP: &str = "the network of this node is not up";

@@ -1,5 +1,5 @@
-//! How the waiting time between retries grows: it doubles up to a limit, with a random part. The first and the longest waiting
-//! time are set by the callers: `reconciler.rs`, `member/network.rs` and `member/role.rs`.
+//! Exponential backoff with jitter: the delay between retries doubles up to a limit. The callers set the first and the longest delay
+//! (`reconciler.rs`, `member/network.rs` and `member/role.rs`).
 
 use std::time::Duration;
 

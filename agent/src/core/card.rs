@@ -1,6 +1,5 @@
-//! Chooses the address that replaces this node's address when that is gone, for example with DHCP. Only a new address on the same
-//! network card qualifies: traffic of a private card must never leave through a public card or a VPN. What the node does then:
-//! `daemon/moved.rs`.
+//! Chooses a new address when this node loses its address, for example through DHCP. The new address must be on the same network card,
+//! so that private traffic never leaves through a public card or a VPN. `daemon/moved.rs` makes the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

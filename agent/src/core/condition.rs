@@ -1,7 +1,7 @@
-//! What a node says of itself: the facts that it has found, and the one list of what is wrong with it. [`Condition::hello`] makes
-//! the greeting for the managers from both.
+//! A node's condition: the facts that the node has found about itself, and the single list of its problems. [`Condition::hello`]
+//! builds the greeting for the managers from both.
 //!
-//! A new problem is a new [`Part`] here, and a call of `View::set_problem` where the problem is found.
+//! To report a new kind of problem, add a [`Part`] here and call `View::set_problem` where the problem is found.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! What the managers assigned to this node (tasks, networks and so on), as one set. Decides whether a message with changes fits
-//! the set (error "assignments apply to index"), and when the node counts as ready after a join.
+//! The set of items (tasks, networks and so on) that the managers assigned to this node. Rejects changes that do not fit the set
+//! ("assignments apply to index"), and decides when the node counts as ready after a join.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! When the files that were made for a task are deleted (secrets, configs, resolv.conf): once its container has ended or will
-//! never start. When the container itself is removed: `core/plan.rs`.
+//! Decides when to delete a task's files (secrets, configs, resolv.conf): once the task's container has ended or will never start.
+//! `core/plan.rs` decides when to remove the container itself.
 
 use std::collections::BTreeSet;
 

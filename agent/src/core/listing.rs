@@ -1,8 +1,8 @@
-//! What the Docker Engine's list of containers adds to what the node knows: which containers need an inspection, and what counts
-//! if the inspection fails.
+//! Compares the Docker Engine's container list with what the node already knows. Decides which containers to inspect, and which state
+//! to assume if an inspection fails.
 //!
-//! The Engine answers the list from a copy in memory. An inspection waits for the container's lock, which a start holds for as long
-//! as a volume's server does not answer.
+//! The Engine serves the list from a copy in memory. An inspection needs the container's lock, and a starting container holds that
+//! lock for as long as the server of one of its volumes does not answer.
 
 use super::plan::{Container, Phase};
 

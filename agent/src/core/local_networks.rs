@@ -1,5 +1,5 @@
-//! Which of this node's own networks are reported to the managers, and how many at most. New overlay networks then get other
-//! subnets. How they are read from the kernel: `io/local_networks.rs`.
+//! Selects a limited number of this node's local networks to report to the managers, so that new overlay networks avoid those subnets.
+//! `io/local_networks.rs` reads the networks from the kernel.
 
 use ipnet::{IpNet, Ipv4Net};
 use skep_swarm::core::address::{is_exact, overlap, overlap_text};

@@ -1,13 +1,12 @@
-//! Which names containers can resolve: services, their aliases, `tasks.NAME` and containers. Decides whether a name gives the VIP
-//! or the tasks, which containers can resolve names outside the swarm (not those whose networks are all internal), and which also
-//! ask Docker's own resolver. How a query is answered: `dns/src/core/answer.rs`.
+//! Builds the table of names that containers can resolve. Decides which containers can resolve names outside the swarm (those with a
+//! network that is not internal), and which also use Docker's own resolver. `dns/src/core/answer.rs` answers the queries.
 //!
-//! Names are Swarm's (moby daemon/libnetwork `addServiceBinding`): a service and its aliases resolve to the VIP, or to the tasks
-//! where there is none (dnsrr); `tasks.NAME` resolves to the tasks; a container has its own names. The ingress network has no
-//! names: services do not reach each other through it.
+//! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service and its aliases resolve to the VIP, or
+//! to the tasks if the service has no VIP (dnsrr). `tasks.NAME` resolves to the tasks, and each container has its own names. The
+//! ingress network has no names, because services do not reach each other through it.
 //!
-//! If none of the container's networks knows a name, Docker's own resolver inside the container is asked, because it may know
-//! more than the node: it has the servers of `--dns`, and the names on the node's local networks.
+//! If none of the container's networks knows a name, the query goes to Docker's resolver inside the container. That resolver also
+//! knows the `--dns` servers and the names on the node's local networks.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

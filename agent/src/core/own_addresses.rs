@@ -1,5 +1,5 @@
-//! Which addresses a member takes with `--force-new-cluster` or `skep swarm reconnect`: it keeps those that this host has, and
-//! replaces those of a lost host. What the options accept: `address.rs`; changes by DHCP: `card.rs`.
+//! Chooses a node's addresses for `--force-new-cluster` and `skep swarm reconnect`. The node keeps the addresses that this host has,
+//! and replaces those of a lost host. `address.rs` checks the options, and `card.rs` handles DHCP changes.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

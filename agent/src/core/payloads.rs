@@ -1,5 +1,5 @@
-//! The secrets and configs of a task as files: their path in the container, owner, mode, and content with expanded templates. The
-//! errors when one is not found or its template fails. Writing the files: `io/task_files.rs`.
+//! Turns a task's secrets and configs into files, each with its path in the container, owner, mode and content. Expands templates, and
+//! fails if a template is wrong or a secret or config is missing. `io/task_files.rs` writes the files.
 
 use bytes::Bytes;
 use skep_swarm::core::payload::references;

@@ -1,9 +1,9 @@
-//! The next step for each task: create, start, stop or remove its container. Decides when a task counts as running (health check,
-//! open port), how long its stop signal is delayed (for other nodes, and for `skep.drain`), and its state and error, such as
-//! "non-zero exit".
+//! Chooses the next step for each task: create, start, stop or remove its container. Decides when a task counts as running (health
+//! check, open port), and how long its stop signal waits for other nodes and for `skep.drain`. Also derives the task's state and
+//! error, such as "non-zero exit".
 //!
-//! Level-triggered: every call looks at everything, so it does not matter which events were missed or how far an
-//! earlier plan got. A task has at most one action in flight; reports cost nothing and come first.
+//! The planner is level-triggered: every call looks at everything, so missed events and unfinished plans do not matter. A task has at
+//! most one action in flight. Reports cost nothing, so they come first.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Finds which user and group of the host a container's root is. With Docker's `userns-remap`, that is not the host's root, and the files
-//! that the agent makes for a task need other owners.
+//! Finds the host user and group that a container's root maps to. With Docker's `userns-remap`, that user is not the host's root, so
+//! the files that the agent creates for a task need different owners.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Which states of tasks a node reports to the managers: a higher state, or something new about the same state (an obstacle to the
-//! start, a failed health check). How a task gets its state: `core/plan.rs`.
+//! Decides which task states a node reports to the managers. A report is due when the state has advanced, or when a detail is new,
+//! such as an obstacle to starting or a failed health check. `core/plan.rs` derives the states.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The `/etc/resolv.conf` of a task's container: search domains (`--dns-search`), options (`--dns-option`, `ndots`), and Skep's
 //! resolver as the only name server.
 //!
-//! The resolver passes questions on to the servers that the task names. Those servers are not in the file, because some clients ask all
-//! servers of the file at once, and only Skep's knows the swarm's names.
+//! The resolver forwards queries to the task's own DNS servers. The file omits those servers, because some clients query all listed
+//! servers at once, and only Skep's resolver knows the swarm's names.
 
 use std::fmt::Write;
 use std::net::Ipv4Addr;

@@ -1,5 +1,5 @@
-//! When a node's certificate is renewed, and whether a new certificate may replace it. Also the order of steps after
-//! `docker node promote` and `demote`. Carrying them out, with the errors: `member/role.rs`.
+//! Decides when to renew a node's certificate, and whether to accept the new one. Also orders the steps after `docker node promote`
+//! and `demote`. `member/role.rs` carries out the steps and reports their errors.
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
-//! Which ports a container listens on, and how many open connections it has, from the text of `/proc/[pid]/net/tcp`. Decides
-//! which TCP states count, and that the loopback does not. Waiting for open ports and for the end of connections:
-//! `reconciler/work.rs`.
+//! Parses `/proc/[pid]/net/tcp` to find a container's listening ports and count its open connections. Ignores the loopback, and
+//! decides which TCP states count. `reconciler/work.rs` waits for ports to open and for connections to end.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! How users read a point in time.
+//! Formats a point in time for users.
 
 use jiff::Timestamp;
 

@@ -1,8 +1,7 @@
-//! Which names the swarm's DNS zones have for clients outside: services with published ports, their ports (SRV), and the hosts of the
-//! gateway's routers. Decides which addresses a name gets. What is answered: `dns/src/core/authority.rs`. Names for containers:
-//! `core/names.rs`.
+//! Builds the DNS zones for clients outside the swarm. The zones list services with published ports, those ports (SRV), and the host
+//! names of the gateway's routers. `dns/src/core/authority.rs` answers the queries. The names for containers are in `core/names.rs`.
 //!
-//! A name has addresses only where somebody answers: an ingress address if the service has one, else the nodes that are alive.
+//! A name resolves only to addresses that answer: the service's ingress address if it has one, or else the nodes that are alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,6 +1,5 @@
-//! `docker swarm init --force-new-cluster`: a manager that lost the others continues alone. Also decides when the command is refused
-//! ("the swarm works"). Which addresses the node has afterwards: `core/own_addresses.rs`. What changes in the stored swarm:
-//! `control/src/run/alone.rs`.
+//! `docker swarm init --force-new-cluster`: lets a manager continue alone after it lost the other managers. Refuses if "the swarm
+//! works". `core/own_addresses.rs` chooses the node's addresses, and `control/src/run/alone.rs` changes the stored swarm.
 
 use skep_control::{AddressOptions, ApiError, InitRequest, UnlockKey, state_dir};
 

@@ -1,4 +1,4 @@
-//! What the Docker API asks of this node: its swarm state for `docker info`, and which file of `daemon/` serves each request.
+//! Reports this node's swarm state for `docker info`, and passes the Docker API's other requests to the files in `daemon/`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

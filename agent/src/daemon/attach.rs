@@ -1,5 +1,5 @@
-//! `docker run --network` with an attachable overlay: gets the container's address from the managers. How long it waits for the
-//! address and for this node's network, and the errors if they do not come. Giving the address back: `member/attachments.rs`.
+//! Gets a container's address from the managers for `docker run --network` with an attachable overlay. Fails if the address or this
+//! node's network is not ready in time. `member/attachments.rs` releases the address.
 
 use std::sync::Arc;
 use std::time::Duration;

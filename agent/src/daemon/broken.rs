@@ -1,7 +1,7 @@
-//! Handles a node whose stored files are missing or damaged, or whose init, join or leave was cut short by a crash. Which requests it
-//! refuses, and when leaving needs `--force`. Which files must be there: `control/src/run/whole.rs`.
+//! Handles a node whose stored files are missing or damaged, or whose init, join or leave was interrupted by a crash. Decides which
+//! requests the node refuses, and when leaving needs `--force`. `control/src/run/whole.rs` checks the files.
 //!
-//! Nothing is removed until a user asks for it. Containers, DNS and published ports go on as the ledger says.
+//! Nothing is removed until a user asks for it. Containers, DNS and published ports keep following the ledger.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Status codes and texts of errors of `docker swarm`: "This node is not part of a swarm", "already part of a swarm", "Timeout
-//! was reached before node joined". Also the status code for each refusal of the managers ("rpc error").
+//! The status codes and texts of `docker swarm` errors, such as "This node is not part of a swarm", "already part of a swarm" and
+//! "Timeout was reached before node joined". Also maps the managers' refusals ("rpc error") to status codes.
 
 use skep_control::{ApiError, ClientError, ControlError};
 use skep_swarm::model::{Code, Refused};

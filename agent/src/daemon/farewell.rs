@@ -1,5 +1,5 @@
-//! Tells the managers that this node leaves. Decides how long a worker and a manager wait for an answer, and what users must
-//! run if the managers could not be told. The other steps of `docker swarm leave`: `leave.rs`.
+//! Tells the managers that this node is leaving. Sets how long a worker or a manager waits for an answer, and tells the user what to
+//! run if the managers could not be reached. The other steps of `docker swarm leave` are in `leave.rs`.
 //!
 //! A manager that leaves without telling the others still counts in the quorum. Its Raft member therefore keeps running until a leader
 //! has removed it.

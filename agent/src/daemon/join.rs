@@ -1,5 +1,5 @@
-//! `docker swarm init` and `join`: how long `join` waits before it goes on in the background, and which addresses the node takes
-//! if options are missing. Which addresses are valid, with the errors: `core/address.rs`.
+//! `docker swarm init` and `join`. Sets how long `join` waits before it continues in the background, and chooses the node's addresses
+//! if the options omit them. `core/address.rs` validates the addresses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `docker swarm leave`: when a manager needs `--force`, with the warning. How often it tries to remove containers, and which
-//! files are deleted. Telling the managers: `farewell.rs`. Firewall, interfaces and networks: `network/remove.rs`.
+//! `docker swarm leave`: warns if a manager needs `--force`, removes the containers with a few retries, and deletes the node's files.
+//! `farewell.rs` tells the managers. `network/remove.rs` removes firewall rules, interfaces and networks.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,6 @@
-//! Takes a new address when this node's address has changed, for example with DHCP, even if that happened while the agent was off.
-//! Decides how long the old address must be gone before the node takes the new one. How the new address is chosen: `core/card.rs`.
-//!
-//! If the node is a manager, it tells the others its new address.
+//! Switches this node to a new address when its address has changed, for example through DHCP, even if the agent was off at the time.
+//! Sets how long the old address must be gone first. `core/card.rs` chooses the new address. A manager also tells the other managers
+//! its new address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,6 +1,6 @@
-//! The values that `skep status`, `skep net drops`, `flows` and `tunnel` show (`GET /skep/...`), among them errors and damaged files.
-//! Also starts `skep net rekey`, and receives the notice that the host is shutting down. Names of rows and columns: `cli/show.rs`;
-//! values of `skep ingress ls`: `ingress/core/shown.rs`.
+//! Serves the values for `skep status`, `skep net drops`, `flows` and `tunnel` (`GET /skep/...`), including errors and damaged files.
+//! Also starts `skep net rekey`, and receives the notice that the host is shutting down. The row and column names are in
+//! `cli/show.rs`. The values for `skep ingress ls` are in `ingress/core/shown.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `skep swarm reconnect`: tells this node where a manager is now, and gives the node a new address if this host has lost the old
-//! one. Which address that is: `core/own_addresses.rs`. What the node tries by itself: `member/search.rs`.
+//! `skep swarm reconnect`: tells this node a manager's current address. If this host has lost the node's own address,
+//! `core/own_addresses.rs` chooses a new one. `member/search.rs` looks for managers automatically.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;

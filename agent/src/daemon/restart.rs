@@ -1,5 +1,5 @@
-//! How the agent resumes its swarm membership after a restart: which managers and address it begins with. Also `docker swarm unlock`
-//! and its errors ("swarm is not locked", "invalid key provided"). If stored files are missing: `daemon/broken.rs`.
+//! Resumes the swarm membership after the agent restarts, and chooses the managers and the address to begin with. Also handles
+//! `docker swarm unlock` ("swarm is not locked", "invalid key provided"). `daemon/broken.rs` handles missing files.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! `skep restore` on the node: when a restore is refused, and which addresses the node takes. The steps on disk:
-//! `control/src/run/restore.rs`; the command: `cli/restore.rs`.
+//! The agent's side of `skep restore`: decides whether to refuse the restore, and chooses the node's addresses.
+//! `control/src/run/restore.rs` writes the files, and `cli/restore.rs` defines the command.
 
 use bytes::Bytes;
 use skep_control::{AddressOptions, ApiError, RestoreRequest, RunError};

@@ -1,6 +1,6 @@
-//! `skep uninstall`, which the package runs when it is removed. `apt remove` keeps a node of a swarm as it is, and stores the program
-//! for a later `apt purge`. A purge takes the node out of its swarm, and removes whatever Skep made on this host; volumes and images
-//! stay.
+//! `skep uninstall`, which runs when the package is removed. `apt remove` leaves a swarm node as it is, and saves the program for a
+//! later `apt purge`. A purge takes the node out of its swarm, and removes everything that Skep created on this host except volumes
+//! and images.
 
 use std::fs;
 use std::io::ErrorKind;

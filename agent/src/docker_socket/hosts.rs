@@ -1,6 +1,6 @@
-//! Finds out where dockerd listens, from its command line and from `hosts` in `/etc/docker/daemon.json`. If dockerd opens its socket
-//! itself, this file configures it to get the socket from systemd, so that `skep docker-socket take` can move the socket. It can also
-//! undo that change.
+//! Finds out where dockerd listens, from its command line and from `hosts` in `/etc/docker/daemon.json`. If dockerd opens its own
+//! socket, this module configures dockerd to get the socket from systemd, so that `skep docker-socket take` can move the socket. The
+//! change can be undone.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
-//! `skep docker-socket take` and `release`: the steps, their order, and when they are refused (Docker in Swarm mode, no
-//! `docker.socket`, `live-restore` off, a socket that dockerd opens by its own options). Containers keep running meanwhile. Both
-//! commands can be repeated after a step failed.
+//! `skep docker-socket take` and `release`. Containers keep running during both commands, and both can be repeated after a failed
+//! step. The switch is refused if Docker is in Swarm mode, `docker.socket` is missing, `live-restore` is off, or dockerd opens its own
+//! socket.
 
 use std::fs;
 use std::io::ErrorKind;

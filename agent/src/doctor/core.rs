@@ -1,5 +1,4 @@
-//! What `skep doctor` calls a fault, as pure functions: facts in, findings out. The limits, sentences and remedies of a check are
-//! in the file of its subject.
+//! The checks of `skep doctor`: pure functions that turn facts into findings. Each file has its checks' limits, texts and remedies.
 //!
 //! - [`engine`]: Docker's version and settings.
 //! - [`host`]: kernel, file systems, disks, time, routes, ports in use, the node's certificate.

@@ -1,6 +1,5 @@
-//! What ingress addresses need from outside the agent. In `ingress/io/`: addresses on interfaces (`caretaker.rs`), the
-//! `--ingress-hook` (`hook.rs`), ARP and marks at a take-over (`sink.rs`), asking the router (`router.rs`), testing `dsr`
-//! (`foreign.rs`).
+//! The I/O for ingress addresses, in `ingress/io/`. `caretaker.rs` puts addresses on interfaces, and `hook.rs` runs the
+//! `--ingress-hook`. `sink.rs` sends ARP and sets marks at a takeover, `router.rs` checks the router, and `foreign.rs` tests `dsr`.
 
 pub mod caretaker;
 pub mod foreign;

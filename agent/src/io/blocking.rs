@@ -1,4 +1,4 @@
-//! Keeps work that blocks, such as a write to a disk that may hang, off the threads that run async tasks.
+//! Runs blocking work, such as a write to a disk that may hang, outside the threads of the async runtime.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{block_in_place, spawn_blocking};

@@ -1,5 +1,5 @@
-//! The file `cards.json`: records which network cards had this node's addresses. The record is needed because an address may change
-//! while the node is off. Which address replaces one that is gone: `core/card.rs`.
+//! The file `cards.json`, which records the network cards that had this node's addresses. An address may change while the node is off,
+//! and `core/card.rs` then needs this record to choose a replacement.
 
 use std::io;
 use std::path::{Path, PathBuf};

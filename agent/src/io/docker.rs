@@ -1,5 +1,5 @@
-//! Calls to the node's Docker Engine: how long each may take, which API versions are used, and the errors when the Engine does
-//! not answer. Also what the node reports of its Engine: platform, CPUs, memory, labels, plugins, generic resources.
+//! Calls the node's Docker Engine. Sets the timeouts and API versions, and words the errors for an Engine that does not answer. Also
+//! reads the Engine's platform, CPUs, memory, labels, plugins and generic resources for the node's report.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};

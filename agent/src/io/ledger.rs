@@ -1,5 +1,5 @@
-//! The file `ledger.pb`: the assignments on disk, which a node follows until it hears from a manager. Decides what happens if the file
-//! is damaged or of another version. When it is written, and what a full disk means: `storage.rs`.
+//! The file `ledger.pb`, which stores the assignments that a node follows until it hears from a manager. Handles a file that is
+//! damaged or from another version. `storage.rs` decides when to write the file, and handles a full disk.
 //!
 //! The ledger has no secrets, configs or certificates: nodes keep these in memory only. Running containers keep their files while the
 //! agent is away. New containers wait for the managers.

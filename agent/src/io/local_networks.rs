@@ -1,5 +1,5 @@
-//! Reads from the kernel's routes which networks this node has besides the swarm's, and follows their changes. Which networks are
-//! reported to the managers, so that overlay networks avoid their subnets: `core/local_networks.rs`.
+//! Reads this node's non-swarm networks from the kernel's routes, and watches for changes. `core/local_networks.rs` selects the
+//! networks to report to the managers, so that overlay networks avoid those subnets.
 
 use std::io;
 use std::net::Ipv4Addr;

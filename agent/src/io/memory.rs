@@ -1,9 +1,8 @@
-//! Gives unused memory of the agent back to the kernel, and decides how often. Also forbids core dumps, which would contain keys
-//! and secrets.
+//! Regularly returns the agent's unused memory to the kernel. Also forbids core dumps, which would contain keys and secrets.
 //!
 //! Reading the kernel's types for the eBPF programs takes 20 MB whenever the network starts, and a large swarm's lists sometimes take
-//! as much. By default the C library would keep most of that memory. It gives many threads a heap of their own, and each large area
-//! that is freed raises its threshold for returning the end of a heap. [`trim`] does not return the ends of these heaps.
+//! as much. By default the C library would keep most of that memory. The library gives many threads their own heap, and shrinks a heap
+//! only above a threshold that rises whenever a large block is freed. [`trim`] does not shrink these heaps.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The file `seen.pb`: the newest Raft index that this node heard of, and how often it is written. From this index, a manager learns
-//! that its disk was set back to older data.
+//! Regularly writes the newest Raft index that this node has heard of to `seen.pb`. This index lets a manager notice that its disk was
+//! set back to older data.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Reads a container's TCP sockets from procfs, through one of its processes. Which ones count as listening or as open
-//! connections: `core/sockets.rs`.
+//! Reads a container's TCP sockets from procfs, through one of its processes. `core/sockets.rs` decides which sockets count as
+//! listening ports or open connections.
 
 use std::io;
 

@@ -1,6 +1,6 @@
-//! What the agent asks the host: its interfaces, the address from which it reaches a manager, memory, free disk space, hostname,
-//! whether Docker is installed, and which plugin files Docker has. Which address is chosen: `core/address.rs`. When a disk is
-//! full: `core/room.rs`.
+//! Reads facts about the host: interfaces, the source address for reaching a manager, memory, free disk space, hostname, whether
+//! Docker is installed, and Docker's plugin files. `core/address.rs` chooses an address, and `core/room.rs` decides when a disk is
+//! full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};

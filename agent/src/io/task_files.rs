@@ -1,5 +1,5 @@
-//! Writes and removes the files of a task on this host: secrets and configs in memory only, with their owner and mode, and a
-//! directory on disk. What is in them: `core/payloads.rs`. When they are deleted: `core/leftover.rs`.
+//! Writes and removes a task's files on this host. Secrets and configs stay in memory, with their owner and mode. The task also gets a
+//! directory on disk. `core/payloads.rs` defines the contents, and `core/leftover.rs` decides when to delete the files.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};

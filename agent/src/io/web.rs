@@ -1,5 +1,5 @@
-//! HTTP requests to servers that are not the swarm's, such as Let's Encrypt. Which roots their certificates are checked with, how long
-//! an answer may take, and when a server wants the next try (`Retry-After`).
+//! Sends HTTP requests to servers outside the swarm, such as Let's Encrypt. Chooses the trusted root certificates, sets the timeout,
+//! and reads `Retry-After`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reads what the kernel counts for the host and for a container's control group, of version 1 or 2.
+//! Reads the kernel's counters for the host and for a container's cgroup (v1 or v2).
 
 use std::collections::BTreeMap;
 use std::fs::read_to_string;

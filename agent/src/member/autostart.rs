@@ -1,6 +1,6 @@
-//! Starts plain containers (`docker run --restart=always`) that Docker could not restart while this node's network was not up: after a
-//! boot, while the manager was locked, or while the agent was away. Sets how often containers are checked. Which containers:
-//! `core/autostart.rs`.
+//! Starts plain containers (`docker run --restart=always`) that Docker could not restart because this node's network was down. That
+//! happens after a boot, while the manager is locked, and while the agent is not running. Sets how often containers are checked.
+//! `core/autostart.rs` selects the containers.
 //!
 //! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go, RestartSwarmContainers).
 

@@ -1,5 +1,5 @@
-//! Copies the facts and problems of the node's network and of its manager into the node's condition (`core/condition.rs`). These two
-//! parts know nothing of the membership. All other parts write to the condition themselves.
+//! Copies facts and problems from the node's network and manager into the node's condition (`core/condition.rs`). The network and the
+//! manager know nothing of the membership, so they cannot write to the condition themselves, as all other parts do.
 
 use std::future::pending;
 

@@ -1,5 +1,5 @@
-//! Updates what the managers know of this node's Docker Engine when its labels or plugins change. How often the Engine is asked,
-//! and how often the node looks for new volume drivers. What is reported: `io/docker.rs`.
+//! Tells the managers when the labels or plugins of this node's Docker Engine change. Sets how often the node polls the Engine and
+//! looks for new volume drivers. `io/docker.rs` defines what is reported.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

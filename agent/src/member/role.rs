@@ -1,8 +1,6 @@
-//! Renews this node's certificate, starts or ends its manager after `docker node promote` and `demote`, and locks its stored keys
-//! (`--autolock`). The errors of these steps (`role error` in `skep status`), and how soon they are tried again. When a
-//! certificate is due: `core/role.rs`.
-//!
-//! Tasks and the network keep running during these steps.
+//! Renews this node's certificate, starts or stops its manager after `docker node promote` and `demote`, and locks its stored keys
+//! (`--autolock`). Tasks and the network keep running meanwhile. A failed step is retried, and appears as `role error` in
+//! `skep status`. `core/role.rs` decides when a renewal is due.
 
 use std::path::PathBuf;
 use std::sync::Arc;

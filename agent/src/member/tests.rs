@@ -1,4 +1,4 @@
-//! A whole membership on a node where nothing works: it has no Docker Engine, no manager, and not the address that its ledger names.
+//! Tests a whole membership on a broken node, which has no Docker Engine and no manager, and has lost the address in its ledger.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Pure functions of the metrics: which there are, with their names, labels and help texts, and who may read them.
+//! Pure functions that define the metrics with their names, labels and help texts, and decide who may read them.
 
 pub mod cadvisor;
 pub mod exporter;

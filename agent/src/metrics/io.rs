@@ -1,4 +1,4 @@
-//! Reads from the kernel the agent's own resource usage, and the host's values for the metrics of node-exporter.
+//! Reads the agent's own resource usage and the host's node-exporter values from the kernel.
 
 use std::fs::{read_dir, read_to_string};
 

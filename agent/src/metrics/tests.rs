@@ -1,5 +1,5 @@
-//! Compares all metrics of a small swarm with the golden files, which show their names, labels and help texts. The boards and alert
-//! rules in `packaging/` may name nothing else: `tests/queries.rs`.
+//! Compares all metrics of a small swarm with the golden files, which list their names, labels and help texts. `tests/queries.rs`
+//! checks that the dashboards and alert rules in `packaging/` use only these metrics.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

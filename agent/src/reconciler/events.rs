@@ -1,4 +1,4 @@
-//! Docker's container events as a queue: which ones count, and how many may wait. How they are handled: `reconciler.rs`.
+//! Filters Docker's container events and puts them in a bounded queue. `reconciler.rs` handles them.
 
 use bollard::errors::Error as BollardError;
 use futures_util::StreamExt;

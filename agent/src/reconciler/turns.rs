@@ -1,7 +1,6 @@
-//! Which call to the Docker Engine is next when many are due at once: starting a container goes before creating one. How many at a
-//! time: `reconciler.rs`, `inspections.rs`.
-//!
-//! The first of a thousand new tasks should serve before the last one exists. Too many calls at a time would stall the machine.
+//! Orders the calls to the Docker Engine when many are due. Starting a container has priority over creating one, so that the first of
+//! a thousand new tasks serves before the last one exists. `reconciler.rs` and `inspections.rs` limit the number of concurrent calls,
+//! because too many would stall the machine.
 
 use std::sync::Arc;
 use std::time::Duration;

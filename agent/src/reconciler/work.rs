@@ -1,6 +1,5 @@
-//! Carries out one step of a task: pull the image, create, start, wait for an open port, drain, stop, remove. Which errors reject
-//! the task ("No such image") and which are tried again. Also when an image is pulled again, and the default
-//! `--stop-grace-period`.
+//! Carries out one step of a task: pull the image, create, start, wait for an open port, drain, stop or remove. Decides which errors
+//! reject the task ("No such image"), which are retried, and when an image is pulled again. Sets the default `--stop-grace-period`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Lets the live page use the gateway's certificates. Browsers trust most of these, so they show no warning. Also chooses the host name
-//! for links, which must lead to a manager.
+//! Lets the live page use the gateway's certificates, most of which browsers accept without a warning. Also chooses a host name for
+//! links to the page. That name must lead to a manager.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,5 @@
-//! Makes the API's answers: JSON, HTTP statuses, and errors such as "rpc error: code = ..." and "This node is not a
-//! swarm manager". Also reads request bodies, with a limit for their size. Which features are "not supported by Skep
-//! yet": `api/core/unbuilt.rs`.
+//! Builds the API's answers: JSON, HTTP statuses, and errors such as "rpc error: code = ..." and "This node is not a swarm manager".
+//! Also reads request bodies up to a size limit. `api/core/unbuilt.rs` lists the features that are "not supported by Skep yet".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

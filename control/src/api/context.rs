@@ -1,4 +1,4 @@
-//! What every request handler sees: the node, its Docker Engine, and what outlasts a request.
+//! The context of every request handler: the node, its Docker Engine, and the state that outlives a request.
 
 use std::sync::Arc;
 

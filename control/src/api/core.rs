@@ -1,5 +1,5 @@
-//! Pure functions of the API. What its answers show: `api/core/shape/`. Which features are refused because Skep does
-//! not have them yet: `unbuilt.rs`; which API versions are accepted: `version.rs`.
+//! Pure functions of the API. `api/core/shape/` builds the answers, `unbuilt.rs` refuses features that Skep does not have yet, and
+//! `version.rs` decides which API versions are accepted.
 
 pub mod change;
 pub mod container;

@@ -1,5 +1,5 @@
-//! `/skep/cron`, for `skep cron`: lists services with a schedule and the results of their runs, starts a run by hand, and switches
-//! the labels of swarm-cronjob on or off. What labels mean: `core/cron.rs`. What is refused: `core/apply/cron.rs`.
+//! `/skep/cron`, for `skep cron`: lists scheduled services and the results of their runs, starts manual runs, and switches support for
+//! swarm-cronjob's labels on or off. `core/cron.rs` interprets the labels, and `core/apply/cron.rs` checks the changes.
 
 use hyper::body::Incoming;
 use serde::Deserialize;

@@ -1,6 +1,5 @@
-//! `/skep/dns/zones`, for `skep dns zone`: lists, adds and removes the DNS zones that all nodes answer for. Before the first zone
-//! is added, each node is asked whether its port 53 is free. If the port is taken on any node, nothing changes. Valid names of
-//! zones: `core/zones.rs`.
+//! `/skep/dns/zones`, for `skep dns zone`: lists, adds and removes the DNS zones that all nodes serve. The first zone is added only if
+//! port 53 is free on every node. `core/zones.rs` validates zone names.
 
 use std::time::Duration;
 

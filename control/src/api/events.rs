@@ -1,5 +1,5 @@
-//! `docker events`: adds the swarm's events to the Engine's, and one for each use of a container from another node. Decides which
-//! filters there are, and when a slow client is cut off. Which changes are events: `api/core/change.rs`.
+//! `docker events`: merges the Engine's events with the swarm's events (`api/core/change.rs`). Adds an event whenever a container is
+//! accessed from another node. Defines the filters, and decides when a slow client is disconnected.
 
 pub mod log;
 

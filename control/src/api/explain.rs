@@ -1,4 +1,4 @@
-//! `/skep/explain/REFERENCE`: what `skep explain` prints of a task or service. The sentences: `core/explain.rs`.
+//! `/skep/explain/REFERENCE`: explains a task or service for `skep explain`. The texts are in `core/explain.rs`.
 
 use skep_swarm::core::explain;
 use skep_swarm::core::state::{ClusterState, is_wanted};

@@ -1,5 +1,5 @@
-//! `GET /skep/flow`: who talks to whom on this node, one [`Flow`] as JSON on each line. `GET /skep/flows`: the flows of all nodes.
-//! Decides when a node that does not answer is asked again, and how a reader that has silently gone away is noticed.
+//! `GET /skep/flow` streams this node's network flows, one [`Flow`] as JSON per line. `GET /skep/flows` streams the flows of all
+//! nodes. Decides when to retry a node that does not answer, and detects readers that have silently disconnected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! `/skep/ingress/addresses`: lists, adds, removes and moves ingress addresses for the `skep ingress` command. What is
-//! refused: `core/apply/ingress.rs` and `core/check/ingress.rs`. Who holds an address now: the node's own page,
-//! `/skep/ingress`. Also `/skep/ingress/allow`: who may connect to published ports.
+//! `/skep/ingress/addresses`: lists, adds, removes and moves ingress addresses for `skep ingress`. `core/apply/ingress.rs` and
+//! `core/check/ingress.rs` check the changes. The node's own endpoint `/skep/ingress` shows the current holders. This file also serves
+//! `/skep/ingress/allow`, which controls who may connect to published ports.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

@@ -1,7 +1,6 @@
-//! `skep swarm token`: creates, lists and removes join tokens that expire or have a limited number of uses. Checks
-//! the role, time and number that were asked for. How many tokens there may be: `core/apply/join_token.rs`.
-//!
-//! The path is `/skep/swarm/tokens`. The docker CLI has no option for such tokens.
+//! `/skep/swarm/tokens`, for `skep swarm token`: creates, lists and removes join tokens that expire or have a limited number of uses.
+//! The docker CLI has no option for such tokens. Validates the requested role, lifetime and number of uses. `core/apply/join_token.rs`
+//! limits the number of tokens.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

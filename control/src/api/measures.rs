@@ -1,5 +1,5 @@
-//! `/skep/measures`: what all nodes measure of themselves and their tasks. A manager asks each node and caches the answers for a
-//! moment, so that many clients cost no more than one. Decides how long the manager waits for a node.
+//! `/skep/measures`: the measurements of all nodes and their tasks. A manager asks each node, with a timeout, and caches the answers
+//! for a moment, so that many clients cost no more than one.
 
 pub mod cache;
 

@@ -1,5 +1,5 @@
-//! `POST /skep/metrics`, for `skep metrics on` and `off`: switches the metrics of all nodes on or off. A node's own status (`GET`)
-//! and the metrics themselves: `agent/src/metrics.rs`.
+//! `POST /skep/metrics`, for `skep metrics on` and `off`: switches the metrics of all nodes on or off. `agent/src/metrics.rs` serves
+//! the metrics and each node's own status (`GET`).
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

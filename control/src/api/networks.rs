@@ -1,8 +1,6 @@
-//! `docker network ls`, `create` and `rm`. Decides which networks are the swarm's and which the Docker Engine's, and refuses
-//! wrong drivers and names ("network with name ... already exists"). Drivers of plugins: `networks/plugin.rs`. Subnets, gateways
-//! and the error "in use by": `core/apply/network.rs`.
-//!
-//! The Engine's twins of the swarm's networks are hidden.
+//! `docker network ls`, `create` and `rm`. Decides whether a network belongs to the swarm or to the Docker Engine, and hides the
+//! Engine's twins of swarm networks. Refuses wrong drivers and names ("network with name ... already exists"). `networks/plugin.rs`
+//! handles plugin drivers. `core/apply/network.rs` handles subnets, gateways and the error "in use by".
 
 mod connect;
 mod inspect;

@@ -1,6 +1,5 @@
-//! `docker service create`, `update`, `ls`, `inspect` and `rm`: filters, `--rollback`, registry credentials, and the
-//! networks that a service can use. Checks of its other options: `core/validate.rs`. Ports and virtual IPs:
-//! `core/apply/service.rs`.
+//! `docker service create`, `update`, `ls`, `inspect` and `rm`. Handles filters, `--rollback`, registry credentials and a service's
+//! networks. `core/validate.rs` checks the other options, and `core/apply/service.rs` allocates ports and virtual IPs.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! `docker swarm init`, `join`, `update`, `leave`, `ca` and `unlock`, and `skep swarm encrypt`. Checks the data path
-//! port, the subnet size and the certificate expiry. Also the swarm's part of `docker info`, with warnings such as the
-//! one about a swarm of two managers.
+//! `docker swarm init`, `join`, `update`, `leave`, `ca` and `unlock`, and `skep swarm encrypt`. Checks the data path port, the subnet
+//! size and the certificate expiry. Also builds the swarm section of `docker info`, including warnings such as the one about having
+//! two managers.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

@@ -1,6 +1,5 @@
-//! The list of tasks for `docker service ps`, `node ps` and `stack ps`, with its filters such as `desired-state`. Also the
-//! containers that `skep ps` shows.
-//! What is shown of a task: `api/core/shape/task.rs`. How many old tasks are kept: `core/plan/reap.rs`.
+//! Lists tasks for `docker service ps`, `node ps` and `stack ps`, with filters such as `desired-state`, and containers for `skep ps`.
+//! `api/core/shape/task.rs` builds a task's JSON, and `core/plan/reap.rs` decides how many old tasks are kept.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! `POST /skep/ui`: switches the live page on and off for `skep ui on` and `off`. The page itself: the crate `ui/`; its settings:
-//! `core/ui.rs`.
+//! `POST /skep/ui`, for `skep ui on` and `off`: switches the live page (crate `ui/`) on or off. Its settings are in `core/ui.rs`.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

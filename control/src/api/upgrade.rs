@@ -1,5 +1,5 @@
-//! `skep upgrade status` and `finish`: shows the swarm's level and the newest one that each node knows, and raises the
-//! swarm's level. Refuses while a node "needs a newer version of Skep". The rules: `core/level.rs`.
+//! `skep upgrade status` shows the swarm's level and the newest level that each node supports. `finish` raises the swarm's level,
+//! unless a node "needs a newer version of Skep". The rules are in `core/level.rs`.
 
 use serde_json::json;
 use skep_swarm::core::level;

@@ -1,6 +1,5 @@
-//! `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps volumes with a name, even if the
-//! Docker Engine is so old that it would remove them. The Engine answers everything else. The volumes of all nodes:
-//! `volumes/everywhere.rs`.
+//! `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old Docker
+//! Engine would remove them. The Engine answers all other requests. `volumes/everywhere.rs` handles the volumes of all nodes.
 
 pub mod everywhere;
 

@@ -1,5 +1,5 @@
-//! Makes root certificates and signs node certificates: how long a node certificate lasts if `--cert-expiry` is not set (also
-//! in `model/cluster.rs`), and which keys are accepted. Who gets a certificate: `rpc/server/ca.rs`.
+//! Creates root certificates and signs node certificates. Decides which keys are accepted, and sets the default of `--cert-expiry`
+//! (also in `model/cluster.rs`). `rpc/server/ca.rs` decides who gets a certificate.
 //!
 //! Every certificate is valid from 1970 on, so it never begins in the future, however wrong a clock is. A root certificate does
 //! not expire; a new one replaces it (`docker swarm ca --rotate`).

@@ -1,5 +1,5 @@
-//! A node's certificate, its key and the root certificate on disk: `node.crt` and `root.crt`. Finds files that are damaged,
-//! and keys that are locked and need the unlock key. When a certificate is renewed: `agent/src/core/role.rs`.
+//! Stores a node's certificate, its key and the root certificate in `node.crt` and `root.crt`. Detects damaged files, and keys that
+//! need the unlock key. `agent/src/core/role.rs` decides when to renew the certificate.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;

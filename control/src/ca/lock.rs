@@ -1,7 +1,5 @@
-//! The unlock key of locked managers (`docker swarm unlock-key`): its format `SWMKEY-1-...`, the error "invalid key
-//! string", and encryption with it. Locking a manager's files with it: `run/lock.rs`.
-//!
-//! As in swarmkit (manager/encryption).
+//! Parses the managers' unlock key (`docker swarm unlock-key`, `SWMKEY-1-...`) and encrypts with it, as swarmkit does
+//! (manager/encryption). Returns the error "invalid key string". `run/lock.rs` locks a manager's files with the key.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;

@@ -1,6 +1,5 @@
-//! Writes and reads the fields of a node certificate ([`CertNames`]). How long a certificate lasts: `authority.rs`.
-//!
-//! CN, OU and O are swarmkit's. The attribute `serialNumber` is ours: generation, Raft index, Raft id and time of issue.
+//! Writes and reads the fields of a node certificate ([`CertNames`]). CN, OU and O are the same as in swarmkit. Skep adds the
+//! attribute `serialNumber`, which holds the generation, Raft index, Raft id and time of issue. `authority.rs` sets the lifetime.
 
 use ring::digest::{SHA256, digest};
 use skep_swarm::model::{CertNames, Moment, Role, Subject};

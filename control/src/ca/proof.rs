@@ -1,5 +1,5 @@
-//! Makes and checks the proof that the swarm's log had reached an entry. Nodes keep it and show it to managers, so that a
-//! manager notices if its disk was set back to older data. What the manager does then: `raft/recall.rs`.
+//! Creates and checks a proof that the swarm's log has reached a given entry. Nodes keep the proof and show it to managers, so that a
+//! manager notices if its disk was set back to older data. `raft/recall.rs` handles that case.
 //!
 //! The proof is signed with a key that only managers have, so no node can claim a higher index than it was told.
 

@@ -1,7 +1,6 @@
-//! The format of join tokens, as in Swarm: makes them, compares them, and refuses other texts with "invalid
-//! join token". Which tokens are valid, and for which role: `invitation.rs`.
-//!
-//! A token is `SWMTKN-1-<SHA-256 of the root certificate>-<16 random bytes>`, both base 36.
+//! Creates, parses and compares join tokens. As in Swarm, a token is `SWMTKN-1-<SHA-256 of the root certificate>-<16 random bytes>`,
+//! with both parts in base 36. Any other text is an "invalid join token". `invitation.rs` decides which tokens are valid for which
+//! role.
 
 use ring::digest::{SHA256, digest};
 

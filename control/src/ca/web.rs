@@ -1,4 +1,4 @@
-//! Makes the certificate by which browsers know the managers that serve the live page.
+//! Creates the TLS certificate with which managers serve the live page.
 //!
 //! The certificate is self-signed. If the swarm's root signed it, people would tell their browsers to trust that root, and then
 //! every manager could pose as any site. The certificate does not expire, because browsers warn about it anyway, and remember it

@@ -1,6 +1,6 @@
-//! The leader's sessions with nodes: sends each node its tasks, networks and services, and notes its heartbeats. Contains the
-//! default heartbeat period (also in `model/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this node
-//! already"). Nodes that fall silent: `liveness.rs`.
+//! The leader's sessions with nodes. Sends each node its tasks, networks and services, and records its heartbeats. Sets the default
+//! heartbeat period (also in `model/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this node already").
+//! `liveness.rs` handles nodes whose heartbeats stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,9 +1,9 @@
-//! Makes a manager that joins, or that was promoted, a voter of the Raft group. Decides how long the newcomer may take to
-//! answer at its address and to copy the swarm's data, and cleans up after a join that failed. When a newcomer has caught up:
-//! `raft/catch_up.rs`. The newcomer's side: `run/join.rs`.
+//! Makes a joining or promoted manager a voter in the Raft group. Sets how long the newcomer may take to answer at its address and to
+//! copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs` decides when the newcomer has caught up. The newcomer
+//! itself runs `run/join.rs`.
 //!
-//! The newcomer is a learner first, which counts in no quorum. It asks again and again, and becomes a voter only while it
-//! asks. A refusal promises that the newcomer is no voter, so that it can remove its data.
+//! The newcomer starts as a learner, which does not count in any quorum. It repeats its join request, and becomes a voter only during
+//! such a request. A refusal guarantees that the newcomer is not a voter, so the newcomer can safely remove its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Marks a node as down when it has missed several heartbeats ("heartbeat failure"), and as ready when it is heard again.
-//! This decides when its tasks are replaced. How often nodes send heartbeats: `dispatcher.rs`.
+//! Marks a node as down after it misses several heartbeats ("heartbeat failure"), and as ready when its heartbeats resume. This
+//! decides when the node's tasks are replaced. `dispatcher.rs` sets the heartbeat period.
 //!
 //! The data plane skips dead nodes sooner, because nodes also watch each other with probes.
 

@@ -1,5 +1,5 @@
-//! Takes managers out of the Raft group when they leave, are demoted or removed.
-//! Refuses what would cost the quorum ("loss of quorum", "the last manager"). How managers come in: `joins.rs`.
+//! Removes managers from the Raft group when they leave, are demoted or are removed. Refuses changes that would lose the quorum ("loss
+//! of quorum", "the last manager"). `joins.rs` adds managers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

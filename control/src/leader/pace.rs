@@ -1,4 +1,4 @@
-//! The pace of loops that gather changes before they act.
+//! A timer that limits the rate of loops that batch changes.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Replaces the key that signs the probes between nodes, after a node was removed or left. Decides after how
-//! long a warning names the nodes that have not taken the new key. The steps: `core/probe_key.rs`.
+//! Replaces the key that signs the probes between nodes after a node leaves or is removed. Warns about nodes that take too long to
+//! adopt the new key. The steps are in `core/probe_key.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,6 @@
-//! Decides when a task that is to end may be stopped: when every connected node has confirmed that it took the task out
-//! of its tables (virtual IPs, DNS, published ports). The task is then *released*.
-//!
-//! Keeps track of what each session was sent and has acknowledged. The code is pure.
+//! Decides when a task that is shutting down is *released*, which means that it may be stopped. Every connected node must first
+//! confirm that it removed the task from its tables (virtual IPs, DNS, published ports). This pure code therefore tracks what each
+//! session was sent and has acknowledged.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,6 +1,5 @@
-//! Writes to the Raft log what nodes report: the states of their tasks, and their own description and
-//! condition. Reports are gathered for a moment and written together. What a report may change:
-//! `core/apply/{task,node}.rs`.
+//! Writes the nodes' reports to the Raft log in batches. A node reports the states of its tasks, its description and its condition.
+//! `core/apply/{task,node}.rs` decide what a report may change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,5 @@
-//! Ends a rotation of the root certificate (`docker swarm ca --rotate`): when every node has a certificate from the new
-//! root, the old root is dropped and the join tokens change. A node that is down delays this until it comes back or is
-//! removed.
+//! Ends a rotation of the root certificate (`docker swarm ca --rotate`): when every node has a certificate from the new root, the old
+//! root is dropped and the join tokens change. A node that is down delays this until it comes back or is removed.
 //!
 //! As in swarmkit (ca/reconciler.go). Nodes renew their certificates when they are told to trust another root.
 

@@ -1,5 +1,5 @@
-//! Ends an upgrade of Skep automatically: raises the swarm's level when all nodes have known the next level for long enough. How
-//! long that is: `core/level.rs`. An operator can raise the level sooner with `skep upgrade finish`.
+//! Finishes an upgrade of Skep automatically: raises the swarm's level once all nodes have supported the next level for the time set
+//! in `core/level.rs`. An operator can raise the level sooner with `skep upgrade finish`.
 
 use std::sync::Arc;
 use std::time::Duration;

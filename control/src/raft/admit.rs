@@ -1,10 +1,8 @@
-//! Checks a leader's requests before openraft gets them, in case a manager's disk was set back to older data. If the leader
-//! lacks entries that were applied here, this manager stops: "This manager has entries ..., which the other managers do not
-//! have".
+//! Checks a leader's requests before openraft gets them, in case a manager's disk was set back to older data. If the leader lacks
+//! entries that were applied here, this manager stops: "This manager has entries ..., which the other managers do not have".
 //!
-//! openraft assumes that a member has the leader's entries up to its own commit index, and all entries that it ever confirmed.
-//! Both are true only if no disk was set back. Otherwise the member would go on with other entries than its leader, and nobody
-//! would notice.
+//! openraft assumes that a member has the leader's entries up to the member's commit index, and every entry that the member ever
+//! confirmed. Both assumptions fail if a disk was set back. The member's log could then differ from the leader's log unnoticed.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

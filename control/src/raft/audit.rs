@@ -1,5 +1,5 @@
-//! Hashes the state of each manager when `machine.rs` says that a hash is due. A manager stops if most others have another state: "The state of
-//! this manager at entry ... differs from that of most managers". The comparison: `leader/audit.rs`.
+//! Hashes this manager's state when `machine.rs` says that a hash is due. `leader/audit.rs` compares the hashes. A manager stops if
+//! most others have a different state: "The state of this manager at entry ... differs from that of most managers".
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! How far a new manager has come with its copy of the swarm's data, and when it has caught up and may vote. The steps of a
-//! join, and when the leader gives up: `leader/joins.rs`.
+//! Tracks a new manager's progress in copying the swarm's data, and decides when it has caught up and may vote. `leader/joins.rs` runs
+//! the join and decides when to give up.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Elections: when a manager that hears no leader stands for election, which of two goes first, and how long it waits after a
-//! lost election. The shortest and longest timeout: `timing.rs`. Answers to requests for votes: `answer.rs`.
+//! Runs elections. Decides when a manager without a leader stands for election, which of two candidates goes first, and how long a
+//! loser waits. `timing.rs` sets the range of timeouts, and `answer.rs` answers vote requests.
 //!
-//! openraft 0.9 has no pre-vote, so its own elections are off: a member that hears no leader asks the others whether they hear
-//! one, and stands only when a quorum hears none and its log is good enough to win. So a member that was cut off does not
+//! openraft 0.9 has no pre-vote, so its own elections are disabled. A member that hears no leader first asks the others. It stands
+//! only if a quorum hears no leader either and its own log is recent enough to win. A member that was cut off therefore does not
 //! depose the leader when it returns (Ongaro's thesis, 9.6).
 
 use std::collections::BTreeSet;

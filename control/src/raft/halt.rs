@@ -1,9 +1,8 @@
-//! Stops a manager that must not take part in its swarm any more, or whose disk takes no writes. Keeps the reason for users ("the
-//! manager of this node has stopped: ..."). The reasons that concern the disk are here. Most others are in `admit.rs`, `recall.rs`,
+//! Stops a manager that must no longer take part in its swarm, or that cannot write to its disk. Keeps the reason for users ("the
+//! manager of this node has stopped: ..."). Disk errors are defined here. Most other reasons are in `admit.rs`, `recall.rs`,
 //! `audit.rs` and `machine.rs`.
 //!
-//! Only the manager stops: the node's containers, DNS and published ports go on, and what the manager had applied
-//! can still be read.
+//! Only the manager stops. The node's containers, DNS and published ports keep working, and the applied state can still be read.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

@@ -1,7 +1,5 @@
-//! Makes another manager the leader before the current leader stops or is demoted, so that nobody waits for an election. Decides
-//! which manager takes over, and how long each step may take. Writes that come meanwhile wait for the next leader.
-//!
-//! See Ongaro's thesis, 3.10.
+//! Transfers leadership before the leader stops or is demoted, so that nobody waits for an election (Ongaro's thesis, 3.10). Chooses
+//! the successor, and sets the timeout of each step. Writes that arrive meanwhile wait for the next leader.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;

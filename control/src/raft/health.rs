@@ -1,5 +1,5 @@
-//! Which managers answer the leader, and how far joining managers are, for `docker node ls`. The leader knows both, and a follower
-//! asks the leader regularly.
+//! Tracks for `docker node ls` which managers answer the leader, and the progress of joining managers. Followers regularly fetch both
+//! from the leader.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! What this manager hears of leaders, and what it has promised to candidates: when it may vote, and when it may stand. The
-//! elections themselves: `elect.rs`.
+//! Records when this manager last heard from a leader, and what it promised to candidates. From this record, it decides when the
+//! manager may vote or stand for election. `elect.rs` runs the elections.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! What this manager has stored and applied, and what it knows to have had. The checks against disks that were set back go by this
-//! history: `admit.rs`, `recall.rs`, `audit.rs`.
+//! Records which entries this manager has stored and applied, and which entries it is known to have had earlier. `admit.rs`,
+//! `recall.rs` and `audit.rs` use this history to detect a disk that was set back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
-//! The Raft log and vote as openraft uses them, checked completely at each start. The file: `log/disk.rs`; how it is written:
-//! `log/writer.rs`.
+//! The Raft log and vote as openraft uses them. Both are fully checked at each start. `log/disk.rs` defines the file.
 //!
-//! One writer thread takes everything that waits, writes it in one two-phase commit, and then acknowledges it. A failed commit
-//! stops the manager, because nobody knows then what is on the disk.
+//! One thread (`log/writer.rs`) writes all pending changes in one two-phase commit, and then acknowledges them. A failed commit stops
+//! the manager, because the contents of the disk are then unknown.
 
 mod disk;
 mod offline;

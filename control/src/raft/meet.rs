@@ -1,8 +1,8 @@
-//! Managers without a leader tell each other their addresses, so that they can elect a leader after all addresses have changed.
-//! Decides where a manager looks for the others, and how often. What is learned: `rpc/moves.rs`.
+//! Lets managers without a leader exchange their addresses, so that they can elect a leader even after all addresses have changed.
+//! Decides where and how often a manager looks for the others. `rpc/moves.rs` keeps the new addresses.
 //!
-//! One known address is enough: the manager there passes on where the others are. Once there is a leader, each manager asks
-//! it to put the new address into the membership (`run/promote.rs`).
+//! One known address is enough, because the manager at that address passes on the other addresses. Once there is a leader, each
+//! manager asks the leader to record its new address in the membership (`run/promote.rs`).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,9 +1,9 @@
-//! Remembers the newest log entry that is known to be committed (`reached.json`), and lets this manager vote only for a candidate
-//! that has this entry. Contains the notice "the disk of this manager was set back". Who is asked for the entry: `recall.rs`.
+//! Remembers the newest log entry that is known to be committed (`reached.json`). This manager votes only for a candidate that has
+//! this entry. Contains the notice "the disk of this manager was set back".
 //!
-//! A restored backup, or a virtual machine that is set back, can leave a manager without entries that it had confirmed. Its
-//! vote could then elect a leader that never had them. So each manager learns the newest committed entry from a file outside
-//! its store, from the other managers and from the nodes.
+//! After a backup is restored or a virtual machine is rolled back, a manager may lack entries that it had confirmed. Its vote could
+//! then elect a leader that never had those entries. So each manager learns the newest committed entry from a file outside its store,
+//! from the other managers and from the nodes (`recall.rs`).
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
-//! Sends writes and reads to the leader: how long a request may take, and when it fails at once because there has been no leader
-//! for long. Refuses a demotion that would cost the quorum. Contains the errors, such as "The swarm does not have a leader".
+//! Sends writes and reads to the leader, with a timeout. A request fails at once if the swarm has long been without a leader. Refuses
+//! a demotion that would lose the quorum. Contains errors such as "The swarm does not have a leader".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! The leader's sign of life to the other managers, and the roll call: before a read or a change of members, the leader asks at
-//! once who hears it. Decides how long a roll call may take, and after how long a leader whose disk hangs lets others be elected.
-//! How often pulses are sent: `timing.rs`; how answers are counted: `rounds.rs`.
+//! Sends pulses, the leader's heartbeats to the other managers. Before a read or a membership change, the leader also holds a roll
+//! call: it asks at once which managers hear it. Sets the timeout of a roll call, and how soon a leader with a hanging disk allows a
+//! new election. `timing.rs` sets the pulse interval, and `rounds.rs` counts the answers.
 //!
 //! Pulses have their own thread and connections, so they never wait for data, disks or planning, and a leader that is merely slow
 //! stays leader. Elections run on the same thread.

@@ -1,7 +1,6 @@
-//! Finds out after a start whether this manager's disk was set back to older data: asks the other managers, and listens to
-//! nodes. Decides how long it waits for them before it votes, and when it stops with "its disk was set back".
-//!
-//! While the manager runs, the newest committed entry is written down for the next start.
+//! Finds out after a start whether this manager's disk was set back to older data, by asking the other managers and listening to
+//! nodes. Decides how long the manager waits for answers before it votes, and when it stops with "its disk was set back". Also records
+//! the newest committed entry for the next start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,5 @@
-//! The stored form of log entries, votes, Raft members and snapshots: protobuf, the same on disk and between
-//! managers. Their encryption: `seal.rs`.
-//!
-//! openraft's own layouts may change between its versions; these do not.
+//! The protobuf format of log entries, votes, Raft members and snapshots, used both on disk and between managers. Unlike openraft's
+//! own formats, this format stays the same across openraft versions. `seal.rs` encrypts the records.
 
 use std::collections::{BTreeMap, BTreeSet};
 

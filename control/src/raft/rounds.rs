@@ -1,8 +1,8 @@
-//! Numbers the leader's rounds of pulses, and remembers the last round that each member answered. Also says which members are
-//! a quorum. Who asks for a round and sends the pulses: `pulse.rs`.
+//! Numbers the leader's rounds of pulses, and remembers the last round that each member answered. Also decides whether a set of
+//! members is a quorum. `pulse.rs` requests the rounds and sends the pulses.
 //!
-//! Numbers order questions and answers without a clock. The clock of a paused virtual machine stands still, and old answers
-//! look fresh afterwards.
+//! Rounds use numbers instead of times, because the clock of a paused virtual machine stands still, and old answers would look fresh
+//! afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};

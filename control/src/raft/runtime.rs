@@ -1,7 +1,6 @@
-//! Keeps openraft from ending calls to other managers too early. How long such a call may take: `network.rs`.
-//!
-//! This is openraft's runtime: tokio, with one change. openraft ends every call to a member after one heartbeat, however much
-//! data the call has and however busy the member is, and then sends all of it again.
+//! The async runtime for openraft: tokio, changed so that calls to other managers do not time out too early. By default, openraft
+//! cancels every call after one heartbeat and sends all its data again, however large the call or busy the member is. `network.rs`
+//! sets the real timeouts.
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Encrypts the Raft data that a manager stores, and keeps the keys in `raft.key`, which the unlock key can lock. Contains the
 //! errors for a locked or damaged key file and for damaged records. The unlock key: `ca/lock.rs`.
 //!
-//! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, bound to its place.
+//! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, and can be opened only at its original position.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,6 @@
-//! When a Raft snapshot is made: after as many log entries as `docker swarm update --snapshot-interval` says, or when the
-//! entries since the last snapshot are large. The default interval, and how many entries are kept for slow managers:
-//! `timing.rs`. How many bytes are kept is decided here.
-//!
-//! openraft purges the log behind a snapshot.
+//! Decides when to make a Raft snapshot: after the number of entries in `docker swarm update --snapshot-interval`, or when the entries
+//! since the last snapshot are large. openraft then purges the log behind the snapshot. This file sets how many bytes are kept for
+//! slow managers. `timing.rs` sets how many entries are kept, and the default interval.
 
 use std::sync::Arc;
 use std::time::Duration;

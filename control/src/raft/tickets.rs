@@ -1,5 +1,5 @@
-//! Numbers this manager's commands, so that a command that is sent again after a lost answer is not applied twice. The answers that
-//! are kept for this: `core/answers.rs`.
+//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost answer. `core/answers.rs`
+//! keeps the answers for such retries.
 
 use std::collections::BTreeSet;
 

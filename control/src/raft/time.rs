@@ -1,7 +1,5 @@
-//! Asks the other managers for their time: how often, and how long a manager may take to answer. Which time then counts: `clock.rs`
-//! and `core/clock.rs`.
-//!
-//! With the time of the majority, a single wrong clock neither expires certificates nor delays tasks, even if it is the leader's.
+//! Regularly asks the other managers for their time, with a timeout. `clock.rs` and `core/clock.rs` decide which time to use. Managers
+//! follow the majority, so a single wrong clock neither expires certificates nor delays tasks, even on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;

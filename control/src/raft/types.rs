@@ -1,5 +1,4 @@
-//! The types that openraft works with: a command, its answer, and a manager as a member of the Raft group.
-//! How they are encoded: `record.rs`.
+//! openraft's type parameters: a command, its answer, and a member of the Raft group. `record.rs` encodes them.
 
 use std::io::Cursor;
 

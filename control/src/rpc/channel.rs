@@ -1,5 +1,5 @@
-//! Connects to managers: how long connecting may take, and how soon a dead connection is noticed. Also the errors "did not
-//! answer in time" and "is not a manager of this swarm". The managers' side: `server/port.rs`.
+//! Connects to managers. Sets the connect timeout, and how soon a dead connection is noticed. Returns the errors "did not answer in
+//! time" and "is not a manager of this swarm". `server/port.rs` accepts the connections.
 //!
 //! Channels connect by themselves, with this node's certificate, and accept only the manager that is called.
 

@@ -1,5 +1,5 @@
-//! A node's session with the leader: how long a manager may take to accept it, how long the node waits before it tries the
-//! managers again, and its heartbeats. Other calls of a node, such as renewing its certificate: `client/single.rs`.
+//! A node's session with the leader. Sends heartbeats, and sets the timeout for opening the session and the delay between attempts.
+//! The node's other calls, such as renewing its certificate, are in `client/single.rs`.
 
 pub mod greet;
 mod single;

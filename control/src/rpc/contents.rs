@@ -1,8 +1,8 @@
-//! Sends the contents of secrets and configs apart from the assignments that name them, each in a message of its own. A set of
-//! assignments may then be larger than one message, and a node that changes its manager gets only the contents that it lacks.
+//! Sends the content of each secret and config in its own message, separately from the assignments. A set of assignments can thus be
+//! larger than one message, and a node that switches to another manager gets only the contents that it lacks.
 //!
-//! The content of an id never changes, so an item's key identifies its content. Contents come first and the assignments last: a node
-//! acts on a set only when it has all parts. Nodes and managers of older versions have the contents inside the assignments.
+//! The content of an id never changes, so an item's key identifies its content. Contents are sent before the assignments, so a node
+//! acts on a set only when it has all parts. Older versions of Skep keep the contents inside the assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 

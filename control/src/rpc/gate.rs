@@ -1,5 +1,5 @@
-//! Makes it possible to close connections between nodes: all when this manager stops, or those of one node
-//! when it is removed. When a node loses its connections: `server/guard.rs`.
+//! Closes connections between nodes on demand: all connections when this manager stops, or one node's connections when that node is
+//! removed. `server/guard.rs` decides when a node loses its connections.
 
 use std::io;
 use std::net::IpAddr;

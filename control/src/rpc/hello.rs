@@ -1,7 +1,5 @@
-//! What a node says of itself to the leader, and what the swarm's state records of that. The leader's loops can read the rest from
-//! the node's session (`leader/dispatcher.rs`).
-//!
-//! Tags are part of the wire format and never change.
+//! The greeting in which a node describes itself to the leader. The swarm's state records part of the greeting. The leader's loops can
+//! read the rest from the node's session (`leader/dispatcher.rs`). Tags are part of the wire format and never change.
 
 use skep_swarm::model::*;
 

@@ -1,7 +1,6 @@
-//! Waits for what this manager has asked nodes to send: logs (`docker service logs`) and connections (`docker exec` into a
-//! container elsewhere). Decides how long a node may take to begin, before it counts as not available.
-//!
-//! Each order has an id, which connects the node's stream with the client that waits for it.
+//! Waits for the logs (`docker service logs`) and connections (`docker exec` on another node) that this manager has requested from
+//! nodes. Each request has an id that matches the node's stream with the waiting client. A node counts as unavailable if it does not
+//! begin in time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

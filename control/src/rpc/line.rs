@@ -1,7 +1,7 @@
 //! Carries a connection between a manager and a node inside a gRPC stream (`docker exec` into a container on another node). Decides
 //! how much data is buffered for a slow reader.
 //!
-//! Each direction ends on its own, as with a socket: `echo x | docker exec -i` ends its input first.
+//! As with a socket, each direction closes separately. For example, `echo x | docker exec -i` closes its input first.
 
 use std::io;
 use std::pin::Pin;

@@ -1,5 +1,5 @@
-//! Has the leader order a node to send a log to this manager, or to open a connection to this manager. Contains the errors of
-//! logs, such as "node ... is not available". The answers arrive in `server/{logs,visits}.rs`.
+//! Asks a node, through the leader, to send a log or open a connection to this manager. Contains log errors such as "node ... is not
+//! available". The node's response arrives in `server/{logs,visits}.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,5 @@
-//! The managers' side of calls between nodes. In `rpc/server/`, `port.rs` has the time limits of connections,
-//! `guard.rs` says who may call, `door.rs` limits callers without a certificate, and `ca.rs` issues
-//! certificates.
+//! The managers' side of calls between nodes. In `rpc/server/`, `port.rs` sets the connection timeouts, `guard.rs` decides who may
+//! call, `door.rs` limits callers without a certificate, and `ca.rs` issues certificates.
 
 mod ca;
 mod control;

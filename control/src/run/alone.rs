@@ -1,6 +1,5 @@
-//! `docker swarm init --force-new-cluster`: starts this node's manager as the only one of its swarm, with all that its
-//! log holds. When that is refused: `agent/src/daemon/alone.rs`. What changes in the swarm's state:
-//! `core/apply/node.rs`.
+//! `docker swarm init --force-new-cluster`: starts this node as the swarm's only manager, with everything in its log.
+//! `agent/src/daemon/alone.rs` decides when to refuse, and `core/apply/node.rs` changes the swarm's state.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Reads, writes and removes a node's files about its swarm: `node.json`, certificates and `raft/`. Whether they are complete:
-//! `whole.rs`; the certificate files: `ca/identity.rs`.
+//! Reads, writes and removes a node's swarm files: `node.json`, certificates and `raft/`. `whole.rs` checks that they are complete,
+//! and `ca/identity.rs` handles the certificate files.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;

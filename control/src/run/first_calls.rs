@@ -1,5 +1,5 @@
-//! The first calls of a node that joins: how long a manager may take to answer them, and errors such as "remote CA
-//! does not match fingerprint". All other steps of a join: `join.rs`.
+//! The first calls of a joining node, with their timeouts and errors such as "remote CA does not match fingerprint". The other steps
+//! of a join are in `join.rs`.
 //!
 //! The node fetches the root certificate from whoever answers, and checks it against the token before it sends the
 //! token. Then it asks for a certificate over TLS pinned to that root.

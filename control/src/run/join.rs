@@ -1,6 +1,6 @@
-//! `docker swarm join`: gets a certificate, starts a manager if the token is a manager's, and undoes everything on an error.
-//! Decides when a new manager may give up. The leader's side: `leader/joins.rs`. The node's addresses: `agent/src/daemon/join.rs`.
-//! Calls to the managers: `first_calls.rs`.
+//! `docker swarm join`: gets a certificate, starts a manager if given a manager token, and undoes everything on an error. Decides when
+//! a new manager may give up. `first_calls.rs` calls the managers, `leader/joins.rs` is the leader's side, and
+//! `agent/src/daemon/join.rs` chooses the node's addresses.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,7 +1,5 @@
-//! Keeps the data of a manager whose swarm went on without it (`--force-new-cluster` on another manager), in the folder
-//! `before-new-cluster-...`. An operator can remove the data or go on with it.
-//!
-//! The folder may have the only copy of changes that were acknowledged.
+//! Moves a manager's data to the folder `before-new-cluster-...` if the swarm continued without it (`--force-new-cluster` on another
+//! manager). The folder may hold the only copy of acknowledged changes. An operator can remove the data or resume from it.
 
 use std::path::{Path, PathBuf};
 

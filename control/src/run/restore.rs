@@ -1,8 +1,8 @@
 //! `skep restore`: makes this node the only manager of the swarm in a backup. Refuses while a manager of that swarm still answers.
 //! What changes in the state: `core/restore.rs`.
 //!
-//! The node gets a new key and a new certificate from the root in the backup, so the age of the backup does not matter. The node is
-//! a member only once `node.json` is written, and talks to no other node before that.
+//! The node gets a new key, and a new certificate signed by the backup's root, so the age of the backup does not matter. The node
+//! becomes a member when `node.json` is written, and contacts no other node before that.
 
 use std::net::SocketAddr;
 use std::path::Path;

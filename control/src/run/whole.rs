@@ -1,7 +1,8 @@
-//! Checks at the start that the files of the node's swarm are complete and not locked, and notices that an init, join or leave was
-//! interrupted ("was cut short: run it again"). Reading and writing the files: `files.rs`.
+//! Checks at startup that the node's swarm files are complete and not locked, and detects an interrupted init, join or leave ("was cut
+//! short: run it again"). `files.rs` reads and writes the files.
 //!
-//! An interrupted step is marked and can be repeated. If anything else is missing, nobody knows why, so nothing is removed.
+//! An interrupted step leaves a marker and can be repeated. If files are missing without a marker, the cause is unknown, so nothing is
+//! removed.
 
 use std::path::{Path, PathBuf};
 

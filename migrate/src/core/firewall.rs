@@ -1,6 +1,6 @@
 //! Finds the rules in iptables' chain `DOCKER-USER`, and reads the option `--allow` that replaces them.
 //!
-//! Skep's published ports do not pass that chain. A port that such a rule closes would be open after the move.
+//! Traffic to Skep's published ports bypasses that chain, so a port that such a rule blocks would be open after the migration.
 
 use std::str::FromStr;
 

@@ -1,4 +1,4 @@
-//! What users must know about a move, in three degrees. Notes name objects, and never contain the data of a secret.
+//! Notes for users about what a migration loses, leaves uncertain or changes. Notes name objects, and never contain a secret's data.
 
 /// Each note is a phrase that begins with its subject, such as `service web: ...`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

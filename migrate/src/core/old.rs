@@ -1,7 +1,7 @@
-//! The old swarm's objects in Skep's types. Decides what happens to an object with a setting that Skep does not know or have.
+//! Converts the old swarm's objects to Skep's types. Decides what happens to an object with an unknown or unsupported setting.
 //!
-//! The readers in `old/` follow swarmkit's api/objects.proto, specs.proto and types.proto: their numbers are the numbers of the fields
-//! there. They give what Docker's API shows (moby daemon/cluster/convert), so that the next `docker stack deploy` changes nothing.
+//! The readers in `old/` use the field numbers from swarmkit's api/objects.proto, specs.proto and types.proto. They produce the same
+//! values as Docker's API (moby daemon/cluster/convert), so that the next `docker stack deploy` changes nothing.
 
 mod cluster;
 mod container;

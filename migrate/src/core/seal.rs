@@ -1,7 +1,5 @@
-//! Opens the encrypted records of a manager's log and snapshots. Finds their keys in the manager's key file, with the unlock key if
-//! the swarm has autolock.
-//!
-//! In Swarm: swarmkit manager/deks.go and manager/encryption.
+//! Decrypts the records in a manager's log and snapshots. Reads their keys from the manager's key file, using the unlock key if the
+//! swarm has autolock. Follows swarmkit (manager/deks.go and manager/encryption).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};

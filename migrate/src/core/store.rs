@@ -1,9 +1,9 @@
 //! Rebuilds swarmkit's store from one manager's files: the newest readable snapshot, and then the entries of the log. Decides which
 //! entries count, and says what is damaged or uncertain.
 //!
-//! An entry counts if the manager knew that the entry was committed, or if the swarm had no other manager. Later entries may or may not
-//! have reached a majority. etcd writes the commit index to disk only with the next entry, so the last change of a healthy swarm is
-//! often among them. In Swarm: swarmkit api/snapshot.proto and api/raft.proto.
+//! An entry counts if the manager knew that it was committed, or if the swarm had no other manager. Later entries may or may not have
+//! reached a majority. Even a healthy swarm's last change is often such an uncertain entry, because etcd writes the commit index to
+//! disk only with the next entry. The formats are in swarmkit's api/snapshot.proto and api/raft.proto.
 
 use std::collections::{BTreeMap, BTreeSet};
 

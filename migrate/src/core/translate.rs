@@ -1,7 +1,8 @@
-//! Builds Skep's state from the old swarm. Every object passes the checks and the `apply` of a request to the API, so all invariants
-//! hold, and what Skep refuses is named. Ids are kept. Decides which old node this host is. Services: `translate/services.rs`.
+//! Builds Skep's state from the old swarm, and keeps the ids. Every object goes through the same checks and `apply` as an API request,
+//! so all invariants hold and refused objects are reported. Also finds this host among the old nodes. Services are in
+//! `translate/services.rs`.
 //!
-//! The result is what `skep restore` takes: this host is the only manager, and all other nodes are awaited
+//! The result is the input of `skep restore`. This host is the only manager, and waits for all other nodes
 //! (`swarm/src/core/awaited.rs`).
 
 mod builder;

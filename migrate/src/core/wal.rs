@@ -1,7 +1,7 @@
 //! Reads etcd's file formats: the write-ahead log, and the frame around a snapshot. The contents stay sealed.
 //!
-//! A log is a series of records, each with its length before it, and then zeros. Each record has the CRC-32C of all records so far.
-//! In etcd: server/storage/wal/decoder.go and server/etcdserver/api/snap/snapshotter.go.
+//! A log is a series of length-prefixed records, followed by zeros. Each record has the CRC-32C of all records so far. See etcd's
+//! server/storage/wal/decoder.go and server/etcdserver/api/snap/snapshotter.go.
 
 use std::collections::BTreeMap;
 

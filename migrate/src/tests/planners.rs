@@ -1,4 +1,4 @@
-//! What Skep's planners do with a swarm that has moved, and how its other hosts join.
+//! Tests how Skep's planners treat a migrated swarm, and how the swarm's other hosts join.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! The type for an IP address with its prefix length, such as `10.0.1.3/24`: how it is read, written and stored.
-//! Which addresses are given out: `core/address/book.rs`.
+//! An IP address with its prefix length, such as `10.0.1.3/24`, and its text and stored forms. `core/address/book.rs` allocates
+//! addresses.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -1,7 +1,6 @@
-//! The items that tell a node its tasks, networks, services, the other nodes and the ingress addresses. Also the modes of published ports
-//! (`skep.ingress.mode`). Which items a node gets: `core/assign.rs`.
-//!
-//! A node gets a set of items, streamed as one COMPLETE set and then INCREMENTAL changes.
+//! The items that tell a node about its tasks, networks and services, the other nodes and the ingress addresses. `core/assign.rs`
+//! selects each node's items, which are streamed as one COMPLETE set and then INCREMENTAL changes. This file also defines the modes of
+//! published ports (`skep.ingress.mode`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

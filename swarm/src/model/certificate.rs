@@ -1,4 +1,4 @@
-//! What a node's certificate says: node id, swarm id, Raft id and time of issue. What its holder may do: `core/trust.rs`.
+//! The contents of a node's certificate: node id, swarm id, Raft id and time of issue. `core/trust.rs` decides what the holder may do.
 
 use super::{Moment, Role};
 

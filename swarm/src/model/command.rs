@@ -1,5 +1,5 @@
-//! The changes that managers write to the Raft log, such as `CreateService`, with their fields: a new kind of change begins
-//! here. What they do: `core/apply/`.
+//! The commands that managers write to the Raft log, such as `CreateService`. Add new kinds of change here. `core/apply/` applies
+//! them.
 //!
 //! Each change carries its own ids, times and random seeds, because `apply` may read neither a clock nor a random number.
 

@@ -1,5 +1,5 @@
-//! The container options of a service, as in the API and as stored: environment, mounts, capabilities, ulimits, DNS, health check and so
-//! on. A new option begins here. Resources, restart policy and placement are in `model/spec.rs`.
+//! The container options of a service, as in the API and as stored: environment, mounts, capabilities, ulimits, DNS, health check and
+//! so on. A new option begins here. Resources, restart policy and placement are in `model/spec.rs`.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};

@@ -1,5 +1,5 @@
-//! What is stored about a service with a schedule: which scheduled times were decided, and the results of its last runs. Also the
-//! change that starts or ends a run. What the labels mean: `core/cron.rs`.
+//! The stored state of a scheduled service: which scheduled times have been handled, and the results of the last runs. Also defines
+//! the change that starts or ends a run. `core/cron.rs` interprets the labels.
 
 use prost::{Enumeration, Message};
 

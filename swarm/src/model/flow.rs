@@ -1,7 +1,5 @@
-//! Who talks to whom, as a node's eBPF programs see it while somebody watches. `GET /skep/flow` answers one [`Flow`] of this node
-//! as JSON on each line. `GET /skep/flows` answers the flows of all nodes.
-//!
-//! Nodes of other versions may lack fields or have more.
+//! Network flows, which a node's eBPF programs report while somebody watches. `GET /skep/flow` returns this node's flows, one [`Flow`]
+//! as JSON per line. `GET /skep/flows` returns the flows of all nodes. Other versions of Skep may send more or fewer fields.
 
 use serde::{Deserialize, Serialize};
 

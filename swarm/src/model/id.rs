@@ -1,4 +1,4 @@
-//! Makes the ids of services, tasks and other objects: their length and characters, as in Swarm.
+//! Generates the ids of services, tasks and other objects, with the same length and characters as in Swarm.
 //!
 //! Raft and node numbers come from counters in the replicated state and are never reused.
 

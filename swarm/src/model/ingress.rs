@@ -1,7 +1,7 @@
-//! What managers store about an ingress address: address, interface, constraints, and the nodes that may hold it or grant its lease. How
-//! these nodes are chosen: `core/plan/ingress.rs`.
+//! The stored form of an ingress address: address, interface, constraints, and the nodes that may hold it or grant its lease.
+//! `core/plan/ingress.rs` chooses these nodes.
 //!
-//! Such an address outlives the node that holds it. Which node holds it now is agreed among the nodes, and not stored.
+//! An ingress address outlives the node that holds it. The current holder is not stored: the nodes agree on it among themselves.
 
 use prost::Message;
 

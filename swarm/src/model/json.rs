@@ -1,5 +1,5 @@
-//! How the API writes options as JSON: without empty members, with words such as `on-failure`, and data as base64.
-//! Returns the errors for unknown words and wrong base64. How the JSON of requests is read: `api/core/json.rs`.
+//! Writes options as the API's JSON: omits empty members, uses words such as `on-failure`, and encodes data as base64. Returns errors
+//! for unknown words and invalid base64. `api/core/json.rs` parses the JSON of requests.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;

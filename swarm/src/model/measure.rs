@@ -1,7 +1,5 @@
-//! What a node measures of itself and of its tasks (`GET /skep/measure`). Counters start when the host or the container starts, and
-//! only grow. A client computes rates by comparing two answers.
-//!
-//! Nodes of other versions may lack fields or have more.
+//! The measurements of a node and its tasks (`GET /skep/measure`). Counters start with the host or the container, and only grow. A
+//! client computes rates by comparing two answers. Other versions of Skep may send more or fewer fields.
 
 use std::collections::BTreeMap;
 

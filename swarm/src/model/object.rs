@@ -1,6 +1,5 @@
-//! What managers store about the swarm, nodes, services, tasks, networks and plain containers, besides the options that users
-//! set. Examples are the states of nodes and tasks, allocated ports, and what a node reports about itself. The options:
-//! `model/spec.rs`.
+//! The data that managers store about the swarm, nodes, services, tasks, networks and plain containers. Examples are the states of
+//! nodes and tasks, allocated ports, and each node's report about itself. The options that users set are in `model/spec.rs`.
 
 use prost::{Enumeration, Message};
 

@@ -1,7 +1,5 @@
-//! What is stored while the key that nodes sign their probes with is replaced: the second key, and the step that was reached.
-//! When the next step is taken: `core/probe_key.rs`.
-//!
-//! Every node signs its probes with one key. During a change, nodes accept both the old and the new key.
+//! The stored state of a probe key rotation: the second key and the current step. Every node signs its probes with one key, but
+//! accepts both the old and the new key during a rotation. `core/probe_key.rs` decides when to take the next step.
 
 use prost::Message;
 

@@ -1,5 +1,5 @@
-//! The options of services and nodes, as in the API and as stored: resources, restart policy, placement, networks, published ports, role
-//! and availability. The container's options: `model/container.rs`. The options of updates: `model/update.rs`.
+//! The options of services and nodes, as in the API and as stored: resources, restart policy, placement, networks, published ports,
+//! role and availability. The container's options: `model/container.rs`. The options of updates: `model/update.rs`.
 //!
 //! The options are read from the body of a request, stored, and shown again unchanged, without defaults. Empty members are left out
 //! where moby's Go structs leave them out, because tools compare what they read with what they sent.

@@ -1,4 +1,4 @@
-//! A spec has one type for the API and for the disk. No member may be lost in either.
+//! Tests that a spec loses no member in the API's JSON or on disk. Both forms use the same type.
 
 use prost::Message;
 use serde_json::{Value, json};

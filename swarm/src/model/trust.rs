@@ -1,5 +1,5 @@
-//! The list of managers that nodes keep, and the moment that such a list or a certificate dates from. How these decide which
-//! managers are accepted: `core/trust.rs`.
+//! The list of managers that nodes keep, and the point in the swarm's history at which such a list or a certificate was made.
+//! `core/trust.rs` uses both to decide which managers to accept.
 
 use prost::Message;
 

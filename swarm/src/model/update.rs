@@ -1,5 +1,5 @@
-//! The options of updates and rollbacks (`--update-parallelism`, `--update-failure-action`, `--update-order`), and what is stored during
-//! an update. How an update proceeds: `core/plan/update.rs`.
+//! The options of updates and rollbacks (`--update-parallelism`, `--update-failure-action`, `--update-order`), and what is stored
+//! during an update. How an update proceeds: `core/plan/update.rs`.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! Remembers when each fault began, and which alerts were sent about it. Decides when a fault is worth an alert: once when it has
-//! lasted for some time, once more if it gets worse, and once when it has ended.
+//! Remembers when each fault began and which alerts were sent about it. An alert is due when a fault has lasted for some time, again
+//! if the fault gets worse, and when it has ended.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What `skep alert ls` shows, and what `skep status` says about alerts. Names of columns: `cli/alert.rs`.
+//! The output of `skep alert ls`, and the text about alerts in `skep status`. The column names are in `cli/alert.rs`.
 
 use std::collections::BTreeMap;
 

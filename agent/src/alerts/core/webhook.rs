@@ -1,5 +1,5 @@
-//! The address that alerts are sent to. It is stored as a secret, because anybody who knows such an address, for example Slack's, can
-//! post there. A label of that secret records the alerts that were sent, so a new leader knows them.
+//! The webhook address that alerts are sent to. It is stored as a secret, because anybody who knows the address can post to it, for
+//! example in Slack. A label on that secret records the sent alerts for the next leader.
 
 use std::fmt;
 use std::sync::Arc;

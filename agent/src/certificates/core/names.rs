@@ -1,4 +1,4 @@
-//! Which names a certificate covers, wildcards included, and what its secret is called.
+//! Decides which names a certificate covers, including wildcards, and names the secret that stores the certificate.
 
 use std::collections::BTreeSet;
 

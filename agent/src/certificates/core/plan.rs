@@ -1,7 +1,5 @@
-//! Decides what is to be done for certificates: which are ordered, renewed or removed, and which orders are given up or split. The
-//! limits for new orders: `core/turns.rs`.
-//!
-//! No name is in two orders at a time, and a name is not ordered if one of the user's own certificates covers it.
+//! Decides which certificates to order, renew or remove, and which orders to abandon or split. `core/turns.rs` limits new orders. A
+//! name is never in two orders at once, and is not ordered if one of the user's own certificates covers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! When a certificate is renewed: at a moment in the window that the ACME server suggests (ARI, RFC 9773), else after two thirds of
-//! its life.
+//! Decides when to renew a certificate: within the window that the ACME server suggests (ARI, RFC 9773), or else after two thirds of
+//! the certificate's lifetime.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Whether the swarm orders certificates, and where: the settings `skep.gateway.acme`, `skep.gateway.email` and `skep.gateway.acme-ca`.
-//! Also the reasons why none is ordered, such as "port 443 is not published".
+//! The settings that say whether and where the swarm orders certificates: `skep.gateway.acme`, `skep.gateway.email` and
+//! `skep.gateway.acme-ca`. Also lists the reasons for not ordering any, such as "port 443 is not published".
 //!
 //! Host names are sent to Let's Encrypt only after the user has asked for certificates, because each certificate makes its names
 //! public.

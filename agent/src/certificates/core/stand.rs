@@ -1,7 +1,5 @@
-//! Chooses the next request to the ACME server for one order. The choice depends on the order's state at the server, and on whether all
-//! gateways have the answers to its challenges.
-//!
-//! No other state is needed, so a new leader makes the same choice.
+//! Chooses the next request to the ACME server for one order. The choice depends only on the order's state at the server and on
+//! whether all gateways have the challenge responses, so a new leader makes the same choice.
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `skep.gateway.certificate` | secret | a certificate with its key; the value is its title |
 //! | `skep.gateway.order` | secret | the key of a certificate that is being ordered; the value is its names |
-//! | `skep.gateway.progress` | the order's secret | how far the order is ([`Progress`]) |
+//! | `skep.gateway.progress` | the order's secret | the order's progress ([`Progress`]) |
 //! | `skep.gateway.challenge` | config | the answer for an ACME server; the value is the domain |
 //! | `skep.gateway.account` | secret | the account with an ACME server; the value is the server |
 //! | `skep.gateway.acme` | all of them | Skep made it, and removes it; the value is the server, or `imported` |

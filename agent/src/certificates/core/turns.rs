@@ -1,5 +1,5 @@
-//! How many orders may be sent to the ACME server now, and whose turn it is. All stacks share the swarm's account and its limits, so
-//! each stack has a share. A stack whose names fail has a smaller share.
+//! Limits how many orders may be sent to the ACME server now, and chooses which go first. All stacks use the swarm's one account, so
+//! each stack gets a share of the account's limits. A stack gets a smaller share if its orders fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
-//! The names that services want certificates for, in sets: one certificate is ordered for each set. A router's `tls.domains` are a set;
-//! without them, each name in its rule is a set of its own.
+//! Groups the names that services want certificates for into sets. One certificate is ordered for each set. A router's `tls.domains`
+//! form one set. If the router has no `tls.domains`, each name in its rule forms a separate set.
 //!
-//! A name belongs to the stack that has a route for it. No other stack can put the name into a set with names that fail.
+//! A name belongs to the stack that has a route for it. Another stack cannot group that name with names whose orders fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,6 @@
-//! Orders certificates at an ACME server such as Let's Encrypt (RFC 8555): accounts, orders, challenges (http-01 and tls-alpn-01), and
-//! when to renew (RFC 9773). Errors quote the server's message.
-//!
-//! Each call is one step of an order. Which is next: `core/stand.rs`.
+//! The ACME client (RFC 8555) for servers such as Let's Encrypt. It handles accounts, orders, challenges (http-01 and tls-alpn-01) and
+//! renewal times (RFC 9773). Errors quote the server's message. Each call is one step of an order, and `core/stand.rs` chooses the
+//! next step.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The HTTPS client that the ACME library uses. Remembers when the server wants the next try.
+//! The HTTPS client that the ACME library uses. Remembers the retry time that the server asks for.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! `skep gateway certificate`: `set` and `rm` for certificates of the user's own, `import` for those of Traefik (`acme.json`), and
-//! `ls`. They are secrets of the swarm with labels, which `certificates/core/stock.rs` lists. When a certificate is ordered:
-//! `certificates/core/plan.rs`.
+//! `skep gateway certificate`: `set` and `rm` manage the user's own certificates, `import` reads Traefik's `acme.json`, and `ls` lists
+//! certificates. Certificates are stored as secrets with the labels in `certificates/core/stock.rs`. `certificates/core/plan.rs`
+//! decides when to order one.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

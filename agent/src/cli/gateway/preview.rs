@@ -1,4 +1,4 @@
-//! What `skep gateway on` checks before it changes anything, and what it prints about the routes that the new settings would give.
+//! Runs the checks of `skep gateway on` before anything changes, and previews the routes that the new settings would produce.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! `skep gateway ls` and `skep gateway test`: which services have routes, what is wrong with their labels, and what would become of
-//! a request. `skep gateway middleware`: middlewares that routers of all services may name.
+//! `skep gateway ls` and `test` show the services with routes, the mistakes in their labels, and how a request would be handled.
+//! `skep gateway middleware` manages the middlewares that any service's routers can use.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,5 +1,4 @@
-//! `skep gateway stats`: what the gateway of this node has served in the last minute. How it is counted:
-//! `gateway/core/tally.rs`.
+//! `skep gateway stats`: shows what this node's gateway served in the last minute. `gateway/core/tally.rs` does the counting.
 
 use anyhow::{Context, bail};
 use serde_json::Value;

@@ -1,7 +1,7 @@
-//! `skep migrate run` and `undo`: moves a swarm of one host in place, and back.
+//! `skep migrate run` converts a single-host swarm to Skep in place, and `undo` converts it back.
 //!
-//! The host never leaves the Docker swarm. Docker is stopped, and its folder `swarm` is renamed. That one rename decides which side
-//! the host is on, so both commands can be repeated after a crash, and nothing of the old swarm is deleted.
+//! The host never leaves the Docker swarm. Docker is stopped, and its folder `swarm` is renamed. That rename alone decides whether
+//! Docker or Skep runs the swarm, so both commands can be repeated after a crash. Nothing of the old swarm is deleted.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
-//! What `skep migrate status` shows of a swarm that has moved: how many tasks run, why the others do not, and the command by which
-//! each old host joins.
+//! `skep migrate status`: shows how many tasks run after a migration, why the others do not, and the join command for each old host.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! What the commands of `skep migrate` share: reading the old swarm with its unlock key, asking the user, and giving the result to
-//! the agent as a backup to restore.
+//! Steps shared by the `skep migrate` commands: read the old swarm with its unlock key, ask the user, and pass the result to the agent
+//! as a backup to restore.
 
 use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};

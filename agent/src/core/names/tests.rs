@@ -1,4 +1,4 @@
-//! Tests of the table: what each kind of item adds to it, checked with queries.
+//! Tests with queries which names each kind of item adds to the DNS table.
 
 use std::collections::BTreeSet;
 

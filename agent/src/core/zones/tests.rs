@@ -1,4 +1,4 @@
-//! Tests of the zones: who is named for a service as ports, nodes and ingress addresses come and go.
+//! Tests which addresses a service's name resolves to as ports, nodes and ingress addresses come and go.
 
 use skep_swarm::model::{IngressAddressItem, PublishedTask, ZoneItem};
 

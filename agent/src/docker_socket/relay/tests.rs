@@ -1,4 +1,4 @@
-//! Tests of the relay on real sockets: what reaches the agent, and who answers when it is away.
+//! Tests with real sockets what the relay passes to the agent, and who answers while the agent is down.
 
 use std::path::Path;
 

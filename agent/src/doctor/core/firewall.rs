@@ -1,5 +1,5 @@
-//! Finds what a host's firewall does to Skep: ports between nodes that are closed, containers that do not get out or have no DNS, rules
-//! in `DOCKER-USER` that no longer close published ports, and rules in both variants of iptables.
+//! Finds problems in a host's firewall: closed ports between nodes, containers without outbound access or DNS, rules in `DOCKER-USER`
+//! that no longer block published ports, and rules in both variants of iptables.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! Reads the table `filter` from what `iptables-save` prints, for one packet: which rules match the packet, and what they do.
+//! Parses the table `filter` in the output of `iptables-save`, and finds the rules that match a given packet, with their actions.
 
 use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
 

@@ -1,4 +1,4 @@
-//! Reads the tables of `nft --json list ruleset` for one packet: which rules match the packet, and what they do.
+//! Parses the output of `nft --json list ruleset`, and finds the rules that match a given packet, with their actions.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Decides whether the rules of a firewall let a packet pass. In case of doubt the packet passes, so that users do not search for a
-//! fault that does not exist. For a match that is not understood, both outcomes are tried, and the better one counts.
+//! Decides whether a firewall's rules let a packet pass. In case of doubt the packet passes, so that users do not search for a fault
+//! that does not exist. If a rule has an unknown condition, both outcomes are tried, and the more permissive one counts.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Asks systemd and the journal about Docker: why an Engine that does not answer is silent, and where dockerd listens.
+//! Asks systemd and the journal why the Docker Engine does not answer, and where dockerd listens.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Reads the host's firewall rules with `iptables-save` and `nft`. How long these may take.
+//! Reads the host's firewall rules by running `iptables-save` and `nft` with a timeout.
 
 use std::io::ErrorKind;
 use std::time::Duration;

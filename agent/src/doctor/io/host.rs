@@ -1,5 +1,5 @@
-//! Looks at the host: what the kernel can do, mounted file systems, free disk space and the speed of a small write, tracked connections
-//! and neighbours, which program sets the clock, ports in use, routes to other nodes, and the node's certificate.
+//! Looks at the host: what the kernel can do, mounted file systems, free disk space and the speed of a small write, tracked
+//! connections and neighbours, which program sets the clock, ports in use, routes to other nodes, and the node's certificate.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};

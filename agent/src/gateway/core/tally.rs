@@ -1,5 +1,5 @@
-//! Adds up what the gateway of this node has counted, for `skep gateway stats` and for Prometheus. Processes of the gateway come and
-//! go; each reports only what is new, so nothing is lost or counted twice.
+//! Sums the counters of this node's gateway for `skep gateway stats` and Prometheus. Gateway processes come and go, so each reports
+//! only its increments. Nothing is lost or counted twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

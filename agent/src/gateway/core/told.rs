@@ -1,5 +1,5 @@
-//! What this node tells its gateway: the services with routes, those of their tasks that can be reached now, and the addresses of host
-//! names in labels. Why a service cannot be reached: "is on no overlay network", "no address is left".
+//! Builds the feed for this node's gateway: the services with routes, their reachable tasks, and the addresses of the host names in
+//! labels. Also says why a service is unreachable ("is on no overlay network", "no address is left").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! What the gateway's container mounts: a folder with this agent's program, and a folder with the socket through which the gateway gets
-//! its routes.
+//! Prepares the two folders that the gateway's container mounts. One holds this agent's program, and the other holds the socket
+//! through which the gateway gets its routes.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;

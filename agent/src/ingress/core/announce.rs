@@ -1,5 +1,5 @@
-//! How often and for how long a node announces an ingress address with ARP after taking it over. Also the bytes of ARP packets
-//! (RFC 826), among them the question to a router. Sending: `ingress/io/sink.rs` and `ingress/io/router.rs`.
+//! Decides how often and how long a node announces an ingress address with ARP after a takeover. Also encodes ARP packets (RFC 826),
+//! including the request that tests a router. `ingress/io/sink.rs` and `ingress/io/router.rs` send them.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Which ingress addresses and routes to their subnets must be added to this node's interfaces or removed, and in which order.
-//! Making the changes, and how long an address stays without its agent: `ingress/io/interfaces.rs`.
+//! Decides which ingress addresses and subnet routes to add to or remove from this node's interfaces, and in which order.
+//! `ingress/io/interfaces.rs` makes the changes, and sets how long an address outlives the agent.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

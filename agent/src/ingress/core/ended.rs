@@ -1,5 +1,5 @@
-//! Which of this node's tasks the other nodes must stop using at once, before a manager says so: those that have ended, those whose
-//! health check failed, and all when the host shuts down.
+//! Lists this node's tasks that other nodes must stop using at once, without waiting for a manager. These are the tasks that have
+//! ended or failed their health check. When the host shuts down, all tasks are listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,9 @@
-//! Whether published ports can use mode `dsr`: whether the network lets packets with another node's source address through. How often
-//! this is tested, and how long packets must be missing until `dsr` counts as not working. Sending, and the text for users:
-//! `ingress/io/foreign.rs`.
+//! Decides whether published ports can use mode `dsr`, which needs a network that passes packets with another node's source address.
+//! Sets how often this is tested, and how long test packets must be missing before `dsr` counts as broken. `ingress/io/foreign.rs`
+//! sends the packets and has the text for users.
 //!
-//! Nodes send each other datagrams with a foreign source address, and each judges what it receives. If a node's probes arrive but these
-//! datagrams do not, something on the way drops them. IP (RFC 791), UDP (RFC 768).
+//! Nodes send each other UDP datagrams (RFC 768, RFC 791) with a foreign source address. If a node's probes arrive but its datagrams
+//! do not, the receiver concludes that the network drops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

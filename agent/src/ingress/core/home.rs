@@ -1,5 +1,5 @@
-//! Which interface of this node an ingress address belongs on: the one of `--interface`, one in the same subnet, or that of the
-//! data path. Also the problem "this node cannot hold ingress address", and how small a swarm must be for the router to be asked.
+//! Chooses the interface for an ingress address: the one that `--interface` names, one in the same subnet, or the data path's
+//! interface. Reports "this node cannot hold ingress address", and decides when a swarm is so small that nodes must check the router.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

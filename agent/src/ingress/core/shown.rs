@@ -1,5 +1,5 @@
-//! The values of `skep ingress ls`: holder, since, reason, previous holder and owners, as this node sees them. Names of columns:
-//! `cli/show.rs`. Texts of the reasons: `probe/src/core/held.rs`.
+//! The values of `skep ingress ls` as this node sees them: holder, since, reason, previous holder and owners. The column names are in
+//! `cli/show.rs`, and the texts of the reasons are in `probe/src/core/held.rs`.
 
 use std::collections::BTreeMap;
 

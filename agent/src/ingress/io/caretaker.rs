@@ -1,8 +1,6 @@
-//! Makes sure that this node's interfaces have the ingress addresses that it holds. Sets how often the addresses are renewed, and logs
-//! when an address is added or removed. Also how many take-overs may wait for the `--ingress-hook`. How long the hook may run:
-//! `hook.rs`.
-//!
-//! This task does the slow part of holding an address. It also removes marks that an earlier agent left in the kernel.
+//! Does the slow work of holding ingress addresses: keeps them on this node's interfaces, renews them regularly, and logs each
+//! addition and removal. Limits how many takeovers may wait for the `--ingress-hook`, whose timeout is in `hook.rs`. Also removes
+//! marks that an earlier agent left in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
-//! Sends datagrams with another node's source address and receives those of others, to test mode `dsr`. Here is the text "packets
-//! with another node's source address ... do not arrive". When they count as dropped: `ingress/core/foreign.rs`.
+//! Tests mode `dsr` by sending and receiving datagrams with another node's source address. Contains the text "packets with another
+//! node's source address ... do not arrive". `ingress/core/foreign.rs` decides when the datagrams count as dropped.
 //!
-//! The data plane takes these datagrams off the uplink before the node's own network stack sees them. That stack may drop
-//! them (rp_filter), but the question is only whether the network does.
+//! The data plane takes these datagrams off the uplink before the node's network stack sees them. The stack might drop them
+//! (rp_filter), but the test must show only whether the network drops them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,7 +1,5 @@
-//! Runs the command of `--ingress-hook` when this node takes an ingress address over: how long it may run before it is killed,
-//! and the errors when it fails. Its arguments, and when it runs: `caretaker.rs`.
-//!
-//! The hook is for networks that do not follow gratuitous ARP.
+//! Runs the `--ingress-hook` command when this node takes over an ingress address. The hook is for networks that ignore gratuitous
+//! ARP. Kills the command after a timeout, and reports failures. `caretaker.rs` chooses the arguments and the time to run it.
 
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};

@@ -1,5 +1,5 @@
-//! Adds ingress addresses and routes to interfaces through rtnetlink, and removes them. How long an address stays if its agent
-//! dies, and the metric of the routes. Which ones are added: `ingress/core/carry.rs`.
+//! Adds and removes ingress addresses and routes through rtnetlink. Sets the metric of the routes, and how long an address stays after
+//! the agent dies. `ingress/core/carry.rs` decides which changes to make.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};

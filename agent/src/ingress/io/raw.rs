@@ -1,5 +1,4 @@
-//! Raw sockets that send and receive ARP packets for ingress addresses, and their errors. When announcements are sent, and what
-//! is in them: `ingress/core/announce.rs`.
+//! Raw sockets that send and receive ARP packets for ingress addresses. `ingress/core/announce.rs` builds and schedules the packets.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,7 @@
-//! Checks whether the router behind an interface answers, and decides how often to ask it. In a swarm of two nodes, a node that
-//! no longer hears the other one learns from this which of them is cut off. How long the router may be silent: `sink.rs`.
+//! Regularly checks whether the router behind an interface answers. When the nodes of a two-node swarm lose contact, this check tells
+//! each node whether it is the one that is cut off. `sink.rs` sets how long the router may be silent.
 //!
-//! The router is asked continuously while an address depends on this check. If the check began only when the other node is missed, the
-//! take-over would be late.
+//! The check runs continuously while an address depends on it. Starting it only after contact is lost would delay the takeover.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

@@ -1,6 +1,6 @@
-//! What happens at once when another node dies or this node takes an ingress address over: marks in the kernel, ARP. Also whether
-//! this node may hold an address: its interface needs a carrier. In a swarm of two nodes, the router must answer, too; how long
-//! it may be silent is decided here.
+//! Reacts at once when another node dies or this node takes over an ingress address: sets marks in the kernel and sends ARP. Also
+//! decides whether this node may hold an address. The interface needs a carrier, and in a two-node swarm the router must have answered
+//! within the time set here.
 //!
 //! This code runs on the probes' thread, so nothing here waits: the map updates are single syscalls, the raw socket drops what it
 //! cannot send, and faults go to the caretaker's log through a queue that drops what does not fit.

@@ -1,7 +1,6 @@
-//! How a task becomes a container: environment, labels, limits, ports in host mode, `--dns`, capabilities, security options, log
-//! driver. Also why a task is rejected, such as a Docker Engine that is too old for an option. Mounts: `create/mounts.rs`.
-//!
-//! As in moby (daemon/cluster/executor/container/container.go).
+//! Translates a task into a container's configuration: environment, labels, limits, ports in host mode, `--dns`, capabilities,
+//! security options and log driver. May reject the task, for example if the Docker Engine is too old for an option. Mounts are in
+//! `create/mounts.rs`. Follows moby (daemon/cluster/executor/container/container.go).
 
 use std::collections::{BTreeMap, HashMap};
 

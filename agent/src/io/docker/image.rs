@@ -1,8 +1,7 @@
-//! Pulls an image with the registry credentials of its service; a name without a tag means `latest`. Also which names need no new
-//! pull if the node has the image: those with a digest. How long a pull waits for a silent registry: `pulls.rs`.
+//! Pulls an image with its service's registry credentials. A name without a tag means `latest`. `pulls.rs` sets the timeout.
 //!
-//! An image named by a tag is always pulled, since the tag may have moved (moby daemon/cluster/executor/container/adapter.go
-//! `pullImage`).
+//! An image named by a digest is not pulled if the node already has it. An image named by a tag is always pulled, because the tag may
+//! have moved (moby daemon/cluster/executor/container/adapter.go `pullImage`).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Makes and removes the Docker Engine's local networks that stand for the swarm's networks, with their options and labels. The
-//! errors when a subnet overlaps or a name is taken on this node. When they are made and removed: `network/twins.rs`.
+//! Creates and removes the local Docker networks that stand for the swarm's networks, with their options and labels. Fails if a subnet
+//! overlaps or a name is taken on this node. `network/twins.rs` decides when to create and remove them.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,5 @@
-//! The images of the containers of `skep test` and of the gateway (`skep-own:...`): they are empty and need no registry. The agent's
-//! own program and the host's libraries are mounted into them. An image is made when a task needs it, and removed after its last task.
+//! Creates the images for `skep test` and the gateway (`skep-own:...`). They are empty and need no registry, because the containers
+//! mount the agent's program and the host's libraries. An image is created when a task needs it, and removed after its last task.
 
 use std::path::Path;
 

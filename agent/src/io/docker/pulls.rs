@@ -1,5 +1,5 @@
-//! Image pulls of tasks: one at a time for each image. How long a pull waits for a silent registry (less if the node has the image
-//! already), and how long that registry is skipped afterwards.
+//! Runs at most one pull at a time for each image. Sets the timeout for a registry that does not answer, which is shorter if the node
+//! already has the image. Also sets how long such a registry is skipped afterwards.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! `/metrics/cadvisor`: the names and labels of cAdvisor, for boards and alerts that people already have. There is a series for each
-//! container. On the leader, also the names of swarm-scheduler-exporter. The names of node-exporter: `exporter.rs`.
+//! `/metrics/cadvisor`: one series for each container, with cAdvisor's names and labels, so that existing dashboards and alerts work.
+//! The leader adds the metrics of swarm-scheduler-exporter. The metrics of node-exporter are in `exporter.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
-//! `/metrics`: the metrics of one node. A new metric also belongs in `metrics/golden/node.txt`, which `UPDATE_GOLDEN=1 cargo test`
-//! writes.
+//! `/metrics`: the metrics of one node. After adding a metric, run `UPDATE_GOLDEN=1 cargo test` to update `metrics/golden/node.txt`.
 
 use skep_ebpf_loader::FlowUsage;
 use skep_swarm::model::Measure;

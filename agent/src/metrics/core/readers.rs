@@ -1,4 +1,4 @@
-//! Who may read the metrics, and where Prometheus finds those of all nodes (`/targets`, for `http_sd_configs`).
+//! Decides who may read the metrics, and lists all nodes as Prometheus targets (`/targets`, for `http_sd_configs`).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,6 +1,6 @@
 //! `/metrics/swarm`: what a manager knows of nodes, services, managers and certificates. All managers report the same values, apart
-//! from `skep_raft_*`, so queries use `max by (...)`. A manager without a leader reports nothing about the swarm: its values may be out
-//! of date, and could hide those of the other managers.
+//! from `skep_raft_*`, so queries use `max by (...)`. A manager without a leader reports nothing about the swarm: its values may be
+//! out of date, and could hide those of the other managers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

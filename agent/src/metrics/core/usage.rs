@@ -1,4 +1,4 @@
-//! What the tasks of each service have used on this node: sums that only grow, though tasks come and go. Usage from before the agent
+//! Sums the resource usage of each service's tasks on this node. The sums only grow, even when tasks end. Usage from before the agent
 //! began to count is left out, because Prometheus would show it as a sudden spike.
 
 use std::collections::BTreeMap;

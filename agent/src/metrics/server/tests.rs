@@ -1,4 +1,4 @@
-//! Tests which connections to the metrics stay, over real sockets. Each address 127.0.0.x is another client.
+//! Tests with real sockets which connections the metrics server keeps open. Each address 127.0.0.x is a different client.
 
 use std::net::SocketAddr;
 

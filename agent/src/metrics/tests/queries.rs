@@ -1,4 +1,4 @@
-//! Each query of the boards and alert rules in `packaging/` names only metrics and labels that the golden files have.
+//! Tests that the dashboards and alert rules in `packaging/` query only metrics and labels from the golden files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

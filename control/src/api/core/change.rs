@@ -1,8 +1,6 @@
-//! The swarm's events in `docker events`: which changes of a service, node, network, secret or config are events, and
-//! with which attributes (`replicas.old`, `state.new`). Also decides which events a filter matches. The stream
-//! itself: `api/events.rs`.
-//!
-//! The words are moby's (daemon/cluster, daemon/events.go).
+//! Turns changes of services, nodes, networks, secrets and configs into events for `docker events`, with attributes such as
+//! `replicas.old` and `state.new`. The names follow moby (daemon/cluster, daemon/events.go). Also matches events against filters.
+//! `api/events.rs` serves the stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,6 @@
-//! Reads filters (`docker ... ls --filter`, also of `prune`) and decides how a value matches: exactly, by its
-//! beginning, or as a label. Returns the error "invalid filter". Which filters an object has is in its own file, such
-//! as `api/services.rs`.
-//!
-//! Clients write them as `{"key":["v"]}` or `{"key":{"v":true}}`.
+//! Parses filters (`--filter` of `docker ... ls` and `prune`), which clients send as `{"key":["v"]}` or `{"key":{"v":true}}`. A value
+//! matches exactly, by prefix, or as a label. Returns the error "invalid filter". The filters of each kind of object are in that
+//! object's file, such as `api/services.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Finds the service, task, node, network, secret, config or ingress address that a user typed: by its full id, else
-//! its name, else the beginning of its id. Returns the errors "... not found" and "... is ambiguous".
+//! Finds the service, task, node, network, secret, config or ingress address that a user named. Tries the full id, then the name, then
+//! an id prefix. Returns the errors "... not found" and "... is ambiguous".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

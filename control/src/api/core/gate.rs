@@ -1,7 +1,6 @@
-//! Ignores options of a service that the client's API version does not have yet, such as sysctls, capabilities,
-//! ulimits and jobs. Options that an older Docker Engine does not have: `api/core/older.rs`.
-//!
-//! As moby does (daemon/server/router/swarm/helpers.go adjustForAPIVersion). Answers are the same for all versions.
+//! Ignores service options that are newer than the client's API version, such as sysctls, capabilities, ulimits and jobs. moby does
+//! the same (daemon/server/router/swarm/helpers.go adjustForAPIVersion). Answers are the same for all versions. `api/core/older.rs`
+//! handles options that an older Docker Engine lacks.
 
 use skep_swarm::model::{ContainerSpec, Placement, ResourceRequirements, ServiceMode, ServiceSpec};
 

@@ -1,7 +1,5 @@
-//! Decides which image names of services are valid: `[domain/]path[:tag][@digest]`. The error, "is not a valid
-//! repository/tag", is in `api/services.rs`.
-//!
-//! The grammar is that of distribution/reference.
+//! Validates a service's image name, `[domain/]path[:tag][@digest]`, with the grammar of distribution/reference. `api/services.rs`
+//! returns the error "is not a valid repository/tag".
 
 use std::sync::LazyLock;
 

@@ -1,5 +1,5 @@
-//! Reads the JSON of requests as Go does: names of members in upper or lower case, and `null` as absent. Returns the errors
-//! "invalid JSON: ..." with the member's place, and those for a missing member. How JSON is written: `model/json.rs`.
+//! Parses the JSON of requests as Go does: member names are case-insensitive, and `null` means absent. Reports missing members, and
+//! "invalid JSON: ..." with the member's location. `model/json.rs` writes JSON.
 
 use std::fmt;
 

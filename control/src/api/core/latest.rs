@@ -1,5 +1,4 @@
-//! Holds the newest version of a value that many readers follow, each at its own pace, and the event that updates a reader to that
-//! version.
+//! Holds the newest version of a value, and the event that updates a reader to that version. Each reader follows at its own pace.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! What the live page is told of the swarm (`GET /skep/watch`): which fields each object has, which tasks are shown, and what changed
-//! from one picture to the next. CPU, memory and traffic: `api/core/load.rs`.
+//! Builds the live page's view of the swarm (`GET /skep/watch`): selects the tasks and each object's fields, and finds the changes
+//! since the previous view. CPU, memory and traffic are in `api/core/load.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

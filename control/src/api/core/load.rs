@@ -1,6 +1,5 @@
-//! What the live page is told of load: rates from two measurements of each node. How nodes measure: `agent/src/measure/`.
-//!
-//! Figures are rounded to what the page shows, so that only visible changes are sent.
+//! Computes the load figures for the live page, as rates between two measurements of each node (`agent/src/measure/`). The figures are
+//! rounded as the page shows them, so that only visible changes are sent.
 
 use std::collections::BTreeMap;
 

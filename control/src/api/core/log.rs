@@ -1,8 +1,7 @@
-//! The lines of `docker service logs`: their timestamps (`--timestamps`), their details (`--details`) such as the task's id,
-//! and the header of each line. Also leaves out lines that the Engine repeats after an interruption.
+//! Formats the lines of `docker service logs` with their timestamps (`--timestamps`), details such as the task's id (`--details`), and
+//! frame headers. Also drops lines that the Engine repeats after an interruption.
 //!
-//! A frame is one byte of stream (1 standard output, 2 standard error), three of zero, four of length (big-endian) and
-//! the payload, which is one line.
+//! A frame has one byte for the stream (1 is stdout, 2 is stderr), three zero bytes, a four-byte big-endian length, and one log line.
 
 use skep_swarm::model::{Task, Timestamp};
 

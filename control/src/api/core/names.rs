@@ -1,5 +1,4 @@
-//! Invents the name of a service that is created without one: `adjective_surname`, as in Swarm. The lists of words
-//! are here.
+//! Generates a name for a service that is created without one: `adjective_surname`, as in Swarm. Contains the word lists.
 
 const ADJECTIVES: [&str; 16] = [
     "amber", "brisk", "calm", "daring", "earnest", "fluent", "gentle", "honest", "keen", "lucid", "merry",

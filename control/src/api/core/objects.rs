@@ -1,4 +1,4 @@
-//! The objects that the live page is sent, as JSON text by id, and the changes from one set of objects to the next.
+//! Holds the live page's objects as JSON text by id, and computes the changes from one set of objects to the next.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! What Skep does itself or refuses because the node's Docker Engine is older than the client expects. This concerns
-//! annotations, health checks, stop signals, MAC addresses, names of networks, and `docker volume prune`. Returns the error "...
-//! needs version ... of the Docker Engine's API".
+//! Emulates or refuses features that a client expects but the node's older Docker Engine lacks. These are annotations, health checks,
+//! stop signals, MAC addresses, network names and `docker volume prune`. Returns the error "... needs version ... of the Docker
+//! Engine's API".
 //!
 //! Clients of Skep use at least version 1.44 ([`super::version`]), but the Engine may know only 1.41.
 

@@ -1,5 +1,5 @@
-//! Reads and writes query strings and percent-encoding. Decides which words of a flag such as `force` mean "no". Flags
-//! that accept only true and false: `api/answer.rs`.
+//! Reads and writes query strings and percent-encoding. Decides which values of a flag such as `force` mean "no". `api/answer.rs`
+//! handles the flags that accept only true and false.
 
 /// A decoded query string; of a repeated key the first counts, as in Go's `Form.Get`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

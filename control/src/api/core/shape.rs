@@ -1,8 +1,8 @@
-//! The JSON of the API's answers: what `ls` and `inspect` show. One file in `shape/` for each kind of object decides its
-//! fields. Here are only times, `Version`, `CreatedAt` and `UpdatedAt`.
+//! Builds the JSON that `ls` and `inspect` show. Each kind of object has a file in `shape/`. This file has only the shared parts:
+//! times, `Version`, `CreatedAt` and `UpdatedAt`.
 //!
-//! The types are moby's (api/types/swarm, api/types/network). The specs in them are those of [`skep_swarm::model`]. Empty members
-//! are left out where the Go structs leave them out, because tools compare what they get with what they sent.
+//! The types follow moby (api/types/swarm, api/types/network), and contain the specs from [`skep_swarm::model`]. Empty members are
+//! omitted where the Go structs omit them, because tools compare what they get with what they sent.
 
 pub mod cluster;
 pub mod ingress;

@@ -1,5 +1,4 @@
-//! Reads times that clients send, such as `--since` and `--until`: Unix seconds or a date. Durations such as `1m30s`:
-//! `core/duration.rs`.
+//! Parses times such as `--since` and `--until`, given as Unix seconds or a date. `core/duration.rs` parses durations such as `1m30s`.
 
 use skep_swarm::model::Timestamp;
 

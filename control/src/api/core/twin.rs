@@ -1,7 +1,6 @@
-//! Hides *twins*, the local Docker networks that stand for the swarm's networks on this node. Replaces their ids with
-//! the swarm's in what `docker ps`, `docker inspect` and `docker events` show, and finds a network by either id.
-//!
-//! Everything that the Engine says about networks passes through here.
+//! Hides *twins*, the local Docker networks that stand for the swarm's networks on this node. Everything that the Engine says about
+//! networks passes through here. Replaces a twin's id with the swarm network's id in `docker ps`, `docker inspect` and
+//! `docker events`, and finds a network by either id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

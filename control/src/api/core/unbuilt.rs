@@ -1,7 +1,6 @@
-//! Features of Swarm that Skep refuses because it does not have them yet ("... is not supported by Skep yet"). Examples are
-//! plugin services, cluster volumes, credential specs, secret drivers, external certificate authorities and `--ca-cert`.
-//!
-//! Such a request is refused, because ignoring the feature would give the user something other than what was asked for.
+//! Refuses the Swarm features that Skep does not have yet ("... is not supported by Skep yet"). Examples are plugin services, cluster
+//! volumes, credential specs, secret drivers, external certificate authorities and `--ca-cert`. Ignoring such a feature would give
+//! users something other than what they asked for.
 
 use serde::Deserialize;
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! API versions: the oldest and newest that Skep accepts ("client version ... is too old"), which one it advertises,
-//! and which it uses with the Docker Engine. Options that a version does not have: `api/core/gate.rs`.
+//! Defines the API versions that Skep accepts ("client version ... is too old"), advertises, and uses with the Docker Engine.
+//! `api/core/gate.rs` handles the options that a version lacks.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Containers of tasks on other nodes: which container a name such as `web.3` means, which requests are allowed from this node, and
-//! how `docker events` shows such a request.
+//! Rules for requests about task containers on other nodes. Resolves names such as `web.3` to a container, decides which requests this
+//! node may send, and builds their entries for `docker events`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What `skep volume ls` shows of a volume: its node, and the services that use it there. Also what `docker events` shows when a
-//! volume is removed from another node.
+//! Builds a volume's row in `skep volume ls`, with its node and the services that use it there. Also builds the `docker events` entry
+//! for removing another node's volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,8 @@
-//! Sends requests of API clients to the node's Docker Engine. Decides how long Skep waits for the Engine ("the Docker Engine of
-//! this node did not answer"), how large an answer may be, and how often the Engine is asked for its version. The agent's own
-//! calls: `agent/src/io/docker.rs`.
+//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer"),
+//! the size limit for answers, and how often the Engine's version is read. The agent's own calls are in `agent/src/io/docker.rs`.
 //!
-//! Each request has its own connection, because hijacked and endless streams would block a pool, and a restart of the
-//! Engine is noticed at once.
+//! Each request has its own connection, because hijacked and endless streams would block a pool. Skep thus also notices a restart of
+//! the Engine at once.
 
 use std::path::PathBuf;
 use std::sync::Arc;

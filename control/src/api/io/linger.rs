@@ -1,8 +1,5 @@
-//! Keeps a client's connection open for a moment after its request was refused, so that the client can read the error even if it
-//! is still sending. Decides how long.
-//!
-//! If a server answers and closes before it has read the whole body, the connection is reset, and the client may never read
-//! the answer.
+//! Keeps a connection open for a moment after its request was refused, so that a client that is still sending can read the error.
+//! Closing before the whole body is read would reset the connection, and the client might never see the answer.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Which user is at the other end of the API's socket, for the record of who reached a container on another node.
+//! Identifies the user at the other end of the API socket, in order to record who accessed a container on another node.
 
 use std::fs;
 

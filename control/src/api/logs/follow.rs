@@ -1,5 +1,5 @@
-//! `docker service logs --follow`. Decides how long to wait before a log that broke off is read again, when the
-//! client is told that lines are missing, and when a log is at its end.
+//! `docker service logs --follow`. Decides when to reopen an interrupted log, when to tell the client that lines are missing, and when
+//! a log has ended.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

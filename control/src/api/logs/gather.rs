@@ -1,5 +1,4 @@
-//! Selects the tasks whose logs `docker service logs` shows, and puts the logs together.
-//! Writes the warning "incomplete log stream".
+//! Selects the tasks for `docker service logs`, and merges their logs. Writes the warning "incomplete log stream".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

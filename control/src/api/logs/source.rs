@@ -1,7 +1,5 @@
-//! Reads the log of one container from this node's Docker Engine, or from another node. If the container is gone, its
-//! log is empty.
-//!
-//! Another node is asked through the leader, and sends its log directly to this manager.
+//! Reads one container's log from this node's Docker Engine or from another node. A removed container has an empty log. A request to
+//! another node goes through the leader, but that node sends the log directly to this manager.
 
 use std::path::Path;
 

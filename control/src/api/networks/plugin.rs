@@ -1,8 +1,8 @@
-//! `docker network create` with the driver of a plugin. A network for this node alone is made by the Docker Engine. A network for
-//! all nodes is refused, with Swarm's error where Swarm refuses it too ("legacy plugin ... is not supported in swarm mode").
+//! `docker network create` with a plugin's driver. The Docker Engine creates local networks. Skep refuses swarm-wide networks, and
+//! uses Swarm's error where Swarm refuses them too ("legacy plugin ... is not supported in swarm mode").
 //!
-//! Only the Engine knows whether a plugin exists and which scope its driver has. The API has no question for that, but the
-//! Engine's refusals tell both.
+//! Only the Engine knows whether a plugin exists and which scope its driver has. Its API has no query for either fact, so Skep infers
+//! both from the Engine's errors.
 
 use hyper::StatusCode;
 use serde_json::{Value, json};

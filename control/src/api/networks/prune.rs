@@ -1,5 +1,4 @@
-//! `docker network prune`: which networks are removed, with the filters `until` and `label`. On a manager, these
-//! include unused overlay networks.
+//! `docker network prune`, with the filters `until` and `label`. On a manager, it also removes unused overlay networks.
 
 use std::collections::BTreeMap;
 

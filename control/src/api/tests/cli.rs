@@ -1,4 +1,4 @@
-//! The stock docker CLI against the API.
+//! Tests the API with the stock docker CLI.
 
 use std::process::Stdio;
 

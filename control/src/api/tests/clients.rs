@@ -1,4 +1,4 @@
-//! What other versions of clients, and other tools, send and expect to get back.
+//! Tests the API with the requests of other client versions and other tools.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Answers in full, as clients read them.
+//! Tests complete answers, as clients receive them.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! What goes through to the Engine, and what is changed on the way.
+//! Tests which requests are forwarded to the Engine, and what is changed on the way.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What clients get while the agent stops: an answer or a refused connection, but never an empty answer.
+//! Tests that clients get an answer or a refused connection while the agent stops, but never an empty answer.
 
 use std::io::{ErrorKind, Write};
 

@@ -1,5 +1,5 @@
-//! The swarm without Raft and nodes: proposals are applied at once, planners run until nothing is left to do, and
-//! every task that is assigned runs.
+//! A stub of the swarm without Raft or nodes. It applies proposals at once, runs the planners until they finish, and treats every
+//! assigned task as running.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

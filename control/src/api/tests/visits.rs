@@ -1,4 +1,4 @@
-//! What a manager's connection may ask this node for.
+//! Tests which requests this node accepts on a manager's connection.
 
 use hyper::Request;
 use serde_json::{Value, json};

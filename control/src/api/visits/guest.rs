@@ -1,6 +1,6 @@
-//! The side of the node that has the container. A manager's connection may ask only about the container that it was opened for, and
-//! about commands in that container. A connection without a container may ask only about the node itself. Each request is also
-//! shown in this node's `docker events`.
+//! Checks a manager's requests on the node that has the container. A connection that was opened for a container may ask only about
+//! that container and the commands in it. Any other connection may ask only about the node itself. Each request also appears in this
+//! node's `docker events`.
 
 use hyper::StatusCode;
 

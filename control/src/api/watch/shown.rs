@@ -1,4 +1,4 @@
-//! What all readers of the live page share: the newest picture of the swarm, and the task that draws the picture.
+//! The newest picture of the swarm, which all readers of the live page share, and the task that builds it.
 
 use std::sync::Arc;
 

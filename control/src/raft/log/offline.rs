@@ -1,6 +1,5 @@
-//! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only member.
-//! Otherwise, a manager that was the leader starts as a follower. The other steps of `--force-new-cluster`:
-//! `run/alone.rs`.
+//! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only member (`run/alone.rs`
+//! has the other steps). Without that option, a former leader starts as a follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The sizes of the Raft log's entries, in bytes. They decide when a snapshot is made, and how long a new manager may take to catch
+//! Tracks the sizes of Raft log entries in bytes. They decide when a snapshot is made, and how long a new manager may take to catch
 //! up.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The store: openraft's conformance suite, and what that does not test: reopening, damage, torn tails.
+//! Runs openraft's conformance suite on the store. Also tests reopening, damage and torn writes, which the suite does not cover.
 
 use openraft::entry::FromAppData;
 use openraft::storage::RaftLogStorageExt;

@@ -1,7 +1,5 @@
-//! Writes the Raft log to disk: how many writes share one commit, and how many may wait for a slow disk. If a
-//! write fails, for example because the disk is full, the manager stops until its disk takes writes again (`raft/halt.rs`).
-//!
-//! One thread writes, in the order of submission.
+//! Writes the Raft log to disk on one thread, in submission order. Limits how many writes share a commit, and how many may wait for a
+//! slow disk. If a write fails, for example on a full disk, the manager stops until the disk is writable again (`raft/halt.rs`).
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};

@@ -1,4 +1,4 @@
-//! Finds out whether a manager of a swarm answers at one address: for a node that looks for its managers, and before a restore.
+//! Checks whether a swarm's manager answers at a given address. Used when a node looks for its managers, and before a restore.
 
 use std::sync::Arc;
 use std::time::Duration;

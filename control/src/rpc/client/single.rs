@@ -1,5 +1,6 @@
-//! Single calls of a node to the managers: renew its certificate, leave the swarm, become a manager, get an address for a plain
-//! container, send a log, open a connection for a request about a container. How long each may take, and the error "no manager answered".
+//! A node's one-off calls to the managers: renew its certificate, leave the swarm, become a manager, get an address for a plain
+//! container, send a log, or open a connection for a request about a container. Sets their timeouts, and returns the error "no manager
+//! answered".
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,6 @@
-//! Limits how fast nodes can join: from one address, and with one join token. Limits for open connections without a
-//! certificate: `core/strangers.rs`.
-//!
-//! Many nodes can join at once, and further ones only at a steady rate. Otherwise anybody with a token could fill the swarm with nodes that
-//! do not exist.
+//! Limits how fast nodes can join from one address or with one join token. A burst of nodes can join at once, and further nodes join
+//! at a steady rate. Otherwise anybody with a token could fill the swarm with fake nodes. `core/strangers.rs` limits open connections
+//! without a certificate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Limits connections to the managers' port that have shown no node certificate yet: from one address, and in total. Which
-//! connection is closed to make room: `share/src/core/table.rs`. How fast nodes can join: `core/joins.rs`.
+//! Limits the connections to the managers' port that have not shown a node certificate yet, per address and in total.
+//! `share/src/core/table.rs` chooses which connection to close. `core/joins.rs` limits how fast nodes can join.
 //!
-//! A new connection is always let in, and an old one is closed if necessary. Idle connections therefore keep nobody out, because a node
-//! needs its place only during the handshake. Addresses of the swarm's nodes have separate places, which no other address can take.
+//! A new connection is always accepted, and an old one is closed if necessary. A node needs its slot only during the handshake, so
+//! idle connections cannot keep it out. The addresses of the swarm's nodes have reserved slots, which no other address can take.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,6 +1,5 @@
-//! Takes writes and reads that other managers forward to the leader, and a node's requests for the overlay
-//! addresses of plain containers. Refuses commands of a newer version: "the leader's version of Skep does not
-//! know this command".
+//! Handles writes and reads that other managers forward to the leader, and nodes' requests for the overlay addresses of plain
+//! containers. Refuses commands from a newer version: "the leader's version of Skep does not know this command".
 
 use prost::Message;
 use skep_swarm::model::*;

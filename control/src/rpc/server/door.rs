@@ -1,5 +1,5 @@
-//! Enforces the limits for callers without a certificate, such as joining nodes. Decides how much such a caller may send. How many
-//! may be connected: `core/strangers.rs`; how many nodes may join in a short time: `core/joins.rs`.
+//! Enforces the limits for callers without a certificate, such as joining nodes, and sets how much they may send. `core/strangers.rs`
+//! limits their connections, and `core/joins.rs` limits the rate of joins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,5 +1,5 @@
-//! Accepts or refuses a joining node by its token: the errors "invalid join token" and "too many nodes have joined from
-//! this address or with this token". The limits themselves: `core/joins.rs`. Also makes the new node's id.
+//! Checks a joining node's token, and generates the node's id. Returns the errors "invalid join token" and "too many nodes have joined
+//! from this address or with this token". The limits are in `core/joins.rs`.
 
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{Cluster, Role};

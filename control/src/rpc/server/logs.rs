@@ -1,7 +1,5 @@
-//! Receives the logs that nodes send for `docker service logs`, and has the leader ask a node for one. How long a
-//! manager waits for a node's log: `rpc/inbox.rs`. The API request: `api/logs.rs`.
-//!
-//! The node sends the log straight to the manager whose client reads it.
+//! Asks a node, through the leader, for a log for `docker service logs`, and receives the log. The node sends it directly to the
+//! manager whose client reads it. `rpc/inbox.rs` sets the timeout, and `api/logs.rs` handles the API request.
 
 use std::pin::Pin;
 

@@ -1,6 +1,5 @@
-//! Receives the calls by which a manager joins Raft, or a node says that it leaves the swarm. It only passes
-//! them on, unless the caller is a copy of another node's disk. The rules, time limits and error texts:
-//! `leader/{joins,members}.rs`.
+//! Receives the calls with which a manager joins Raft or a node leaves the swarm. Refuses a caller that runs on a copy of another
+//! node's disk. Passes all other calls to `leader/{joins,members}.rs`, which have the rules, timeouts and error texts.
 
 use skep_swarm::model::{Code, Refused};
 use tonic::{Request, Response, Status};

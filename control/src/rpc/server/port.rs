@@ -1,9 +1,8 @@
-//! The managers' port: how long a TLS handshake, an answer, or a connection without a certificate may take, when a silent
-//! connection is closed, and how large a joining node's messages may be. How many connections without a certificate there may
-//! be: `core/strangers.rs`.
+//! Serves the managers' port. Sets the time limits for TLS handshakes, answers, silent connections and connections without a
+//! certificate, and the size limit for a joining node's messages. `core/strangers.rs` limits the number of connections without a
+//! certificate.
 //!
-//! A caller with a node certificate can use all services. Anybody else can use only the certificate authority, with limits
-//! for everything that they send.
+//! A caller with a node certificate can use all services. Other callers can use only the certificate authority, with limits on what they send.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,7 +1,5 @@
-//! Receives the leader's signs of life (pulses) on a thread of their own, so that a busy manager still hears
-//! its leader. Sending them: `raft/pulse.rs`.
-//!
-//! The port accepts these connections like all others, and hands them to the thread.
+//! Receives the leader's pulses (`raft/pulse.rs`) on a dedicated thread, so that a busy manager still hears its leader. The port
+//! accepts these connections like all others, and then hands them to the thread.
 
 use std::io;
 use std::os::fd::AsFd;

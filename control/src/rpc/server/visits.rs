@@ -1,6 +1,5 @@
-//! Accepts the connections that nodes open for requests about their containers (`docker exec` from another node), and has the
-//! leader ask a node to open such a connection. How long a manager waits for the connection: `rpc/inbox.rs`. The API request:
-//! `api/visits.rs`.
+//! Asks a node, through the leader, to open a connection for a request about one of its containers (`docker exec` from another node),
+//! and accepts that connection. `rpc/inbox.rs` sets the timeout, and `api/visits.rs` handles the API request.
 
 use std::pin::Pin;
 

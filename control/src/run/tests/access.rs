@@ -1,4 +1,4 @@
-//! Who may call what: every method of node RPC by a caller of each kind.
+//! Tests access control: every kind of caller tries every method of node RPC.
 
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;

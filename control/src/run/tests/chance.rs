@@ -1,5 +1,5 @@
-//! Random stops, cuts and restored disks: no acknowledged write is lost without a message, and managers that applied the same
-//! entries have the same state. `SKEP_SEED=<number>` repeats a run.
+//! Tests random stops, network cuts and restored disks. No acknowledged write may be lost silently, and managers that applied the same
+//! entries must have the same state. `SKEP_SEED=<number>` repeats a run.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Clocks that are wrong by hours or months, on each kind of node. No node is cut off, then or later.
+//! Tests clocks that are wrong by hours or months, on each kind of node. A wrong clock must never cut a node off, not even later.
 
 use skep_swarm::core::clock::text;
 

@@ -1,4 +1,4 @@
-//! Managers whose disk is set back to an earlier copy of their files, while the others went on.
+//! Tests managers whose disk is rolled back to an earlier copy while the other managers continue.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Managers that are slow but not dead. Disks that take seconds and large writes cause no change of leader, and no write is
-//! lost when a leader dies.
+//! Tests managers that are slow but alive. Slow disks and large writes must not cause a change of leader, and no write may be lost
+//! when a leader dies.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! A node that has lost a part of what it stored, and steps that a crash cut short.
+//! Tests nodes that have lost some of their stored files, and steps that a crash interrupted.
 
 use super::disk::{Stopped, copy_all};
 use super::*;

@@ -1,4 +1,4 @@
-//! The managers' port while callers without a certificate use it, and nodes that join.
+//! Tests the managers' port with joining nodes and other callers that have no certificate.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

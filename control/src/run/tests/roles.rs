@@ -1,4 +1,4 @@
-//! Workers that become managers and the other way round, a new root, locked managers, and a manager that goes on alone.
+//! Tests promotion, demotion, a new root certificate, locked managers, and a manager that continues alone.
 
 use skep_swarm::core::root;
 

@@ -1,4 +1,5 @@
-//! Reads the swarm's own record: id, settings, address pools and unlock key. Certificates, join tokens and network keys stay behind.
+//! Reads the swarm's own record: id, settings, address pools and unlock key. Certificates, join tokens and network keys are not
+//! migrated.
 
 use skep_swarm::model::*;
 

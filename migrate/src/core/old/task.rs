@@ -1,4 +1,4 @@
-//! Reads what a move needs of a task: where it ran, and how it ended.
+//! Reads the parts of a task that a migration needs: where the task ran, and how it ended.
 
 use skep_swarm::model::*;
 

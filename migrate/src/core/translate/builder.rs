@@ -1,4 +1,4 @@
-//! What all steps of the translation share: the state so far, and the way by which a command is checked and applied to it.
+//! Holds the state that the translation has built so far, and checks and applies each command to that state.
 
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::core::{allow, check};

@@ -1,5 +1,5 @@
-//! Gives the planners the part of the old tasks' history that they decide by: which node has the data of a slot's local volumes, and
-//! which tasks have ended for good. Without that history, a database could start on an empty volume, and a finished job would run again.
+//! Carries over the task history that the planners need: which node has the data of a slot's local volumes, and which tasks have ended
+//! for good. Without that history, a database could start on an empty volume, and a finished job would run again.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Creates the services, with the published ports that the old swarm chose, and with the spec that a rollback returns to. A service
-//! stays with the data of its local volumes.
+//! Creates the services, with the published ports that the old swarm chose and the previous spec for rollbacks. A service stays on the
+//! nodes that have the data of its local volumes.
 
 use std::sync::Arc;
 

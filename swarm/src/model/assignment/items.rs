@@ -1,7 +1,5 @@
-//! The list of all kinds of items that a node is told: a new kind is added here. Also finds the changes between two sets of
-//! items. The fields of an item: `model/assignment.rs`.
-//!
-//! The stream of assignments and the node's ledger on disk both store items in this form.
+//! Lists all kinds of items that a node receives; add new kinds here. The stream of assignments and the node's ledger both use this
+//! form. Also computes the changes between two sets of items. The fields of the items are in `model/assignment.rs`.
 
 use std::collections::BTreeMap;
 

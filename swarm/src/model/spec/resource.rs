@@ -1,7 +1,5 @@
-//! The JSON of generic resources: an amount (`SSD=3`) or one named thing (`GPU=UUID-1`). Which of them a task is
-//! given: `core/generic.rs`.
-//!
-//! Users define them by `dockerd --node-generic-resource`.
+//! The JSON of generic resources, which users define with `dockerd --node-generic-resource`. A resource is an amount (`SSD=3`) or one
+//! named item (`GPU=UUID-1`). `core/generic.rs` assigns resources to tasks.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};

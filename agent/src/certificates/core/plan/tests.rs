@@ -1,4 +1,4 @@
-//! Which certificates are ordered, renewed and removed, in random histories: never two orders for one name.
+//! Tests ordering, renewal and removal of certificates with random histories. A name must never be in two orders.
 
 use std::sync::Arc;
 

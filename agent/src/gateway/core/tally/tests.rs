@@ -1,4 +1,4 @@
-//! Sums, the last minute, and the text for Prometheus.
+//! Tests the sums, the figures for the last minute, and the text for Prometheus.
 
 use super::*;
 use crate::metrics::core::text::Text;

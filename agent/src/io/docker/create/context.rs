@@ -1,4 +1,4 @@
-//! What a node adds to a task to make a container, and why a node may be unable to make that container.
+//! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to create it.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Mounts of a task's container: its own (bind, volume, tmpfs), resolv.conf, secrets and configs, and Skep's API socket in place
-//! of Docker's. The errors for invalid mounts, and which mount options need a newer Docker Engine.
+//! Builds the mounts of a task's container: the task's own mounts (bind, volume, tmpfs), resolv.conf, secrets, configs, and Skep's API
+//! socket in place of the Docker socket. Rejects invalid mounts, and options that need a newer Docker Engine.
 
 use std::collections::BTreeMap;
 use std::path::Path;

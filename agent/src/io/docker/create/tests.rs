@@ -1,4 +1,4 @@
-//! A task becomes the container that Swarm would make.
+//! Tests that a task becomes the same container as in Swarm.
 
 use std::collections::BTreeMap;
 

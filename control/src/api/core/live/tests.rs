@@ -1,4 +1,4 @@
-//! Tests what the live page is told.
+//! Tests the data that the live page receives.
 
 use super::*;
 

@@ -1,7 +1,6 @@
-//! The fields of an ingress address in the API: what `skep ingress address add` sends, and what `skep ingress address ls`
-//! gets, such as owners and services. Who holds an address now: `agent/src/ingress/core/shown.rs`.
-//!
-//! Swarm has no such objects, so the names follow Skep's other pages.
+//! The API's JSON for an ingress address: the request of `skep ingress address add`, and the answer to `skep ingress address ls` with
+//! owners and services. Swarm has no such objects, so the names follow Skep's other endpoints. `agent/src/ingress/core/shown.rs` shows
+//! the current holder.
 
 use serde::{Deserialize, Serialize};
 use skep_swarm::core::ingress::Behind;

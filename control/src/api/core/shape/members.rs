@@ -1,8 +1,8 @@
-//! Who is on a network, in `docker network inspect`: its nodes (`Peers`), its services and tasks (`--verbose`), and how many
-//! of its addresses are in use (`Status`). The other fields: `api/core/shape/network.rs`.
+//! The members of a network in `docker network inspect`: its nodes (`Peers`), its services and tasks (`--verbose`), and the number of
+//! used addresses (`Status`). The other fields are in `api/core/shape/network.rs`.
 //!
-//! The types are moby's (api/types/network PeerInfo, SubnetStatus, ServiceInfo). Swarm shows these fields only for networks that
-//! the asked node uses. Skep shows them for all networks.
+//! The types follow moby (api/types/network PeerInfo, SubnetStatus, ServiceInfo). Swarm shows these fields only for networks that the
+//! answering node uses. Skep shows them for all networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

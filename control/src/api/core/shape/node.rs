@@ -1,6 +1,5 @@
-//! What `docker node ls` and `inspect` show of a node: state, resources, plugins, and what is wrong with it
-//! (`Status.Message`). Also decides whether its certificate is shown as ready (`TLSStatus`). Whether a manager is
-//! reachable: `api/nodes.rs`.
+//! The JSON of a node in `docker node ls` and `inspect`: state, resources, plugins and problems (`Status.Message`). Also decides
+//! whether the node's certificate is shown as ready (`TLSStatus`). `api/nodes.rs` decides whether a manager is reachable.
 
 use serde::Serialize;
 use serde_json::Value;

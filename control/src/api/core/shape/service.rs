@@ -1,5 +1,5 @@
-//! What `docker service ls` and `inspect` show of a service: its ports and virtual IPs, and the state of its update. The numbers of the
-//! column REPLICAS: `swarm/src/core/overview.rs`.
+//! What `docker service ls` and `inspect` show of a service: its ports and virtual IPs, and the state of its update. The numbers of
+//! the column REPLICAS: `swarm/src/core/overview.rs`.
 
 use serde::Serialize;
 use serde_json::{Value, json};

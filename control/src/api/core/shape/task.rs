@@ -1,5 +1,5 @@
-//! What `docker service ps` and `docker inspect` show of a task: state, message, error, container, ports and
-//! networks. The message also says on which node the data of its local volumes was left.
+//! The JSON of a task in `docker service ps` and `docker inspect`: state, message, error, container, ports and networks. The message
+//! also names the node where the data of the task's local volumes was left behind.
 
 use serde::Serialize;
 use skep_swarm::core::state::{ClusterState, node_name};
