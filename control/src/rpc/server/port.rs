@@ -2,7 +2,7 @@
 //! certificate, and the size limit for a joining node's messages. `core/strangers.rs` limits the number of connections without a
 //! certificate.
 //!
-//! A caller with a node certificate can use all services. Other callers can use only the certificate authority, with limits on what they send.
+//! A caller with a node certificate can use all services. Others can use only the certificate authority, with size and time limits.
 
 use std::io;
 use std::net::SocketAddr;
