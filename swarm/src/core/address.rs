@@ -1,7 +1,7 @@
-//! Chooses what a user did not specify: the subnet and VNI of a network, and the published port of a service. Defines the default address
-//! pool, the ingress network's subnet and the range of dynamic ports. The addresses of containers and virtual IPs: `core/address/book.rs`.
+//! Chooses the subnet and VNI of a network, and the published port of a service, if the user did not specify them. Defines the default
+//! address pool, ingress subnet and dynamic port range. `core/address/book.rs` allocates container addresses and virtual IPs.
 //!
-//! Nothing is cached. Each command reads from the state what is in use, so all managers make the same choice.
+//! Nothing is cached. Each command looks up the used values in the state, so all managers make the same choice.
 
 mod book;
 
@@ -48,7 +48,7 @@ impl Family {
     }
 }
 
-/// Subnets of a network in one family.
+/// The network's subnets of one address family.
 pub fn subnets_of(network: &Network, family: Family) -> impl Iterator<Item = (&IpamConfig, IpNet)> {
     let parsed = network
         .ipam
@@ -57,7 +57,7 @@ pub fn subnets_of(network: &Network, family: Family) -> impl Iterator<Item = (&I
     parsed.filter(move |(_, subnet)| Family::of(subnet.addr()) == family)
 }
 
-/// An address as a number, for arithmetic. [`numbered`] converts it back.
+/// Converts an address to a number, for arithmetic. [`numbered`] converts it back.
 fn number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(u32::from(address)),
@@ -81,7 +81,7 @@ pub fn next_vni(state: &ClusterState) -> Option<u32> {
         .find(|vni| !used.contains(vni))
 }
 
-/// Subnets of all networks, with the network's name.
+/// The subnets of all networks, each with the name of its network.
 pub fn subnets(state: &ClusterState) -> Vec<(IpNet, &str)> {
     let of = |network: &'_ Network| -> Vec<IpNet> {
         network
@@ -118,8 +118,8 @@ pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
     })
 }
 
-/// The networks that hosts have outside of the swarm. If a subnet overlaps one of them, containers cannot reach that network, or the node
-/// cannot create the overlay.
+/// The hosts' own networks, outside of the swarm. If a swarm subnet overlaps such a network, containers cannot reach that network, or
+/// the node cannot create the overlay.
 pub fn local(state: &ClusterState) -> BTreeSet<IpNet> {
     let descriptions = state.nodes.values().filter_map(|n| n.description.as_ref());
     let networks = descriptions.flat_map(|d| &d.local_networks);
@@ -156,8 +156,8 @@ pub fn overlap_text(own: &IpNet, subnet: &IpNet, name: &str) -> String {
     )
 }
 
-/// The first subnet of the pools that overlaps no network, no node address and no ingress address. Subnets of networks that were just
-/// removed, and subnets that a host uses itself, are chosen last.
+/// Finds the first subnet in the pools that overlaps no network, node address or ingress address. Subnets of recently removed networks
+/// and subnets that a host itself uses are chosen only as a last resort.
 pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
     let (pools, size) = pools(state, family);
     let mut avoid: Vec<IpNet> = subnets(state).into_iter().map(|(s, _)| s).collect();
@@ -170,7 +170,7 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
         .map(|((_, subnet), _)| *subnet)
         .collect();
     let local: Vec<IpNet> = local(state).into_iter().collect();
-    // A route that covers a whole pool (10.0.0.0/8 through a VPN) cannot be avoided. Narrower routes are still avoided then.
+    // A route that covers a whole pool (10.0.0.0/8 through a VPN) cannot be avoided, but narrower routes still can.
     let is_narrow = |net: &&IpNet| !pools.iter().any(|pool| net.contains(pool));
     let narrow: Vec<IpNet> = local.iter().filter(is_narrow).copied().collect();
     [local, narrow, Vec::new()].iter().find_map(|local| {
@@ -180,7 +180,7 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
     })
 }
 
-/// The default subnet of the ingress network: the last /16 of the default pool that no node uses any part of.
+/// The default subnet of the ingress network: the last /16 in the default pool that overlaps no node's address or own network.
 pub fn ingress_subnet(state: &ClusterState) -> String {
     let mut avoid = local(state);
     avoid.extend(underlay(state).map(|(address, _)| IpNet::from(address)));
@@ -217,8 +217,8 @@ fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
     (pools, size)
 }
 
-/// The first prefix of the given length in the pools that overlaps none of `avoid`. The search jumps over each overlapping network, so its
-/// cost depends on the number of networks, not on the size of a pool.
+/// Finds the first subnet of the given prefix length in the pools that overlaps nothing in `avoid`. The search jumps over each
+/// overlapping network, so its cost depends on the number of networks, not on the size of a pool.
 fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> {
     for pool in pools {
         let step = 1_u128 << pool.max_prefix_len().saturating_sub(prefix_len);
@@ -236,8 +236,8 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
     None
 }
 
-/// The published ports that `own` cannot have, as `(protocol, port)`: other services' ports on the same addresses, and all their ports in
-/// host mode.
+/// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service publishes it on the same
+/// addresses or in host mode.
 pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(own);
     let others = state.services.values().filter(|s| s.id != own.id);
@@ -269,7 +269,7 @@ pub fn first_host(subnet: &IpNet) -> Option<IpAddr> {
     numbered(Family::of(subnet.addr()), number(subnet.network()) + 1)
 }
 
-/// Whether an endpoint of the subnet can have the address. In IPv6, a subnet's first address stands for all its routers (RFC 4291, 2.6.1).
+/// Whether an endpoint in the subnet may use the address. In IPv6, a subnet's first address is reserved for routers (RFC 4291, 2.6.1).
 pub fn is_host(subnet: &IpNet, address: IpAddr) -> bool {
     let is_small = subnet.prefix_len() >= subnet.max_prefix_len() - 1;
     let is_broadcast = address.is_ipv4() && address == subnet.broadcast();

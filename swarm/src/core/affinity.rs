@@ -1,13 +1,13 @@
 //! Reads the label `skep.ingress.affinity`, which sends all connections of one client to the same task. The gateway has affinity by
-//! default, because each of its tasks counts rate limits separately; behind a proxy, the default is none. How the data plane applies
-//! affinity: `ebpf/programs/src/bin/datapath/row.rs`.
+//! default, because each gateway task counts rate limits separately. Behind a proxy, the gateway has no affinity by default. The data
+//! plane applies affinity in `ebpf/programs/src/bin/datapath/row.rs`.
 
 use super::gateway;
 use super::refusal::invalid;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// Label of a service: `client` or `none`.
+/// A service label whose value is `client` or `none`.
 pub const LABEL: &str = "skep.ingress.affinity";
 /// Label of the gateway that lists the proxies in front of the gateway.
 const PROXIES: &str = "skep.gateway.trusted-ips";
@@ -22,13 +22,13 @@ fn parse(text: &str) -> Option<bool> {
     }
 }
 
-/// All clients of a proxy share its address. With affinity they would all reach one gateway task, which may be too much for that task.
+/// All clients behind a proxy share the proxy's address. Affinity would send them all to one gateway task and might overload it.
 fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
     let mut labels = spec.labels.iter();
     labels.any(|(key, value)| key.eq_ignore_ascii_case(PROXIES) && !value.trim().is_empty())
 }
 
-/// Whether the client's address alone chooses the task. An invalid label that was set before [`LEVEL`] is ignored.
+/// Whether the task is chosen by the client's address alone. An invalid label that was set before [`LEVEL`] is ignored.
 pub fn is_by_client(state: &ClusterState, spec: &ServiceSpec) -> bool {
     let asked = spec.labels.get(LABEL).and_then(|text| parse(text));
     state.level() >= LEVEL && asked.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))
@@ -41,7 +41,7 @@ fn newly_asked<'a>(spec: &'a ServiceSpec, old: Option<&ServiceSpec>) -> Option<&
     asked.map(String::as_str)
 }
 
-/// The level that a change needs. `none` needs no level: it can be set before the gateway's default changes.
+/// The level that a change needs. The value `none` works at any level, so users can set it before the gateway's default changes.
 pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     let asked = match change {
         Change::CreateService(c) => newly_asked(&c.spec, None),

@@ -1,6 +1,6 @@
-//! Decides who may connect to published ports from outside. Reads the label `skep.ingress.allow` of each service, and the swarm's label,
-//! which is the default (`skep ingress allow`). Refuses invalid networks and lists that are too long. How the data plane enforces the
-//! lists: `ebpf/programs/src/bin/datapath/allowed.rs`.
+//! Decides who may connect to published ports from outside. Reads each service's label `skep.ingress.allow`. The same label on the
+//! swarm (`skep ingress allow`) sets the default. Refuses invalid networks and lists that are too long. The data plane enforces the
+//! lists in `ebpf/programs/src/bin/datapath/allowed.rs`.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -11,21 +11,21 @@ use super::refusal::{blocked, invalid, refuse};
 use super::state::{ClusterState, uses_ingress};
 use crate::model::*;
 
-/// Label of a service, and of the swarm.
+/// This label can be set on a service or on the swarm.
 pub const LABEL: &str = "skep.ingress.allow";
 /// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
 /// The level that [`LABEL`] needs: nodes of earlier versions would let everybody in.
 const LEVEL: u32 = 2;
-/// The most networks in one label.
+/// The maximum number of networks in one label.
 const MAX_OF_ONE: usize = 1024;
-/// The most networks in all labels together. The data plane has room for twice as many.
+/// The maximum number of networks in all labels together. The data plane has room for twice as many.
 const MAX: usize = 65_536;
-/// The limit for the default's networks times the services that use the default. Nodes get a copy of the default with each such service. At
-/// this limit their message has 20 MB, and a message may have 64 MB.
+/// Limits the product of two numbers: the networks in the default list, and the services that use that list. Nodes get one copy of the
+/// list per service. At this limit, the message to a node is 20 MB, and the maximum message size is 64 MB.
 const MAX_OF_DEFAULTS: usize = 1_000_000;
 
-/// The networks in a label; empty if everybody may connect. The error names the invalid network.
+/// Parses the networks in a label. An empty list means that everybody may connect. The error names the invalid network.
 pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
     if text.trim() == ALL {
         return Ok(Vec::new());
@@ -124,7 +124,7 @@ fn uses_default(spec: &ServiceSpec) -> bool {
     publishes && !spec.labels.contains_key(LABEL)
 }
 
-/// Checks that a default with this many `networks` still fits into a node's message. `more` is the number of new services that use it.
+/// Checks that a default list of this many `networks` fits into a node's message. `more` counts new services that use the list.
 fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<(), Refused> {
     if networks == 0 || state.level() < ports::LEVEL {
         return Ok(());
@@ -167,22 +167,22 @@ fn limit(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
     labels.get(LABEL).map(|text| parse(text))
 }
 
-/// Who may connect to services without the label; empty: everybody.
+/// The networks that may connect to services without the label. An empty list means that everybody may connect.
 pub fn default(state: &ClusterState) -> Vec<IpNet> {
     let cluster = state.cluster.as_ref().filter(|cluster| cluster.level >= LEVEL);
     let limit = cluster.and_then(|cluster| limit(&cluster.spec.labels));
     limit.and_then(Result::ok).unwrap_or_default()
 }
 
-/// A service that has the label itself.
+/// A service that has its own label instead of the swarm's default.
 pub struct Own<'a> {
     pub service: &'a str,
     pub text: &'a str,
-    /// An error means that the label is invalid and was set before the swarm checked such labels. The default applies then.
+    /// An error means that an invalid label was set before the swarm checked such labels. In that case the default applies.
     pub networks: Result<Vec<IpNet>, String>,
 }
 
-/// All services with the label, by name.
+/// All services that have the label, sorted by name.
 pub fn own(state: &ClusterState) -> Vec<Own<'_>> {
     if state.level() < LEVEL {
         return Vec::new();
@@ -214,7 +214,7 @@ impl Limits {
         }
     }
 
-    /// Networks of the clients that may connect to a service with these labels; empty: everybody may.
+    /// The client networks that may connect to a service with these labels. An empty list means that everybody may connect.
     pub fn of(&self, labels: &Labels) -> Vec<Address> {
         match limit(labels) {
             Some(Ok(networks)) if self.is_known => addresses(networks),

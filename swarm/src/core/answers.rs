@@ -11,8 +11,8 @@ use prost::Message;
 use super::refusal::refuse;
 use crate::model::{Applied, Code, Ticket};
 
-/// The most proposers that are remembered. Each start of a manager creates a new proposer. Beyond the limit, the proposer that has been
-/// silent longest is forgotten.
+/// The maximum number of remembered proposers. Each start of a manager creates a new proposer. Above the limit, the proposer that has
+/// been silent longest is forgotten.
 const PROPOSERS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -48,8 +48,7 @@ struct Answered {
 }
 
 impl Answers {
-    /// The answer to a command that must not be applied, because it was already applied or its proposer has given up on it. `None`: apply
-    /// the command.
+    /// Returns an answer if the command was already applied or its proposer gave up on it. Returns `None` if it must be applied.
     pub fn find(&self, ticket: Ticket) -> Option<Applied> {
         let proposer = self.0.get(&ticket.proposer)?;
         if let Some(applied) = proposer.answers.get(&ticket.number) {

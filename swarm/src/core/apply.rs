@@ -1,7 +1,7 @@
 //! Applies a change from the Raft log to the swarm's state, or refuses the change. `apply/` has one file for each kind of object.
 //!
-//! Applying is deterministic, because time, ids and seeds come with the command. A refused command changes only the index, because each
-//! handler checks first and writes last.
+//! Applying is deterministic, because the command carries the time, ids and seeds. A refused command changes only the Raft index,
+//! because each handler finishes its checks before it writes.
 
 mod attachment;
 mod cluster;
@@ -24,7 +24,7 @@ use crate::model::*;
 use entry::{Answer, At};
 
 impl ClusterState {
-    /// Applies the entry at `index`. A command that was already applied only gets its first answer again.
+    /// Applies the entry at `index`. If the command was already applied, only returns its original answer.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         self.index = index;
         if let Some(known) = command.ticket.and_then(|ticket| self.answers.find(ticket)) {

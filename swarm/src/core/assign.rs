@@ -1,5 +1,5 @@
-//! Selects what each node is told: its own tasks with their networks and secrets, all nodes, and all published ports. The messages:
-//! `model/assignment.rs`. When a task gets connections: `in_tables` in `core/state.rs`.
+//! Selects what each node is told: its own tasks with their networks and secrets, all nodes, and all published ports.
+//! `model/assignment.rs` defines the messages. `in_tables` in `core/state.rs` decides when a task receives connections.
 //!
 //! Nodes are told nothing else about the state.
 
@@ -11,8 +11,8 @@ use super::state::*;
 use super::{affinity, gateway, ingress, metrics, payload, rollout, root, trust, zones};
 use crate::model::*;
 
-/// Tasks that left the tables and may still run, as (task id, node id, Raft index at which they left). Such a task may be stopped once
-/// every reachable node has applied its items up to that index.
+/// Lists the tasks that were withdrawn from the nodes' tables but may still run, as (task id, node id, Raft index of the withdrawal).
+/// Such a task may be stopped once every reachable node has applied its assignments up to that index.
 pub fn withdrawn(state: &ClusterState) -> Vec<(String, String, u64)> {
     state
         .tasks
@@ -22,19 +22,17 @@ pub fn withdrawn(state: &ClusterState) -> Vec<(String, String, u64)> {
         .collect()
 }
 
-/// All items of a node. `released` holds ids of withdrawn tasks that every node has taken out of its tables.
+/// Builds all items for a node. `released` holds the ids of withdrawn tasks that every node has removed from its tables.
 ///
-/// - Every node is told about the swarm, all nodes, all published services with the tasks that serve them, and all
-///   ingress addresses. It gets the WireGuard keys only of nodes that share an encrypted network with it.
-/// - A node hosts the networks of its attachments, and of its tasks that have not ended. It is told their services and
-///   endpoints. The ingress network has neither, because no names are resolved on it, and the published services list its
-///   tasks.
-/// - A node is told everything about its own tasks, with the secrets and configs that they use; once they have ended, only
-///   their ids.
-/// - A node with a task of the gateway is told what the gateway needs: routes, certificates, and answers for ACME servers.
-/// - While the swarm has DNS zones, every node is told what it answers for them.
+/// - Every node is told about the swarm, all nodes, all published services with their serving tasks, and all ingress addresses.
+///   A node gets another node's WireGuard keys only if the two share an encrypted network.
+/// - A node hosts the networks of its attachments and unfinished tasks, and is told the services and endpoints on these networks.
+///   The ingress network has neither, because no names are resolved on it and the published services already list its tasks.
+/// - A node is told everything about its own tasks, including their secrets and configs. For an ended task, it gets only the id.
+/// - A node that runs a gateway task is told the routes, certificates, and answers for ACME servers.
+/// - If the swarm has DNS zones, every node is told how to answer queries for them.
 ///
-/// Empty for a node that does not exist.
+/// The result is empty if the node does not exist.
 pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
     let mut items = Items::default();
     let (Some(node), Some(cluster)) = (state.nodes.get(node_id), &state.cluster) else {
@@ -241,7 +239,6 @@ fn node_index(state: &ClusterState, node_id: &str) -> u32 {
     state.nodes.get(node_id).map_or(0, |n| n.index)
 }
 
-/// The network as nodes see it.
 pub fn network_item(state: &ClusterState, network: &Network) -> NetworkItem {
     NetworkItem::new(network, encryption::is_encrypted(state, network))
 }
@@ -313,7 +310,7 @@ fn endpoints(state: &ClusterState, hosted: &BTreeMap<&str, &Network>) -> Vec<End
     items
 }
 
-/// A task that was never in the tables is released as soon as it is unwanted, because no node has to remove it first.
+/// Builds a task's item. A task that was never in the nodes' tables is released as soon as it is unwanted: no node has to remove it.
 fn task(state: &ClusterState, task: &Task, node: &Node, released: &BTreeSet<String>) -> TaskItem {
     let service = state.services.get(&task.service_id);
     let has_host_port = task.ports.iter().any(|p| p.publish_mode() == PublishMode::Host);

@@ -1,15 +1,15 @@
-//! Nodes of a swarm that came from Docker Swarm, whose hosts have not joined yet. Makes the join token by which a host takes such a
-//! node's place, with its id, labels and role.
+//! After a migration from Docker Swarm, a node is "awaited" until its host joins. This module makes the join token that lets a host
+//! take over such a node, including the node's id, labels and role.
 //!
-//! A host's name proves nothing, and labels decide which node gets which secrets. Each awaited node therefore has its own token. The
-//! token is derived from the manager token: nothing is stored, and a rotation of the manager token replaces all of them.
+//! Each awaited node has its own token, because labels decide which node gets which secrets, and a hostname proves nothing. The tokens
+//! are derived from the manager token, so they are not stored, and rotating the manager token replaces them all.
 
 use ring::hmac;
 
 use crate::model::id::object_id;
 use crate::model::*;
 
-/// The message of an awaited node.
+/// The status message of an awaited node.
 pub const MESSAGE: &str =
     "the host has not joined since the move from Docker Swarm: `skep migrate status` shows how";
 
@@ -22,7 +22,7 @@ pub fn join_token(manager_token: &str, node_id: &str) -> String {
     format!("{root}-{}", object_id(secret))
 }
 
-/// The role of a host that takes the node's place now. `None` if the node is not awaited, or while a manager's join is under way.
+/// The role that a host gets by taking over the node. `None` if the node is not awaited, or a manager is already joining as it.
 ///
 /// A node stays awaited until its first session, so that a host can repeat a join that failed.
 pub fn open_role(node: &Node) -> Option<Role> {

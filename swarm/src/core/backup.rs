@@ -1,8 +1,8 @@
-//! The file that `skep backup` writes, and its key. Distinguishes a wrong key from a damaged file, and refuses a backup from a newer
-//! version of Skep. What a restore changes in the state: `restore.rs`.
+//! Defines the file that `skep backup` writes, and its key. Distinguishes a wrong key from a damaged file, and refuses a backup from a
+//! newer version of Skep. `restore.rs` adapts the state when a backup is restored.
 //!
-//! A file consists of a first line, a nonce, the encrypted content, and the SHA-256 of these three. Later formats must keep the first words
-//! and the checksum. The key is a secret of the swarm, so all managers use the same key, and autolock protects it.
+//! A file consists of a first line, a nonce, the encrypted content, and the SHA-256 of these three. Later formats must keep
+//! `FIRST_WORDS` and the checksum. The key is stored as a swarm secret, so all managers use the same key, and autolock protects it.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -17,7 +17,7 @@ use crate::model::Timestamp;
 
 /// The name of the secret that holds the key.
 pub const KEY_SECRET: &str = "skep-backup-key";
-/// How a backup of any format begins.
+/// Every backup begins with these bytes, whatever its format.
 pub const FIRST_WORDS: &[u8] = b"skep backup ";
 const FIRST_LINE: &[u8] = b"skep backup 1\n";
 const KEY_PREFIX: &str = "SKEPKEY-1-";
@@ -91,7 +91,7 @@ pub struct Backup {
     pub state: ClusterState,
 }
 
-/// Tags are part of the file format.
+/// The protobuf tags are part of the file format.
 #[derive(Clone, PartialEq, Message)]
 struct Content {
     #[prost(int64, tag = "1")]
@@ -106,7 +106,7 @@ struct Content {
 }
 
 impl Backup {
-    /// The bytes of the file. `nonce` must be random.
+    /// Encrypts the backup and returns the bytes of the file. `nonce` must be random.
     pub fn seal(&self, key: &BackupKey, nonce: [u8; 24]) -> Result<Vec<u8>, BackupError> {
         let content = Content {
             made_at: self.made_at,

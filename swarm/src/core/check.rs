@@ -1,8 +1,8 @@
-//! Refuses invalid requests before they are written to the Raft log. `core/validate.rs` checks services, `core/payload.rs`
-//! secrets and configs, `core/check/` networks and ingress addresses.
+//! Refuses invalid requests before they are written to the Raft log. `core/validate.rs` checks services, `core/payload.rs` checks
+//! secrets and configs, and `core/check/` checks networks and ingress addresses.
 //!
-//! These checks need no state. They never run in `apply`, because a later version may be stricter and must still compute the same state
-//! from an old log as other managers.
+//! These checks need no state. They never run in `apply`: a later version may have stricter checks, but it must still compute the same
+//! state from an old log as the other managers do.
 
 mod ingress;
 mod network;
@@ -12,7 +12,7 @@ use super::{cron, encryption, payload, validate};
 use crate::model::*;
 
 /// # Errors
-/// What is wrong with the command, in words for the user.
+/// The command is invalid. The message tells the user why.
 pub fn change(change: &Change) -> Result<(), Refused> {
     match change {
         Change::InitCluster(c) => cluster(&c.cluster.spec),

@@ -1,14 +1,14 @@
-//! The cipher for what a manager stores: XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha). The Raft store uses it through
-//! `raft/seal.rs`, the unlock key through `lock.rs`.
+//! Encrypts the data that a manager stores, with XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha). `raft/seal.rs` uses this cipher for the
+//! Raft store, and `lock.rs` uses it with the unlock key.
 //!
-//! ring does the slow part in assembly, so the cipher is fast in a debug build too. ring's nonces are too short to be chosen at
-//! random, so this module derives a key for each long nonce.
+//! The crate `ring` does the slow part in assembly, so the cipher is fast even in a debug build. The nonces of `ring` are too short to
+//! be chosen at random, so this module takes long nonces and derives a key for each one.
 
 use chacha20::{R20, hchacha};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use zeroize::Zeroizing;
 
-/// A key. Nonces may be drawn at random.
+/// An encryption key. It is safe to use with random nonces.
 pub struct Cipher(Zeroizing<[u8; 32]>);
 
 impl Cipher {
@@ -16,7 +16,7 @@ impl Cipher {
         Cipher(key)
     }
 
-    /// Seals `plain` and binds it to `associated`. `None`: `plain` is too long for the cipher.
+    /// Encrypts `plain` and binds it to `associated`. Returns `None` if `plain` is too long for the cipher.
     pub fn seal(&self, nonce: [u8; 24], associated: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         let (key, nonce) = self.derive(nonce)?;
         let mut sealed = Vec::with_capacity(plain.len() + CHACHA20_POLY1305.tag_len());
@@ -26,7 +26,7 @@ impl Cipher {
         Some(sealed)
     }
 
-    /// Decrypts `sealed`. `None`: the key, the nonce or `associated` differs, or the data is damaged.
+    /// Decrypts `sealed`. Returns `None` if the key, the nonce or `associated` is wrong, or if the data is damaged.
     pub fn open(&self, nonce: [u8; 24], associated: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (key, nonce) = self.derive(nonce)?;
         let mut opened = sealed.to_vec();
@@ -38,7 +38,7 @@ impl Cipher {
         Some(opened)
     }
 
-    /// As in section 2.3 of the draft: the first 16 bytes of `nonce` derive a key. Four zeros and the last 8 bytes are that key's nonce.
+    /// Derives a key from the first 16 bytes of `nonce` (section 2.3 of the draft). The new nonce is four zeros and the last 8 bytes.
     fn derive(&self, nonce: [u8; 24]) -> Option<(LessSafeKey, Nonce)> {
         let (of_key, rest) = nonce.split_at(16);
         let key = hchacha::<R20>(&(*self.0).into(), of_key.try_into().ok()?);
@@ -53,7 +53,7 @@ impl Cipher {
 mod tests {
     use super::*;
 
-    /// Appendix A.3.1 of the draft.
+    /// Checks the test vector in appendix A.3.1 of the draft.
     #[test]
     fn it_is_the_cipher_that_it_says() {
         let plain = b"Ladies and Gentlemen of the class of '99: If I could offer you only one tip for the future, sunscreen \

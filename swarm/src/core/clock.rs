@@ -1,9 +1,9 @@
-//! Decides which node's clock is wrong when clocks differ, which time the managers use then, and which difference `docker node inspect`
-//! reports ("ahead of most others: set it").
+//! Handles nodes whose clocks differ. Decides which clock is wrong and which time the managers use. Also computes the difference that
+//! `docker node inspect` reports ("ahead of most others: set it").
 
 use crate::model::{Nanos, SECOND, Timestamp};
 
-/// A node uses its own clock if that is at most this far from the expected time.
+/// A node uses its own clock if that clock differs from the expected time by at most this much.
 const TOLERANCE: Nanos = 5 * SECOND;
 /// The smallest difference that is reported, in seconds.
 const WORTH_TELLING: i64 = 60;
@@ -17,8 +17,8 @@ pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.get(times.len() / 2).copied()
 }
 
-/// The time to use: the node's `own` clock, unless that is too far from `expected`. `expected` is the last median of all clocks plus the
-/// time that has passed since.
+/// Returns the node's `own` time, or `expected` if the two differ too much. `expected` is the last median of all clocks plus the time
+/// that has passed since that median was taken.
 pub fn settled(own: Timestamp, expected: Timestamp) -> Timestamp {
     if own.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
         own
@@ -39,8 +39,8 @@ pub fn ahead(clocks: &[i64], own: i64) -> i64 {
     }
 }
 
-/// The new difference to record for a clock that is `now` seconds ahead; `None` if the `recorded` value can stay. A difference of 0 means
-/// that the clock is about right.
+/// Returns the difference to record for a clock that is `now` seconds ahead, or `None` if the `recorded` value can stay. A difference
+/// of 0 means that the clock is about right.
 pub fn news(recorded: i64, now: i64) -> Option<i64> {
     let now = if now.abs() < GONE || (recorded == 0 && now.abs() < WORTH_TELLING) {
         0
@@ -52,7 +52,7 @@ pub fn news(recorded: i64, now: i64) -> Option<i64> {
     is_news.then_some(now)
 }
 
-/// A recorded difference as text that continues "the clock is"; `None` if the clock is about right.
+/// Formats a recorded difference to follow the words "the clock is". Returns `None` if the clock is about right.
 pub fn text(ahead_s: i64) -> Option<String> {
     let minutes = (ahead_s.unsigned_abs() + 30) / 60;
     let amount = match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     proptest! {
-        /// With a minority of wrong clocks, the median stays within the range of the right ones.
+        /// If only a minority of the clocks is wrong, the median stays within the range of the correct clocks.
         #[test]
         fn a_minority_changes_nothing(right in prop::collection::vec(-1000i64..1000, 1..6), wrong in prop::collection::vec(any::<i64>(), 0..5)) {
             prop_assume!(wrong.len() < right.len());

@@ -1,6 +1,5 @@
-//! Placement constraints (`--constraint node.role==manager`): which keys and operators there are, and whether a node meets
-//! them. Returns the errors "key ... is invalid" and "constraint expected one operator". What else a node needs for a task:
-//! `core/plan/schedule/ask.rs`.
+//! Parses placement constraints (`--constraint node.role==manager`) and checks whether a node meets them. Returns the errors
+//! "key ... is invalid" and "constraint expected one operator". `core/plan/schedule/ask.rs` checks a task's other requirements.
 //!
 //! In Swarm: swarmkit manager/constraint/constraint.go.
 
@@ -17,7 +16,7 @@ pub struct Constraint {
     value: String,
 }
 
-/// Parses one constraint. The error is Swarm's text.
+/// Parses one constraint. Errors have the same text as in Swarm.
 pub fn parse(text: &str) -> Result<Constraint, String> {
     let (operator, equal) = if text.contains("==") {
         ("==", true)
@@ -44,7 +43,7 @@ pub fn parse(text: &str) -> Result<Constraint, String> {
 /// The valid keys of constraints, for error messages.
 pub const KNOWN_KEYS: &str = "node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, node.labels.NAME and engine.labels.NAME";
 
-/// Parses one constraint and refuses unknown keys. Swarm accepts any key, and no node meets a constraint with an unknown key.
+/// Parses one constraint and refuses unknown keys. Swarm accepts an unknown key, although no node can meet such a constraint.
 pub fn parse_known(text: &str) -> Result<Constraint, String> {
     let constraint = parse(text)?;
     if value(&constraint.key, &Node::default()).is_some() {
@@ -135,8 +134,8 @@ pub fn value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     }
 }
 
-/// The value of `node.labels.X` or `engine.labels.X`; "" if the node has no such label, `None` for another key.
-/// The prefix may be written in any case, the label's name may not.
+/// The value of `node.labels.X` or `engine.labels.X`. Returns "" if the node has no such label, and `None` for any other key. The
+/// prefix is case-insensitive, but the label's name is case-sensitive.
 fn label_value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     let after = |prefix: &str| -> Option<&str> {
         let (head, name) = (key.get(..prefix.len())?, key.get(prefix.len()..)?);

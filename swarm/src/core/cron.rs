@@ -1,6 +1,6 @@
-//! Reads the labels of services that run on a schedule: `skep.cron.*`, and after `skep cron on` also those of swarm-cronjob
-//! (`swarm.cronjob.*`). Sets the defaults for the time zone, for how late a run may start, and for how many runs are remembered. When a
-//! schedule is due: `cron/schedule.rs`. What is started then: `core/plan/orchestrate/cron.rs`.
+//! Reads the `skep.cron.*` labels of scheduled services. After `skep cron on`, also reads swarm-cronjob's `swarm.cronjob.*` labels.
+//! Defines the default time zone, start deadline and history length. `cron/schedule.rs` computes when a schedule is due, and
+//! `core/plan/orchestrate/cron.rs` starts the runs.
 
 pub mod schedule;
 #[cfg(test)]
@@ -15,12 +15,12 @@ use schedule::Schedule;
 /// The level that schedules need.
 pub const LEVEL: u32 = 3;
 pub const SCHEDULE: &str = "skep.cron.schedule";
-/// Label of a service. As a label of the swarm, it sets the default for all services.
+/// A service label. The same label on the swarm sets the default for all services.
 pub const TIMEZONE: &str = "skep.cron.timezone";
 const CONCURRENCY: &str = "skep.cron.concurrency";
 const DEADLINE: &str = "skep.cron.deadline";
 const HISTORY: &str = "skep.cron.history";
-/// Label of the swarm that makes Skep follow the labels of swarm-cronjob.
+/// A swarm label that makes Skep obey the services' swarm-cronjob labels.
 pub const ADOPTS: &str = "skep.cron.swarm-cronjob";
 
 /// How late a run may start by default. A nightly job must not run at noon because the swarm was down at night.
@@ -28,7 +28,7 @@ const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
 const DEFAULT_HISTORY: u32 = 20;
 const MAX_HISTORY: u32 = 200;
 
-/// What the labels of a service ask for.
+/// The cron settings from a service's labels.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub schedule: Schedule,
@@ -38,7 +38,7 @@ pub struct Settings {
     pub history: u32,
 }
 
-/// The texts of a service's schedule and time zone, if it has a schedule. `apply` reads no other cron label.
+/// The unparsed schedule and time zone of a service, or `None` if it has no schedule. `apply` reads no other cron label.
 pub fn asked<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> {
     let text = |name: &str| labels.get(name).map(String::as_str);
     let zone = swarm.get(TIMEZONE).map_or("", String::as_str);
@@ -62,10 +62,10 @@ pub fn swarm_labels(state: &ClusterState) -> Labels {
         .unwrap_or_default()
 }
 
-/// What a service with a schedule asks for.
+/// Parses the cron labels of a scheduled service.
 ///
 /// # Errors
-/// Which label is wrong, and why.
+/// A label is invalid. The message names the label and the reason.
 pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
     let [text, zone] = asked(swarm, labels).ok_or("it has no schedule")?;
     let is_own = labels.contains_key(SCHEDULE);
@@ -131,7 +131,7 @@ fn read<T>(
     }
 }
 
-/// How many tasks a run of a service has, and how many at a time; `None`: one on each node.
+/// The total and concurrent number of tasks in one run of a service. `None` means one task on each node.
 pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
     let same = |count: u64| ReplicatedJob {
         max_concurrent: count,
@@ -143,7 +143,7 @@ pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
         Some(ServiceMode::Replicated(mode)) => mode.replicas,
         None => None,
     };
-    // Services for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives the real number.
+    // Services written for swarm-cronjob have zero replicas, so that they run only on schedule. A label gives the real number.
     let labelled = spec.labels.get("swarm.cronjob.replicas");
     let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE));
     let count = labelled.map_or(replicas, |text| text.parse().ok());
@@ -167,8 +167,7 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     labels.map(|label| format!("label {label} has no effect without {SCHEDULE}"))
 }
 
-/// The level that a change needs. At an earlier level, a service with a schedule would run at once. Keeping an existing label needs no
-/// level.
+/// The level that a change needs. Below [`LEVEL`], a scheduled service would start at once. Existing labels are allowed at any level.
 pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     let is_new = |new: &Labels, old: Option<&Labels>| {
         let names = [SCHEDULE, ADOPTS, TIMEZONE];
@@ -195,7 +194,7 @@ pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     if needs { LEVEL } else { 1 }
 }
 
-/// Whether the service is swarm-cronjob itself, and runs.
+/// Whether the service runs the swarm-cronjob image and is not scaled to zero.
 pub fn is_swarm_cronjob(spec: &ServiceSpec) -> bool {
     let image = spec.task.container.image.split('@').next().unwrap_or_default();
     let name = image.rsplit('/').next().unwrap_or_default();

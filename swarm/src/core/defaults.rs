@@ -1,5 +1,5 @@
-//! Default values of a service's options: the stop grace period and the restart delay. Defaults of updates:
-//! `core/rollout.rs`; of the swarm: `model/cluster.rs`.
+//! Defines a service's default stop grace period and restart delay. `core/rollout.rs` has the defaults for updates, and
+//! `model/cluster.rs` has the defaults for the swarm.
 //!
 //! In Swarm: swarmkit api/defaults/service.go.
 

@@ -1,5 +1,5 @@
-//! Decides which changes of a service replace its tasks. For example, a new number of replicas or new service labels do not replace them.
-//! How the tasks are replaced: `core/plan/update.rs`.
+//! Decides which changes to a service require new tasks. For example, changing the replica count or the service labels does not.
+//! `core/plan/update.rs` replaces the tasks.
 //!
 //! In Swarm: swarmkit manager/orchestrator/task.go `IsTaskDirty`.
 
@@ -23,14 +23,14 @@ pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> boo
         && same_template(&service.spec.task, task, node)
 }
 
-/// An absent endpoint equals an empty one.
+/// Treats an absent endpoint like an empty one.
 fn endpoint_of(endpoint: Option<&EndpointSpec>) -> (bool, &[PortConfig]) {
     let ports = endpoint.map_or(&[][..], |e| &e.ports);
     (is_vip_mode(endpoint), ports)
 }
 
-/// Compares the networks in the service's spec, outside of the template, with the task's networks. The task's first network is skipped if
-/// it is the ingress network, which `apply` adds for published ports. The gateway is exempt, because it joins networks while it runs.
+/// Compares the task's networks with those that the service's spec lists outside of the task template. Skips the ingress network,
+/// which `apply` puts first if there are published ports. The gateway always matches, because it joins networks while it runs.
 fn same_networks(service: &Service, task: &Task) -> bool {
     if !service.spec.task.networks.is_empty() || is_gateway(&service.spec) {
         return true;

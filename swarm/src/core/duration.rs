@@ -1,7 +1,5 @@
-//! Reads durations that users write, such as `1m30s`: in the labels `skep.drain` and `skep.update.deadline`, for join
-//! tokens, and in the filter `until`. Dates: `api/core/time.rs`.
-//!
-//! The format is Go's.
+//! Parses durations in Go's format, such as `1m30s`. Users write them in the labels `skep.drain` and `skep.update.deadline`, for join
+//! tokens, and in the filter `until`. `api/core/time.rs` parses dates.
 
 use crate::model::Nanos;
 
@@ -15,7 +13,7 @@ const UNITS: [(&str, f64); 6] = [
     ("h", 3600e9),
 ];
 
-/// `None` if the text is no duration, or a negative one.
+/// Returns `None` if the text is not a duration or is negative.
 pub fn parse(text: &str) -> Option<Nanos> {
     if text == "0" {
         return Some(0);

@@ -1,5 +1,5 @@
-//! Decides which networks are encrypted: those made with `--opt encrypted`, or all of them and the routing mesh
-//! (`skep swarm encrypt always`). Also decides which nodes get each other's WireGuard keys.
+//! Decides which networks are encrypted, and which nodes get each other's WireGuard keys. `--opt encrypted` encrypts one network.
+//! `skep swarm encrypt always` encrypts all networks and the routing mesh.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +8,12 @@ use crate::model::*;
 
 /// Driver option of an encrypted overlay network. As in Swarm, any value switches encryption on (libnetwork drivers/overlay/ov_network.go).
 pub const OPTION: &str = "encrypted";
-/// Label of the swarm: every network is encrypted, and so is the routing mesh.
+/// A swarm label that encrypts every network and the routing mesh.
 pub const LABEL: &str = "skep.network.encrypt";
 /// The only valid value of [`LABEL`].
 pub const ALWAYS: &str = "always";
 
-/// Checks the label; the error is for the user.
+/// Checks [`LABEL`]. The error is a message for the user.
 pub fn check_label(spec: &ClusterSpec) -> Result<(), String> {
     match spec.labels.get(LABEL).map(String::as_str) {
         None | Some(ALWAYS) => Ok(()),
@@ -26,7 +26,7 @@ pub fn is_always(state: &ClusterState) -> bool {
     cluster.is_some_and(|c| c.spec.labels.contains_key(LABEL))
 }
 
-/// Whether the network's packets go through the WireGuard tunnel between nodes. The routing mesh follows the ingress network.
+/// Whether the network's packets go through WireGuard between nodes. The routing mesh is encrypted if the ingress network is.
 pub fn is_encrypted(state: &ClusterState, network: &Network) -> bool {
     if network.spec.is_node_local() {
         return false;

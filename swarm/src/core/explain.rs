@@ -1,5 +1,6 @@
-//! `skep explain`: says why a task waits, failed or was stopped, what a service lacks, and what to do about it. Why a node cannot take a
-//! task: `core/plan/schedule/why.rs`. The short reasons in `docker service ps`: `core/plan/schedule/ask.rs`.
+//! Implements `skep explain`, which says why a task waits, failed or was stopped, what a service lacks, and what to do about it.
+//! `core/plan/schedule/why.rs` explains why a node cannot take a task. `core/plan/schedule/ask.rs` has the short reasons that
+//! `docker service ps` shows.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,9 @@ use crate::model::*;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Explained {
     pub text: String,
-    /// A command, or what to do; empty if nothing is wrong.
+    /// A command or advice that fixes the problem. Empty if nothing is wrong.
     pub remedy: String,
-    /// For a task that waits for a node: why each node cannot take it.
+    /// The reasons why each node cannot take the task, if the task is waiting for a node.
     pub nodes: Vec<Answer>,
 }
 
@@ -29,8 +30,8 @@ fn say(text: impl Into<String>, remedy: impl Into<String>) -> Explained {
     }
 }
 
-/// The service's faults (`core/faults.rs`), or a summary if it has none, followed by the problems of its tasks. Tasks with the same
-/// problem are reported once.
+/// Lists the service's faults (`core/faults.rs`), or a summary if there are no faults. Then lists the problems of the service's tasks.
+/// A problem that several tasks share is reported once.
 pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<Explained> {
     let counted = Counted::of(state, service);
     let faults = faults::of_service(state, &counted).into_iter();
@@ -63,7 +64,7 @@ pub fn service(state: &ClusterState, service: &Service, now: Timestamp) -> Vec<E
     all
 }
 
-/// The text of a finding without the task's name, which is its first word.
+/// The text of a finding without its first word, which is the task's name.
 fn reason_of(told: &Explained) -> &str {
     told.text.split_once(' ').map_or("", |(_, reason)| reason)
 }
@@ -84,7 +85,7 @@ fn summary(counted: &Counted) -> String {
     }
 }
 
-/// Nodes on which a global service has no task, because they do not meet its constraints.
+/// Lists the nodes that have no task of a global service because they do not meet the service's constraints.
 fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &Task>) -> Option<Explained> {
     let is_global = matches!(
         service.spec.mode,
@@ -113,7 +114,7 @@ fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &T
     })
 }
 
-/// `web.3`, or `web@n2` for a task without a slot.
+/// Names a task for the user: `web.3`, or `web@n2` if the task has no slot.
 fn title(state: &ClusterState, task: &Task) -> String {
     let name = &task.service.name;
     match place_of(task) {

@@ -1,5 +1,5 @@
-//! Counts failed tasks, so that the scheduler avoids a node on which a service keeps failing, as long as another node fits. Sets how many
-//! failures that takes, and how long they count.
+//! Counts failed tasks, so that the scheduler prefers other nodes when a service keeps failing on one node. Defines the number of
+//! failures at which a node is avoided, and how long a failure counts.
 //!
 //! The counts are not in the Raft log, so a new leader starts without them (swarmkit manager/scheduler/nodeinfo.go).
 
@@ -15,11 +15,11 @@ const THRESHOLD: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailureMemory {
-    /// By task id, so that each task counts once.
+    /// Keyed by task id, so that each task counts once.
     failures: BTreeMap<String, Failure>,
 }
 
-/// How often the tasks of a version of a service failed lately, by service, version and node.
+/// The number of recent task failures, keyed by (service id, spec version) and then by node id.
 pub type ByVersion<'a> = BTreeMap<(&'a str, u64), BTreeMap<&'a str, usize>>;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -31,8 +31,8 @@ struct Failure {
 }
 
 impl FailureMemory {
-    /// Records the failures in the state, and forgets old ones. Call this before each [`super::plan::plan`]. Observing the same state twice
-    /// changes nothing.
+    /// Remembers the failed tasks found in `state`, and forgets old failures. Call this before each [`super::plan::plan`]. Observing
+    /// the same state twice changes nothing.
     pub fn observe(&mut self, state: &ClusterState, now: Timestamp) {
         for task in state.tasks.values() {
             let status = task.status.state();
@@ -49,7 +49,7 @@ impl FailureMemory {
         self.failures.retain(|_, failure| failure.at + WINDOW > now);
     }
 
-    /// Failures that count against nodes; nodes below the threshold are absent.
+    /// Counts the recent failures on each node. Nodes below the threshold are left out.
     pub fn by_version(&self, now: Timestamp) -> ByVersion<'_> {
         let mut counts = ByVersion::new();
         for failure in self.failures.values().filter(|f| f.at + WINDOW > now) {

@@ -1,7 +1,7 @@
-//! Decides what is wrong in the swarm: one list of rules, each with its condition, words and remedy. `skep status`, `skep doctor`,
-//! `skep explain`, alerts, the live page and the metrics show the results, so they always agree.
+//! Decides what is wrong in the swarm. Each rule has a condition, a message and a remedy. `skep status`, `skep doctor`,
+//! `skep explain`, alerts, the live page and the metrics all use these rules, so they always agree.
 //!
-//! A new rule is a function in this file and a line in `RULES`. Explain its name in `docs/troubleshooting.md`.
+//! To add a rule, write a function in this file, list it in `RULES`, and explain its name in `docs/troubleshooting.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ const RULES: &[Rule] = &[
     Rule::Swarm(level_rises),
 ];
 
-/// A rule, by the kind of object that it judges.
+/// A rule. The variant says which kind of object the rule checks.
 enum Rule {
     Service(fn(&ClusterState, &Counted) -> Option<Fault>),
     Node(fn(&Node, &Facts) -> Option<Fault>),
@@ -32,32 +32,31 @@ enum Rule {
     Swarm(fn(&ClusterState, &Facts) -> Option<Fault>),
 }
 
-/// A disk is nearly full when its free space is below both its size divided by this number and [`DISK_BYTES`].
+/// A disk is nearly full when its free space is below `size / DISK_PART` and also below [`DISK_BYTES`].
 pub const DISK_PART: u64 = 10;
 pub const DISK_BYTES: u64 = 5 << 30;
-/// A certificate counts as a fault when its remaining life is below its whole life divided by this number. Renewal is due earlier, at a
-/// third.
+/// A certificate is a fault when less than `lifetime / CERTIFICATE_PART` remains. Renewal is due earlier, when a third remains.
 pub const CERTIFICATE_PART: i64 = 6;
 /// A certificate with more seconds left than this never counts as a fault.
 pub const CERTIFICATE_S: i64 = 14 * DAY;
-/// Users are warned this many seconds before the level rises by itself.
+/// Users are warned this many seconds before the level rises automatically.
 const LEVEL_NOTICE_S: i64 = 2 * DAY;
 const DAY: i64 = 24 * 3600;
 
-/// What the rules need beside the swarm's state.
+/// The input that the rules need in addition to the swarm's state.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// Unix seconds.
     pub now: i64,
     /// Raft ids of the managers that answer.
     pub answering: BTreeSet<u64>,
-    /// By node id. Nodes that were not measured are absent.
+    /// The disks of each node, keyed by node id. Nodes that were not measured are absent.
     pub disks: BTreeMap<String, Disks>,
-    /// The certificates that the gateway uses, by their names.
+    /// The certificates that the gateway uses, keyed by the names that they cover.
     pub certificates: BTreeMap<String, Certificate>,
 }
 
-/// A node's disks, each by a folder on that disk.
+/// A node's disks. The key is a folder on the disk.
 pub type Disks = BTreeMap<String, DiskMeasure>;
 
 /// A certificate of the gateway. Times are Unix seconds.
@@ -67,9 +66,9 @@ pub struct Certificate {
     pub title: String,
     pub begin: i64,
     pub end: i64,
-    /// Whether Skep orders the next certificate. Otherwise the user must set one.
+    /// Whether Skep orders the replacement certificate itself. Otherwise the user must provide it.
     pub is_ordered: bool,
-    /// Why ordering the next certificate fails.
+    /// The error from ordering the replacement certificate.
     pub order_error: Option<String>,
 }
 
@@ -79,9 +78,9 @@ pub struct Fault {
     pub finding: Finding,
     /// The name of a service or certificate, or the id of a node. Together with the finding's id, it identifies the fault.
     pub object: String,
-    /// Changes while the swarm makes progress on the fault.
+    /// A number that changes whenever the swarm makes progress in fixing the fault.
     pub step: u64,
-    /// Whether the fault is only shown, and worth no alert.
+    /// A minor fault is shown but triggers no alert.
     pub is_minor: bool,
 }
 
@@ -148,7 +147,7 @@ fn lacks_tasks(_: &ClusterState, counted: &Counted) -> Option<Fault> {
 fn update_failed(_: &ClusterState, counted: &Counted) -> Option<Fault> {
     let service = counted.service;
     let (name, status) = (&service.spec.name, service.update_status.as_ref()?);
-    // A manual rollback keeps the previous spec. It is no fault, because the user knows about it.
+    // Only a manual rollback keeps the previous spec. Such a rollback is not a fault, because the user asked for it.
     let by_itself = service.previous_spec.is_none();
     let (what, said) = match status.state.as_str() {
         _ if !counted.runs_always() => return None,
@@ -178,7 +177,7 @@ fn failure<'a>(counted: &Counted<'a>) -> Option<&'a str> {
     newest.map(|task| task.status.err.as_str())
 }
 
-/// The service's schedule is wrong, or its last run failed or was missed.
+/// Reports a service whose schedule is invalid, or whose last run failed or was missed.
 fn run_failed(state: &ClusterState, counted: &Counted) -> Option<Fault> {
     let (spec, cron) = (&counted.service.spec, counted.service.cron.as_ref()?);
     // Running and skipped runs have no result, so the run before them counts.
@@ -209,7 +208,7 @@ fn node_is_down(node: &Node) -> Option<Fault> {
     is_down(node).then(|| Fault::new(&node.id, Finding::warning("node-down", text, remedy)))
 }
 
-/// The node reports a problem of its own.
+/// Reports a problem that the node itself has found.
 fn node_is_troubled(node: &Node, _: &Facts) -> Option<Fault> {
     let name = node_name(node);
     let text = format!("node {name} says: {}", node.message);
@@ -217,7 +216,7 @@ fn node_is_troubled(node: &Node, _: &Facts) -> Option<Fault> {
     (!node.message.is_empty() && !is_down(node)).then(|| Fault::new(&node.id, finding))
 }
 
-/// The fullest disk of a node is nearly full. This rule needs no state, so workers apply it too.
+/// Reports the fullest disk of a node if that disk is nearly full. This rule needs no swarm state, so workers apply it too.
 pub fn disk_is_full(node_id: &str, name: &str, disks: &Disks) -> Option<Fault> {
     let is_full = |disk: &DiskMeasure| disk.available < DISK_BYTES.min(disk.size / DISK_PART);
     let full = disks.iter().filter(|(_, disk)| is_full(disk));
@@ -253,7 +252,7 @@ fn certificate_ends(names: &str, certificate: &Certificate, facts: &Facts) -> Op
     Some(Fault::new(title, finding))
 }
 
-/// Some managers do not answer. The fault is minor while one more manager may fail.
+/// Reports managers that do not answer. The fault is minor if the swarm could lose one more manager and keep its quorum.
 fn managers_are_silent(state: &ClusterState, facts: &Facts) -> Option<Fault> {
     let (count, needed) = quorum(state, &facts.answering);
     let silent = managers(state).filter(|node| !facts.answering.contains(&node.raft_id));
@@ -267,7 +266,7 @@ fn managers_are_silent(state: &ClusterState, facts: &Facts) -> Option<Fault> {
     })
 }
 
-/// The swarm's level is about to rise by itself, which ends the way back to the previous version.
+/// Warns that the swarm's level will soon rise automatically. After that, no node can go back to the previous version.
 fn level_rises(state: &ClusterState, facts: &Facts) -> Option<Fault> {
     let left = level::due(state)? / 1_000_000_000 - facts.now;
     let (from, to, hours) = (state.level(), level::common(state), left.max(0) / 3600);

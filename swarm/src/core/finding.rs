@@ -1,9 +1,8 @@
-//! What a check found: how bad it is, one sentence, and the remedy. The rules for the swarm (`core/faults.rs`), the agent and
-//! `skep doctor` all report findings.
+//! A finding is a problem that a check found. It has a severity, a one-sentence description and a remedy. The swarm's rules
+//! (`core/faults.rs`), the agent and `skep doctor` all report findings.
 
 use serde::{Deserialize, Serialize};
 
-/// How serious a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
@@ -22,17 +21,16 @@ impl Severity {
     }
 }
 
-/// One fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// Names the check, such as `peer-vxlan`. The id never changes, because users look findings up and silence them by it.
+    /// The name of the check, such as `peer-vxlan`. Ids never change, because users look up and silence findings by id.
     pub id: String,
     pub severity: Severity,
-    /// One sentence without a full stop: what is wrong, and where.
+    /// Says what is wrong and where, in one sentence without a full stop.
     pub text: String,
-    /// The command that fixes the fault, or what to do; empty if nobody can do anything.
+    /// A command or advice that fixes the fault. Empty if nothing can be done.
     pub remedy: String,
-    /// Ports of this node that let nothing in, if that is the fault.
+    /// The blocked ports of this node, if the finding is about blocked ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
 }
@@ -47,7 +45,7 @@ pub fn health(findings: &[Finding]) -> &'static str {
 }
 
 impl Finding {
-    /// What is wrong and what mends it, in one line.
+    /// Formats the problem and its remedy as one line.
     pub fn line(&self) -> String {
         match self.remedy.as_str() {
             "" => self.text.clone(),

@@ -1,6 +1,6 @@
-//! The gateway as the managers see it: a service with the image `skep-own:gateway` and one task on each node. Decides which services get a
-//! route, and which networks the gateway joins to reach them. Host names in labels: `gateway/hosts.rs`. Services on the network `host`:
-//! `gateway/on_host.rs`. All other meanings of labels: the crate `ingress/`.
+//! To the managers, the gateway is a service with the image `skep-own:gateway` and one task on each node. This module decides which
+//! services get a route, and which networks the gateway joins to reach them. `gateway/hosts.rs` resolves host names in labels.
+//! `gateway/on_host.rs` handles services on the network `host`. The crate `ingress/` interprets everything else in the labels.
 //!
 //! The gateway's tasks join networks while they run, so a new route restarts no task.
 
@@ -18,14 +18,14 @@ use hosts::{Directory, stack_of};
 pub const IMAGE: &str = "skep-own:gateway";
 /// The level that the gateway needs: nodes of earlier versions do not know [`IMAGE`].
 pub const LEVEL: u32 = 3;
-/// Label of the gateway. If it is false, a service whose labels name a router is served even without `traefik.enable=true`. A gateway that
-/// an earlier version switched on lacks this label and stays strict, so an upgrade opens no service.
+/// A label of the gateway. If it is false, the gateway serves any service with router labels, even without `traefik.enable=true`.
+/// Gateways created by earlier versions lack this label and stay strict, so an upgrade exposes no additional service.
 pub const STRICT: &str = "skep.gateway.strict";
-/// The level from which [`STRICT`] has an effect. Gateways of earlier versions serve no service without `traefik.enable=true`.
+/// The level from which [`STRICT`] has an effect. Gateways of earlier versions always require `traefik.enable=true`.
 pub const STRICT_LEVEL: u32 = 4;
-/// Label of a secret: a certificate with its key, for the gateway.
+/// Label of a secret that holds a gateway certificate and its key.
 pub const CERTIFICATE: &str = "skep.gateway.certificate";
-/// Label of a config that holds the answer to an ACME challenge, the key authorization (RFC 8555, 8.1). The value is the domain.
+/// Label of a config that holds the key authorization for an ACME challenge (RFC 8555, 8.1). The label's value is the domain.
 pub const CHALLENGE: &str = "skep.gateway.challenge";
 /// Label of a secret that holds the swarm's account with an ACME server. The value is the server's address. The secret never leaves the
 /// managers.
@@ -33,8 +33,8 @@ pub const ACCOUNT: &str = "skep.gateway.account";
 /// Label of a secret that holds the key of a certificate being ordered. The value lists the certificate's names.
 pub const ORDER: &str = "skep.gateway.order";
 
-/// Labels that name the network on which the gateway reaches a service. The first label present counts. Traefik's names:
-/// pkg/provider/docker/config.go.
+/// Labels that name the network on which the gateway reaches a service, in order of precedence. The `traefik.*` names come from
+/// Traefik's pkg/provider/docker/config.go.
 const NETWORK_LABELS: [&str; 3] = [
     "skep.http.network",
     "traefik.swarm.network",
@@ -81,7 +81,7 @@ pub fn settings(state: &ClusterState, gateway: &ServiceSpec) -> Labels {
     labels
 }
 
-/// See [`STRICT`]. True while the gateway is off.
+/// Whether the gateway is strict (see [`STRICT`]). Also true if the gateway is off.
 pub fn is_strict(state: &ClusterState) -> bool {
     let value = gateway(state).and_then(|gateway| label(&gateway.spec.labels, STRICT));
     state.level() < STRICT_LEVEL || !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
@@ -94,13 +94,13 @@ pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
         || is_enabled(labels).unwrap_or_else(|| !is_strict && labels.keys().any(|key| begins(key, ROUTERS)))
 }
 
-/// Whether routers may name the middlewares of a service.
+/// Whether routers may refer to the middlewares that a service's labels define.
 fn lends_middlewares(labels: &Labels, is_strict: bool) -> bool {
     let has_own = labels.keys().any(|key| begins(key, OWN));
     has_own || is_enabled(labels).unwrap_or(!is_strict)
 }
 
-/// What `traefik.enable` says, if the label is there.
+/// The value of `traefik.enable`, or `None` if the label is absent.
 fn is_enabled(labels: &Labels) -> Option<bool> {
     label(labels, "traefik.enable").map(|value| matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True"))
 }
@@ -110,7 +110,7 @@ fn begins(key: &str, prefix: &str) -> bool {
         .is_some_and(|start| start.eq_ignore_ascii_case(prefix))
 }
 
-/// The value of a label, whatever the case of its key.
+/// Looks up a label, ignoring the case of its key.
 fn label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
     let found = labels
         .iter()
@@ -141,7 +141,7 @@ pub fn no_network(service: &str) -> String {
     format!("service {service} is on no overlay network: add one with 'docker service update --network-add'")
 }
 
-/// The networks that the gateway's tasks join: those of services with routes, and those of authentication services named in labels.
+/// The networks that the gateway's tasks join to reach services with routes, and authentication services named in labels.
 pub fn routed(state: &ClusterState) -> BTreeSet<&str> {
     let is_strict = is_strict(state);
     let mut networks = of_routes(state, is_strict);
@@ -168,7 +168,7 @@ fn of_routes(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
         .collect()
 }
 
-/// `networks` are the networks of routes. Adds those that the gateway's tasks are still on, because the gateway's resolver sees them too.
+/// Builds the directory for `networks` and any others that gateway tasks are still on, because their resolver sees those too.
 fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Directory<'a> {
     let tasks = state
         .tasks
@@ -194,7 +194,7 @@ pub fn inhabited(state: &ClusterState) -> BTreeSet<&str> {
     asked.chain(joined).chain(attached).map(String::as_str).collect()
 }
 
-/// The gateway, and the services with labels for it. A service is described whether it has a route or not, so that
+/// Describes the gateway and every service that has gateway labels. Services without a route are included, so that
 /// `skep gateway on --dry-run` can try other settings.
 pub fn routes(state: &ClusterState) -> Items {
     let mut items = Items::default();
@@ -261,7 +261,7 @@ pub fn items(state: &ClusterState) -> Items {
     items
 }
 
-/// The name of a secret in the spec that no task may have: the key of an ACME account or order.
+/// Finds a secret in the spec that holds the key of an ACME account or order, and returns its name. No task may get such a secret.
 pub fn kept_back<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
     let asked = spec.secrets.iter();
     let mut asked = asked.filter_map(|reference| state.secrets.get(&reference.id));
@@ -272,7 +272,7 @@ pub fn kept_back<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'
     secret.map(|secret| secret.spec.name.as_str())
 }
 
-/// Labels that the gateway reads, whatever their case.
+/// Selects the labels that the gateway reads, ignoring the case of their keys.
 fn read(labels: &BTreeMap<String, String>) -> Labels {
     let is_read = |key: &str| READ.iter().any(|prefix| begins(key, prefix));
     let labels = labels.iter().filter(|(key, _)| is_read(key));

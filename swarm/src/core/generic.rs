@@ -1,5 +1,5 @@
-//! Generic resources such as GPUs (`--generic-resource`): how many a node has left, and which ones a task gets. Their JSON:
-//! `model/spec/resource.rs`.
+//! Tracks the generic resources, such as GPUs (`--generic-resource`), that each node has left, and chooses which ones a task gets.
+//! `model/spec/resource.rs` defines their JSON form.
 //!
 //! In Swarm: swarmkit api/genericresource.
 
@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use crate::model::*;
 
-/// What is left of one node's resources, by kind.
+/// The unused resources of one node, by kind.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stock(BTreeMap<String, Left>);
 
 #[derive(Clone, Debug, PartialEq)]
 enum Left {
     Amount(i64),
-    /// In the order in which the Engine lists them.
+    /// The names are in the order in which the Engine lists them.
     Names(Vec<String>),
 }
 

@@ -1,6 +1,5 @@
-//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Limits the number of
-//! owners of an address, and reads the labels `skep.ingress.mode` and `skep.ingress.address`. The order of the owners:
-//! `core/plan/ingress.rs`.
+//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Limits the owners
+//! per address, and reads the labels `skep.ingress.mode` and `skep.ingress.address`. `core/plan/ingress.rs` ranks the owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,16 +8,16 @@ use super::constraint;
 use super::state::*;
 use crate::model::*;
 
-/// How the published ports' packets travel: `mesh` (the default), `dsr` or `local`.
+/// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local`.
 pub const MODE_LABEL: &str = "skep.ingress.mode";
-/// The ingress address that the published ports answer on; without it, they answer on every node's own addresses and on
-/// all ingress addresses that no service asks for.
+/// A service label that names the ingress address on which the published ports answer. Without the label, the ports answer on every
+/// node's own addresses and on all ingress addresses that no service names.
 pub const ADDRESS_LABEL: &str = "skep.ingress.address";
 
-/// The most owners of one address. More owners would not make a take-over more reliable, and every claim is sent to all of them.
+/// The maximum number of owners per address. More would not make failover more reliable, and every claim is sent to every owner.
 pub const MAX_OWNERS: usize = 8;
 
-/// The mode in the service's label. The error is the label's value if that is invalid.
+/// Parses the service's mode label. If the label is invalid, the error is the label's value.
 pub fn mode_of(spec: &ServiceSpec) -> Result<IngressMode, &str> {
     match spec.labels.get(MODE_LABEL) {
         Some(word) => IngressMode::parse(word).ok_or(word),
@@ -26,7 +25,7 @@ pub fn mode_of(spec: &ServiceSpec) -> Result<IngressMode, &str> {
     }
 }
 
-/// The address in the service's label, without prefix length. The error is the label's value if that is invalid.
+/// Parses the service's address label and drops the prefix length. If the label is invalid, the error is the label's value.
 pub fn address_of(spec: &ServiceSpec) -> Result<Option<IpAddr>, &str> {
     let Some(text) = spec.labels.get(ADDRESS_LABEL) else {
         return Ok(None);
@@ -39,13 +38,12 @@ pub fn bare_text(address: &IngressAddress) -> String {
     ip_of(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
 }
 
-/// The ingress address that a service's ports answer on; `None` for the shared addresses. Ports conflict only within one scope.
+/// A service's scope is the ingress address of its ports, or `None` for the shared addresses. Ports conflict only within one scope.
 pub fn scope_of(service: &Service) -> Option<IpAddr> {
     address_of(&service.spec).unwrap_or(None)
 }
 
 impl ClusterState {
-    /// The record of an ingress address.
     pub fn ingress_address(&self, address: IpAddr) -> Option<&std::sync::Arc<IngressAddress>> {
         self.ingress_addresses
             .values()
@@ -58,7 +56,7 @@ pub struct Behind<'a> {
     by_address: BTreeMap<IpAddr, Vec<&'a Service>>,
     /// Services that publish ports through the mesh and name no ingress address.
     shared: Vec<&'a Service>,
-    /// By service id: the nodes with a task that takes new connections.
+    /// Maps a service id to the nodes where a task of that service accepts new connections.
     nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
 }
 
@@ -100,13 +98,13 @@ impl<'a> Behind<'a> {
         }
     }
 
-    /// The address's services in mode `local`, which only the entry node's own tasks serve.
+    /// The services in mode `local` on this address. In that mode, only tasks on the node that receives a connection can serve it.
     fn local(&self, address: &IngressAddress) -> impl Iterator<Item = &'a Service> {
         let services = self.of(address).iter().copied();
         services.filter(|s| uses_ingress(&s.ports) && mode_of(&s.spec) == Ok(IngressMode::Local))
     }
 
-    /// Whether moving the address ends connections. That happens to services in mode `local`, which only the holder serves.
+    /// Whether moving the address breaks connections. It does for services in mode `local`, which only the address's holder serves.
     pub fn ends_with_a_move(&self, address: &IngressAddress) -> bool {
         self.local(address).next().is_some()
     }
@@ -131,10 +129,11 @@ pub struct Candidates<'a> {
     pub all: Vec<&'a Node>,
 }
 
-/// The nodes that are ready, active and meet the address's constraints. Those that run the most of the address's services in mode `local`
-/// come first. If the address has only such services, no other node is a candidate. While no node runs such a service, all nodes are equal.
+/// Finds the nodes that are ready, active and meet the address's constraints. The nodes that run the most of the address's
+/// `local`-mode services may be first owner. If the address has only `local`-mode services, these nodes are the only candidates.
+/// If no node runs such a service, all nodes rank equally.
 ///
-/// If no node qualifies because the managers hear from none, the current owners stay: they may still be working.
+/// If no node qualifies because the managers cannot reach any, the current owners remain candidates: they may still be working.
 pub fn candidates<'a>(state: &'a ClusterState, behind: &Behind, address: &IngressAddress) -> Candidates<'a> {
     let known = |n: &&Node| address.owners.contains(&n.index);
     let nodes = || state.nodes.values().map(|n| &**n);
@@ -152,7 +151,7 @@ pub fn candidates<'a>(state: &'a ClusterState, behind: &Behind, address: &Ingres
     Candidates { first, all }
 }
 
-/// Why the node may not be the first owner of the address.
+/// Explains why the node may not be the first owner of the address. Returns `None` if it may.
 pub fn refusal(state: &ClusterState, address: &IngressAddress, node: &Node) -> Option<String> {
     let behind = Behind::read(state);
     let unfit = unfit(address, node);
@@ -186,7 +185,7 @@ fn unfit(address: &IngressAddress, node: &Node) -> Option<String> {
     unwilling(address, node)
 }
 
-/// Why the node may not hold the address even when it is ready.
+/// Explains why the node's availability or the address's constraints rule the node out, even if the node is ready.
 fn unwilling(address: &IngressAddress, node: &Node) -> Option<String> {
     match node.spec.availability() {
         Availability::Active => {}

@@ -1,23 +1,23 @@
-//! The swarm's level: the version of the rules by which managers apply changes. Decides which changes need a newer level,
-//! which nodes are too old to join, and when the level rises without `skep upgrade finish`.
+//! The swarm's level is the version of the rules by which managers apply changes. This module decides which changes need a newer
+//! level, which nodes are too old to join, and when the level rises without `skep upgrade finish`.
 //!
-//! All managers apply the log by the same rules, whatever version each of them runs. A version that changes what `apply`
-//! refuses, allocates or stores has a new level, and keeps the old rules for as long as the swarm is at an earlier one.
+//! All managers must apply the log by the same rules, whichever Skep version they run. So a version that changes what `apply` refuses,
+//! allocates or stores introduces a new level. That version keeps using the old rules while the swarm is at an earlier level.
 //!
-//! [`RaiseLevel`] raises the level once every node knows the next level, either at the operator's command or after a week. Until then,
-//! every node can go back to the previous version.
+//! [`RaiseLevel`] raises the level once every node supports the next level, either at the operator's command or after a week. Until
+//! the level rises, every node can go back to the previous version.
 
 use super::refusal::blocked;
 use super::state::{ClusterState, node_name};
 use super::{address, affinity, allow, cron, gateway};
 use crate::model::*;
 
-/// The newest level that this version knows. A new swarm starts at it.
+/// The newest level that this version supports. A new swarm starts at this level.
 pub const NEWEST: u32 = 4;
-/// The level rises by itself once all nodes have known the next level for this long.
+/// The level rises automatically once all nodes have supported the next level for this long.
 pub const PATIENCE: Nanos = 7 * 24 * 3600 * 1_000_000_000;
 
-/// The level that a command needs: the level that introduced the command, or a field that the command sets. List each new command or field
+/// The level that a command needs, which is the level that introduced the command or a field it sets. List new commands and fields
 /// here.
 pub fn needed(change: &Change) -> u32 {
     match change {
@@ -79,7 +79,7 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
     )))
 }
 
-/// Whether a node can be in the swarm if `newest` is the newest level that its version knows.
+/// Checks that a node may be in the swarm. `newest` is the newest level that the node's version supports.
 ///
 /// # Errors
 /// The node's version is too old. The error says what to do.
@@ -93,19 +93,19 @@ pub fn admits(state: &ClusterState, newest: u32) -> Result<(), Refused> {
     )))
 }
 
-/// Nodes that do not know a level, by name.
+/// The names of the nodes that do not support `level`.
 pub fn behind(state: &ClusterState, level: u32) -> Vec<&str> {
     let behind = state.nodes.values().filter(|node| node.newest_level < level);
     behind.map(|node| node_name(node)).collect()
 }
 
-/// The newest level that every node knows.
+/// The newest level that every node supports.
 pub fn common(state: &ClusterState) -> u32 {
     let known = state.nodes.values().map(|node| node.newest_level);
     known.min().unwrap_or(0)
 }
 
-/// When the level will rise by itself; `None` while some node does not know the next level.
+/// The time at which the level will rise automatically. `None` while some node does not support the next level.
 pub fn due(state: &ClusterState) -> Option<Timestamp> {
     let since = state.cluster.as_ref()?.next_level_since;
     (since != 0).then(|| since + PATIENCE)

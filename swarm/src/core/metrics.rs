@@ -1,5 +1,5 @@
-//! Reads the swarm's labels that `skep metrics on` sets: whether nodes serve metrics for Prometheus, on which port, and who may read them.
-//! The metrics themselves: `agent/src/metrics/`.
+//! Reads the swarm labels that `skep metrics on` sets. The labels say whether nodes serve Prometheus metrics, on which port, and who
+//! may read the metrics. `agent/src/metrics/` produces the metrics.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -11,13 +11,13 @@ use crate::model::*;
 pub const LISTEN: &str = "skep.metrics.listen";
 pub const ALLOW: &str = "skep.metrics.allow";
 
-/// Docker's Swarm uses TCP 7946 between its nodes, while Skep uses only UDP 7946. The TCP port is therefore free, and the firewalls of
-/// former Swarm hosts already open it to the other hosts.
+/// Docker Swarm uses TCP 7946 between its nodes, but Skep uses only UDP 7946. So the TCP port is free, and the firewalls of former
+/// Swarm hosts already allow it between the hosts.
 pub const DEFAULT_PORT: u16 = 7946;
-/// The networks that may read the metrics by default: those that the internet does not route (RFC 1918, 6598, 4193).
+/// By default, only private networks (RFC 1918, 6598, 4193) may read the metrics.
 pub const PRIVATE: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
 
-/// `None`: no node serves metrics. Invalid labels also give `None`, so that nobody is let in by mistake.
+/// `None` means that no node serves metrics. Invalid labels also give `None`, so that nobody gets access by mistake.
 pub fn settings(swarm: &Labels) -> Option<MetricsItem> {
     let listen = listen(swarm.get(LISTEN)?).ok()?;
     let allow = swarm.get(ALLOW).map_or(PRIVATE, String::as_str);
@@ -27,10 +27,10 @@ pub fn settings(swarm: &Labels) -> Option<MetricsItem> {
     })
 }
 
-/// Reads `ADDR:PORT` or `PORT`.
+/// Parses `ADDR:PORT` or `PORT`.
 ///
 /// # Errors
-/// What is wrong, for users.
+/// The address is invalid. The message tells the user why.
 pub fn listen(text: &str) -> Result<SocketAddr, String> {
     let port = text.trim_start_matches(':').parse::<u16>().ok();
     let any = port.map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
@@ -50,10 +50,10 @@ pub fn listen(text: &str) -> Result<SocketAddr, String> {
     }
 }
 
-/// Reads the networks that may read the metrics.
+/// Parses the list of networks that may read the metrics.
 ///
 /// # Errors
-/// What is wrong, for users.
+/// The list is invalid. The message tells the user why.
 pub fn allowed(text: &str) -> Result<Vec<Address>, String> {
     let networks = allow::parse(text)?;
     if networks.is_empty() {

@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// How long a node that never opened a session stays after it was marked down.
+/// A node that never opened a session is removed this long after it was marked down.
 pub const PATIENCE: Nanos = 3600 * 1_000_000_000;
 
-/// The ids of the nodes to remove. `members` are the Raft ids of the managers in Raft, which are never removed here. Awaited nodes
-/// (`awaited.rs`) stay as well.
+/// The ids of the nodes to remove. Raft members (`members` holds their Raft ids) and awaited nodes (`awaited.rs`) are never removed.
 ///
-/// The wait starts when a leader marks the node down. That time is in the state, so a new leader does not start the wait again. The time of
-/// the join is not used: it comes from any manager's clock, and a wrong clock could remove a node that is still joining.
+/// The wait starts when a leader marks the node down. That time is stored in the state, so a new leader does not restart the wait. The
+/// join time is not used, because it can come from any manager's clock, and a wrong clock could remove a node that is still joining.
 pub fn overdue<'a>(
     state: &'a ClusterState,
     members: &'a BTreeSet<u64>,

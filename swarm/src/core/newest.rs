@@ -1,12 +1,12 @@
-//! The warning after `docker swarm init --force-new-cluster`: "this swarm was made anew from the data of one
-//! manager", and how old that data was. How long `docker info` shows it: `api/swarm.rs`.
+//! Builds the warning "this swarm was made anew from the data of one manager", which follows `docker swarm init --force-new-cluster`
+//! and gives the age of that data. `api/swarm.rs` decides how long `docker info` shows the warning.
 
 use super::state::ClusterState;
 use crate::model::{Meta, Restored, Timestamp};
 
 const MINUTE: Timestamp = 60_000_000_000;
 
-/// Time of the newest change of any record; 0 for an empty state.
+/// The time of the latest change to any record, or 0 for an empty state.
 pub fn newest(state: &ClusterState) -> Timestamp {
     let payloads = state.secrets.values().chain(state.configs.values());
     let all = [
@@ -20,7 +20,7 @@ pub fn newest(state: &ClusterState) -> Timestamp {
     all.into_iter().max().unwrap_or_default()
 }
 
-/// The warning for users: the swarm was restored from one manager's data, and how old that data was.
+/// Warns users that the swarm was restored from one manager's data, and says how old that data was.
 pub fn restored_text(restored: &Restored) -> String {
     let minutes = restored.at.saturating_sub(restored.newest).max(0) / MINUTE;
     let age = match (minutes / 60 / 24, minutes / 60 % 24, minutes % 60) {

@@ -1,4 +1,4 @@
-//! Counts the swarm: the tasks of each service, the nodes and the managers. The API, the rules of `core/faults.rs`, `skep status` and
+//! Counts the swarm's nodes, its managers, and the tasks of each service. The API, the rules in `core/faults.rs`, `skep status` and
 //! the metrics all use these numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ pub struct Counted<'a> {
 }
 
 impl<'a> Counted<'a> {
-    /// Counts one service. [`services`] is faster for all of them.
+    /// Counts the tasks of one service. To count all services, use the faster [`services`].
     pub fn of(state: &'a ClusterState, service: &'a Service) -> Counted<'a> {
         let tasks = state.tasks.values().map(|task| &**task);
         Counted::new(
@@ -34,8 +34,8 @@ impl<'a> Counted<'a> {
         )
     }
 
-    /// Counts as swarmkit does (manager/controlapi/service.go `ListServiceStatuses`): of a job, only the present iteration. A task runs
-    /// only while it is wanted, because the last report of a dead node's task says RUNNING for ever.
+    /// Counts as swarmkit does (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the current iteration counts. A
+    /// task counts as running only while it is wanted, because a task on a dead node keeps the state RUNNING forever.
     fn new(service: &'a Service, tasks: Vec<&'a Task>) -> Counted<'a> {
         let iteration = service.job.map(|job| job.iteration);
         let present = tasks.iter().filter(|task| task.job_iteration == iteration);
@@ -45,7 +45,7 @@ impl<'a> Counted<'a> {
             desired_tasks: match &service.spec.mode {
                 Some(ServiceMode::Replicated(mode)) if service.cron.is_none() => mode.replicas.unwrap_or(1),
                 Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
-                // Global services, and schedules, which want only the tasks of a run.
+                // Global and scheduled services count their wanted tasks. A scheduled service wants tasks only during a run.
                 Some(_) => count(takes_place),
                 None => 1,
             },
@@ -63,7 +63,7 @@ impl<'a> Counted<'a> {
         !is_job(&self.service.spec) && self.service.cron.is_none()
     }
 
-    /// How many tasks the running update has replaced. `None`: no update runs.
+    /// The number of tasks that the current update has replaced, or `None` if no update is in progress.
     pub fn replaced(&self) -> Option<u64> {
         let update = self.service.update_status.as_ref()?;
         let is_new = |task: &&&Task| is_wanted(task) && task.spec_version == self.service.spec_version;
@@ -83,7 +83,7 @@ pub fn services(state: &ClusterState) -> Vec<Counted<'_>> {
     counted.collect()
 }
 
-/// The nodes without those that have left, which stay in the state until somebody removes them.
+/// The nodes that have not left the swarm. A node that has left stays in the state until somebody removes it.
 pub fn members(state: &ClusterState) -> impl Iterator<Item = &Node> {
     let nodes = state.nodes.values().map(|node| &**node);
     nodes.filter(|node| !node.has_left)
@@ -109,7 +109,7 @@ impl Count {
     }
 }
 
-/// Counts the managers, and returns how many a change needs. `answering`: the Raft ids of the managers that answer.
+/// Counts the managers, and returns the number needed for a quorum. `answering` holds the Raft ids of the managers that answer.
 pub fn quorum(state: &ClusterState, answering: &BTreeSet<u64>) -> (Count, u64) {
     let count = Count::of(managers(state), |node| answering.contains(&node.raft_id));
     (count, count.all / 2 + 1)
@@ -127,7 +127,7 @@ pub struct Overview {
     pub tasks: Count,
 }
 
-/// `answering`: the Raft ids of the managers that answer.
+/// `answering` holds the Raft ids of the managers that answer.
 pub fn overview(state: &ClusterState, answering: &BTreeSet<u64>) -> Overview {
     let steady = services(state).into_iter().filter(Counted::runs_always);
     let counts: Vec<ServiceStatus> = steady.map(|counted| counted.status).collect();

@@ -1,7 +1,7 @@
-//! Gives containers and services their IP addresses in a network: the next free address, or the address that was asked for. A
-//! recently freed address is given out again only if no other is left. The waiting time is in `core/state.rs`.
+//! Allocates IP addresses for containers and services: the requested address, or else the next free one. A freed address "rests" for a
+//! while, and is reused during that time only if no other address is left. `core/state.rs` defines the waiting time.
 //!
-//! The address book is built from the state anew for each command.
+//! The address book is rebuilt from the state for each command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,7 +21,6 @@ pub enum Unavailable {
     InUse,
 }
 
-/// How full a subnet is.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Usage {
     pub subnet: String,
@@ -37,7 +36,7 @@ struct Places {
     used: BTreeSet<IpAddr>,
     /// Recently freed addresses, each with the time at which its rest ends.
     rested: BTreeMap<IpAddr, Timestamp>,
-    /// The addresses of `rested` that are still free. The address whose rest ends first comes first.
+    /// The addresses in `rested` that are still free, sorted by the end of their rest.
     queue: BTreeSet<(Timestamp, IpAddr)>,
 }
 
@@ -70,11 +69,11 @@ impl Places {
     }
 }
 
-/// The addresses in use, for one command.
+/// Tracks the addresses in use while one command is applied.
 pub struct AddressBook {
     places: BTreeMap<String, Places>,
-    /// For each subnet, where the search for fresh addresses continues. No lower address is fresh, because nothing is freed while
-    /// the book exists.
+    /// The position in each subnet where the search for a fresh address resumes. No lower address is fresh, because nothing is freed
+    /// while the book exists.
     cursor: BTreeMap<(String, IpNet), u128>,
 }
 
@@ -108,7 +107,7 @@ impl AddressBook {
                 book.mark(&attachment.network.network_id, address.ip());
             }
         }
-        // Resting addresses come last: an address that was given out again during its rest is in use.
+        // Resting addresses are added last, because an address that was reused during its rest must count as in use.
         for ((network, address), rested) in &state.resting {
             if rested.until <= now || network.is_empty() {
                 continue;
@@ -130,7 +129,7 @@ impl AddressBook {
         self.of(network_id).take(address);
     }
 
-    /// Takes one address of each family that the network has. Takes none if a family has no free address.
+    /// Takes one address for each address family of the network. Takes nothing if any family has no free address.
     pub fn take(&mut self, network: &Network) -> Option<Vec<Address>> {
         let mut taken = Vec::new();
         for family in Family::ALL {
@@ -148,14 +147,14 @@ impl AddressBook {
         (!taken.is_empty()).then_some(taken)
     }
 
-    /// Takes the lowest fresh address of the subnet whose turn it is, or of the next subnet that has a fresh address. If no subnet
-    /// has, takes the address that has rested longest.
+    /// Takes the lowest fresh address of a subnet, trying the subnets in round-robin order. If no subnet has a fresh address, takes
+    /// the address that has rested longest.
     pub fn take_one(&mut self, network: &Network, family: Family) -> Option<Address> {
         let subnets: Vec<(IpNet, IpNet)> = subnets_of(network, family)
             .map(|(config, subnet)| (subnet, config.range.parse().unwrap_or(subnet)))
             .collect();
         let places = self.places.entry(network.id.clone()).or_default();
-        // The subnets take turns. The turn follows from the number of addresses given out, so it need not be stored.
+        // The number of allocated addresses determines which subnet is tried first, so no round-robin position is stored.
         let turn = match subnets.len() {
             1 => 0,
             _ => {
@@ -192,7 +191,7 @@ impl AddressBook {
         }
     }
 
-    /// How full the network's subnets are.
+    /// Counts the used and free addresses in each subnet of the network.
     pub fn usage(&self, network: &Network) -> Vec<Usage> {
         let none = BTreeSet::new();
         let used = self.places.get(&network.id).map_or(&none, |places| &places.used);

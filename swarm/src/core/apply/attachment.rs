@@ -1,5 +1,5 @@
-//! Gives a plain container (`docker run --network`) its address on an attachable network, also a fixed one (`--ip`),
-//! until it is removed. Returns the errors "not manually attachable" and "Address already in use".
+//! Allocates an address on an attachable network to a plain container (`docker run --network`, optionally with `--ip`), and frees it
+//! when the container is removed. Returns the errors "not manually attachable" and "Address already in use".
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -79,8 +79,7 @@ fn wished(book: &mut AddressBook, network: &Network, family: Family, text: &str)
     })
 }
 
-/// Stores the id of the attachment's container, or removes the attachment. Removing twice is no error, because the node may repeat
-/// its request.
+/// Stores the id of the attachment's container, or removes the attachment. Removing twice is allowed, because nodes may retry.
 pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer {
     let Some(attachment) = state.attachments.get(&c.id).cloned() else {
         return if c.remove {

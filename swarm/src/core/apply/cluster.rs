@@ -1,5 +1,5 @@
-//! Stores a new swarm with its ingress network, and changes of its settings, join tokens and unlock key. Decides when
-//! a new root certificate replaces the old one (`docker swarm ca --rotate`). Checks of settings: `api/swarm.rs`.
+//! Stores a new swarm with its ingress network, and updates the swarm's settings, join tokens and unlock key. Decides when a new root
+//! certificate replaces the old one (`docker swarm ca --rotate`). `api/swarm.rs` validates the settings.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub fn init(state: &mut ClusterState, at: At, c: &InitCluster) -> Answer {
     }));
     allow::check_swarm(&next, &c.cluster.spec)?;
     let applied = super::node::create(&mut next, at, &CreateNode { node: c.node.clone() })?;
-    // If the user named pools, take the ingress subnet from the first.
+    // If the user specified address pools, the ingress subnet comes from the first pool.
     let subnet = match c.ingress_subnet.as_str() {
         "" if c.cluster.default_address_pools.is_empty() => ingress_subnet(&next),
         asked => asked.to_string(),
@@ -92,7 +92,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateCluster) -> Answer {
     Ok(Applied::default())
 }
 
-/// Replaces the old root certificate: join tokens now name the new root, and nodes trust no other.
+/// Replaces the old root certificate. From now on, join tokens name the new root, and nodes trust only that root.
 pub fn finish_rotation(state: &mut ClusterState, at: At, c: &FinishRootRotation) -> Answer {
     let Some(cluster) = &mut state.cluster else {
         return Err(blocked("the swarm is not initialized"));

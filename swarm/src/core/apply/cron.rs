@@ -1,8 +1,7 @@
-//! Starts and ends the runs of a service with a schedule, and keeps the history of runs. Returns the errors "it has no schedule"
-//! and "runs already". Gives a service its schedule when labels change. When a run is due: `core/plan/orchestrate/cron.rs`.
+//! Starts and ends the runs of a scheduled service, keeps their history, and updates the schedule when labels change. Returns the
+//! errors "it has no schedule" and "runs already". `core/plan/orchestrate/cron.rs` decides when a run is due.
 //!
-//! Each scheduled time is decided once, whoever proposes a decision and however often. A decision is refused unless its time is
-//! later than the last decided time.
+//! Each scheduled time is handled only once, because a command is refused unless its time is later than the last handled time.
 
 use std::sync::Arc;
 
@@ -109,8 +108,7 @@ fn trim(cron: &mut CronStatus, kept: u32) {
     });
 }
 
-/// Sets, changes or removes the service's schedule, as its labels say. `before` is the schedule that the labels of the service and
-/// the swarm asked for until now.
+/// Sets, changes or removes the service's schedule to match the labels of the service and swarm. `before` is the old schedule.
 pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, service: &mut Service) {
     let swarm = swarm_labels(state);
     let now = asked(&swarm, &service.spec.labels).filter(|_| state.level() >= LEVEL);
@@ -160,7 +158,7 @@ pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), R
     }
 }
 
-/// Refuses a service that runs swarm-cronjob while `skep cron on` is in force.
+/// Refuses a service that runs swarm-cronjob while `skep cron on` is in effect.
 pub(super) fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
     let is_on = swarm_labels(state).contains_key(ADOPTS) && state.level() >= LEVEL;
     if is_on && is_swarm_cronjob(spec) {

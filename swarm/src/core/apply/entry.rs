@@ -1,9 +1,9 @@
-//! What every handler knows about the log entry that it applies: the entry's index and time, and the versions that follow from them.
+//! Gives every handler the index and time of the log entry that it applies, and derives object versions from them.
 
 use crate::core::refusal::refuse;
 use crate::model::*;
 
-/// Text of swarmkit's store (manager/state/store/memory.go, `ErrSequenceConflict`); tools match it and retry.
+/// The error text of swarmkit's store (manager/state/store/memory.go, `ErrSequenceConflict`). Tools match this text and retry.
 const OUT_OF_SEQUENCE: &str = "update out of sequence";
 
 pub type Answer = Result<Applied, Refused>;

@@ -2,7 +2,7 @@
 //! network's subnet, and to remove an address that a service still uses. Also refuses `skep.ingress.mode=dsr` where the network
 //! drops such packets, and wrong values of `skep.ingress.allow` and `skep.ingress.affinity`.
 //!
-//! The planner's ranking is stored unless the address has changed meanwhile.
+//! The planner's ranking of an address's owners is stored only if the address has not changed since the plan was made.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::core::state::{ClusterState, node_name};
 use crate::core::{address, affinity, allow};
 use crate::model::*;
 
-/// Ingress addresses are limited because every node has a table of all of them, and a holder sends claims for each address.
+/// The number is limited because every node has a table of all ingress addresses, and a node sends claims for each one it holds.
 const MAX_ADDRESSES: usize = 256;
 
 /// The new address has no owners until the leader's next plan.
@@ -156,8 +156,7 @@ pub fn move_to(state: &mut ClusterState, at: At, c: &MoveIngressAddress) -> Answ
     Ok(Applied::default())
 }
 
-/// Refuses labels that ask for something the swarm cannot provide. `old` is the spec that an update replaces: a setting that the
-/// service already had is not refused.
+/// Refuses labels that the swarm cannot honour. Settings that are already in `old`, the spec before an update, are not refused.
 pub fn check_labels(
     state: &ClusterState,
     spec: &ServiceSpec,

@@ -1,7 +1,7 @@
-//! Stores join tokens of `skep swarm token`, and counts their uses. Limits how many there may be, and returns the error
+//! Stores the join tokens of `skep swarm token`, limits their number, and counts their uses. Returns the error
 //! "the join token has expired or was used up".
 //!
-//! A use counts when the node is created, so only one node can have the last use.
+//! A use is counted when the node is created, so two nodes cannot share a token's last use.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::core::refusal::{blocked, not_found};
 use crate::core::state::ClusterState;
 use crate::model::*;
 
-/// The most join tokens that may be valid at the same time.
+/// The maximum number of join tokens that are valid at the same time.
 const MOST: usize = 1000;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateJoinToken) -> Answer {
@@ -55,8 +55,8 @@ pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Drops expired and used-up tokens, and returns the rest. The version of the swarm's record stays the same, so changes to tokens
-/// conflict with no user's update.
+/// Drops expired and used-up tokens, and returns the rest. Does not change the version of the swarm's record, so token changes never
+/// conflict with a user's update.
 fn valid_tokens(state: &mut ClusterState, at: At) -> Result<&mut Vec<JoinToken>, Refused> {
     let cluster = state.cluster.as_mut();
     let cluster = cluster.ok_or_else(|| blocked("the swarm is not initialized"))?;

@@ -1,5 +1,5 @@
-//! Raises the swarm's level (`skep upgrade finish`), unless a node does not know the new level yet. Also notes since when all nodes
-//! know the next level. What a level is, and when it rises by itself: `core/level.rs`.
+//! Raises the swarm's level (`skep upgrade finish`) if every node supports the new level. Also records when all nodes first supported
+//! the next level. `core/level.rs` explains levels and when they rise automatically.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
     Ok(Applied::default())
 }
 
-/// Notes since when all nodes know a level above the swarm's. Call this whenever a node joins, leaves or changes its version.
+/// Records when all nodes first supported a higher level than the swarm has. Call this when a node joins, leaves or changes version.
 pub fn note(state: &mut ClusterState, at: At) {
     let is_known = level::common(state) > state.level();
     let Some(cluster) = &mut state.cluster else { return };

@@ -1,7 +1,7 @@
-//! Creates and removes networks: subnets, gateways, IP ranges and VNIs. Returns the errors "Pool overlaps with other
-//! one" and "network ... is in use by". How a free subnet is found: `core/address.rs`.
+//! Creates and removes networks, with their subnets, gateways, IP ranges and VNIs. `core/address.rs` finds free subnets. Returns the
+//! errors "Pool overlaps with other one" and "network ... is in use by".
 //!
-//! A new network gets its subnets and its VNI at once, or it is refused.
+//! A new network is refused unless its subnets and VNI can be allocated immediately.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -93,12 +93,12 @@ pub fn asked_vni(spec: &NetworkSpec) -> Result<Option<u32>, Refused> {
     Ok(all.first().copied())
 }
 
-/// An IPv6 subnet also switches IPv6 on, because stack files have no other way to ask for it. (Docker ignores such a subnet.)
+/// Whether the network has IPv6. Unlike in Docker, an IPv6 subnet alone enables IPv6, because stack files have no other way to do so.
 pub fn has_ipv6(spec: &NetworkSpec) -> bool {
     spec.ipv6 || spec.subnets().iter().any(IpamConfig::is_ipv6)
 }
 
-/// Checks the subnets that the spec asks for, and gives them gateways. A family without such a subnet gets the next free subnet.
+/// Checks the requested subnets and gives them gateways. If no subnet is requested for an address family, takes the next free one.
 fn subnets(state: &ClusterState, at: At, spec: &NetworkSpec) -> Result<Vec<IpamConfig>, Refused> {
     let mut taken: Vec<IpamConfig> = Vec::new();
     for family in Family::ALL {
@@ -217,8 +217,8 @@ fn reserved(config: &IpamConfig, subnet: &IpNet) -> Result<BTreeMap<String, Stri
     Ok(config.reserved.clone())
 }
 
-/// Tasks that are about to stop do not keep a network from being removed, because `stack rm` removes it while they still run
-/// (swarmkit manager/controlapi/network.go). The gateway does not either, because it joined the network by itself.
+/// Removes a network. Tasks that are about to stop do not block this, because `stack rm` removes the network while they still run
+/// (swarmkit manager/controlapi/network.go). The gateway does not block it either, because the gateway joins networks automatically.
 pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
     let network = state
         .networks

@@ -1,6 +1,5 @@
-//! Stores nodes that join, their new roles and availabilities, what they report, and `--force-new-cluster`. Returns the errors
-//! "attempting to demote the last manager" and "is not down and can't be removed". When a node counts as down:
-//! `leader/liveness.rs`.
+//! Stores joining nodes, changes of role and availability, and the nodes' reports. Applies `--force-new-cluster`. Returns the errors
+//! "attempting to demote the last manager" and "is not down and can't be removed". `leader/liveness.rs` decides when a node is down.
 //!
 //! Node indexes and Raft ids come from counters that only rise.
 
@@ -15,7 +14,7 @@ use crate::core::state::{ClusterState, REST, Rested};
 use crate::core::{awaited, level};
 use crate::model::*;
 
-/// A host that joins with the token of an awaited node takes that node's place, and gets its index, labels and availability.
+/// Adds a node. A host with the token of an awaited node replaces that node and inherits its index, labels and availability.
 pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
     let former = state.nodes.get(&c.node.id).cloned();
     let may_take = |former: &Node| c.node.awaited_as.is_some() && awaited::open_role(former).is_some();
@@ -66,8 +65,8 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
     Ok(applied)
 }
 
-/// A demoted manager stays a Raft member (`raft_id`) until the leader has taken it out of the group. A promoted worker gets its
-/// Raft id at once, and its manager address when its manager runs.
+/// Updates a node's spec. A demoted manager keeps its `raft_id` until the leader has removed it from the Raft group. A promoted worker
+/// gets a Raft id immediately, and a manager address once it runs as a manager.
 pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
     let managers: BTreeSet<String> = state
         .nodes
@@ -102,8 +101,8 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
     Ok(Applied::default())
 }
 
-/// Makes the named manager the only one. The other managers become workers, and renew their certificates if they come back. The
-/// state may be old, so the new generation also invalidates the certificates of managers that this state never knew.
+/// Makes the named node the only manager. The other managers become workers, and renew their certificates if they come back. The state
+/// may be old and lack some managers, so a new generation number invalidates their certificates too.
 pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) -> Answer {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));
@@ -133,7 +132,7 @@ pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) 
         at.touch(&mut node.meta);
     }
     if let Some(cluster) = &mut state.cluster {
-        // The current time makes the generation higher than that of any later state that was lost.
+        // Using the current time makes the generation higher than the generation of any newer state that was lost.
         let second = u64::try_from(at.now / 1_000_000_000).unwrap_or(0);
         let cluster = Arc::make_mut(cluster);
         cluster.generation = second.max(cluster.generation.max(c.after) + 1);
@@ -205,7 +204,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
         super::level::note(state, at);
     }
     if is_back {
-        // The node's first assignments tell it to stop all unknown containers, so their addresses are free soon.
+        // The node's first assignments make it stop all unknown containers, so the addresses held for them will soon be free.
         let held = state.resting.values_mut().filter(|rested| rested.held_on == c.id);
         held.for_each(|rested| rested.until = rested.until.min(at.now + REST));
     }
@@ -218,7 +217,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
 /// Removes the node and its attachments, and marks its tasks as orphaned (swarmkit manager/controlapi/node.go `orphanNodeTasks`).
 pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNode) -> Answer {
     let node = state.nodes.get(&c.id).ok_or_else(|| not_found("node", &c.id))?;
-    // A manager that has left the swarm, or never finished joining, has no manager address and is no Raft member.
+    // A manager that has left the swarm, or never finished joining, has no manager address and is not a Raft member.
     if node.raft_id != 0 && !node.manager_address.is_empty() {
         return Err(blocked(format!(
             "node {} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal",

@@ -1,5 +1,5 @@
-//! Creates, changes and removes secrets and configs. Returns the errors "only updates to Labels are allowed" and "is
-//! in use by the following services". Limits for names and sizes: `core/payload.rs`.
+//! Creates, changes and removes secrets and configs. `core/payload.rs` limits their names and sizes. Returns the errors
+//! "only updates to Labels are allowed" and "is in use by the following services".
 //!
 //! In Swarm: swarmkit manager/controlapi/secret.go, config.go.
 
@@ -31,7 +31,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreatePayload) -> Answer {
     Ok(Applied::default())
 }
 
-/// Unchanged data is accepted, because `docker stack deploy` sends every secret and config again each time, with its data.
+/// Updates the labels. Unchanged data is accepted, because every `docker stack deploy` resends all secrets and configs in full.
 pub fn update(state: &mut ClusterState, at: At, c: &UpdatePayload) -> Answer {
     let kind = c.kind();
     let found = state.payloads_mut(kind).get_mut(&c.id);
@@ -48,8 +48,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdatePayload) -> Answer {
     Ok(Applied::default())
 }
 
-/// Only services keep a secret or config from being removed. Tasks of a removed service do not, so `docker stack rm` succeeds at
-/// once.
+/// Removes a secret or config unless a service uses it. Tasks of removed services do not count, so `docker stack rm` succeeds at once.
 pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> Answer {
     let kind = c.kind();
     let payload = state.payloads(kind).get(&c.id);

@@ -7,8 +7,7 @@ use super::entry::At;
 use crate::core::state::*;
 use crate::model::*;
 
-/// Sets the task's desired state, which can only rise. A running task that is no longer wanted leaves the tables at this Raft
-/// index.
+/// Raises the task's desired state. A running task that becomes unwanted is withdrawn from the nodes' tables at this Raft index.
 pub fn desire(state: &mut ClusterState, at: At, id: &str, desired: TaskState) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.desired_state >= desired as i32 {
@@ -31,8 +30,8 @@ pub fn desire(state: &mut ClusterState, at: At, id: &str, desired: TaskState) {
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Deletes an unwanted task if it has ended, was never on a node, or is on a node that is down. Such a node stops the container
-/// when it hears from a manager again. The container may run until then, so the task's addresses rest for a long time.
+/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. A node that is down may keep running
+/// the container until it reaches a manager again, so the task's addresses are not reused for a long time.
 pub fn delete(state: &mut ClusterState, at: At, id: &str) {
     let Some(task) = state.tasks.get(id).cloned() else {
         return;
@@ -59,8 +58,8 @@ pub fn give_up(state: &mut ClusterState, at: At, id: &str) {
     }
 }
 
-/// Swarm's constraint enforcer (swarmkit manager/orchestrator/constraintenforcer). The task leaves the tables; its node
-/// stops it when the orchestrator no longer wants it.
+/// Evicts a task, like Swarm's constraint enforcer (swarmkit manager/orchestrator/constraintenforcer). The task is withdrawn from the
+/// nodes' tables. Its node stops the task once the orchestrator marks it as unwanted.
 pub fn evict(state: &mut ClusterState, at: At, id: &str) {
     let Some(task) = state.tasks.get_mut(id) else {
         return;
@@ -94,7 +93,7 @@ pub fn stopped(state: &mut ClusterState, at: At, id: &str) {
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Marks a task as orphaned: no node will report its state any more. Its addresses are not given out before `until`.
+/// Marks a task as orphaned, which means that no node will report its state any more. Its addresses are not reused before `until`.
 pub fn orphan(state: &mut ClusterState, at: At, id: &str, text: &str, until: Timestamp) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state >= TaskState::Orphaned as i32 {

@@ -1,8 +1,7 @@
-//! Creates, changes and removes services, with their published ports and virtual IPs, and rolls them back. Returns the
-//! errors "port ... is already in use by service", "service mode change is not allowed" and "renaming services is not
-//! supported".
+//! Creates, updates, rolls back and removes services, and allocates their published ports and virtual IPs. Returns the errors
+//! "port ... is already in use by service", "service mode change is not allowed" and "renaming services is not supported".
 //!
-//! A new service gets its ports and addresses at once, or it is refused.
+//! A new service is refused unless its ports and addresses can be allocated immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,13 +18,13 @@ use crate::core::refusal::{blocked, exists, invalid, not_found, refuse};
 use crate::core::state::*;
 use crate::model::*;
 
-/// A published service has 2^12 rows, however many tasks it has. Nodes store the rows only while they have room.
+/// A published service has 2^12 load-balancing rows, whatever its number of tasks. Nodes store the rows only while they have room.
 const ROWS_LOG2: u32 = 12;
-/// Rendezvous hash of the task id, 64 bits.
+/// Selects 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;
 
-/// From this level on, an automatic rollback counts as a change of the spec: whoever read the service before must read it again, and
-/// cannot save the failed version by accident.
+/// From this level on, an automatic rollback counts as a change of the spec. A client that read the service before the rollback must
+/// read it again, and so cannot save the failed spec by accident.
 const ROLLBACK_IN_SEQUENCE: u32 = 4;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
@@ -73,7 +72,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
     Ok(Applied::default())
 }
 
-/// Order of the checks: swarmkit manager/controlapi/service.go UpdateService.
+/// The checks run in the same order as in swarmkit (manager/controlapi/service.go UpdateService).
 pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     let old = state
         .services
@@ -103,7 +102,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     let mut service = with_spec(state, at, &old, spec)?;
     service.previous_spec = Some(old.spec.clone());
     service.update_progress = None;
-    // An update starts a job again, but not a service with a schedule.
+    // An update reruns a job, unless the service has a schedule.
     if let Some(job) = service.job.as_mut().filter(|_| service.cron.is_none()) {
         job.iteration += 1;
         job.last_execution = at.now;
@@ -147,8 +146,8 @@ fn rest_vips(state: &mut ClusterState, at: At, old: &Service, new: &Service) {
     }
 }
 
-/// The service rolled back to its previous spec, with the update status of `next`. The failed spec is dropped, so that nobody can
-/// roll back to it. If the rollback is impossible, for example because a network was removed, the update is paused.
+/// Returns the service rolled back to its previous spec, with the update status of `next`. The failed spec is dropped, so that nobody
+/// can roll back to it. If the rollback is impossible, for example because a network was removed, the update is paused.
 pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone().ok_or_else(|| {
         let message = "no previous spec is available";
@@ -222,9 +221,8 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refuse
     Ok(())
 }
 
-/// A port of the mesh belongs to one service for each ingress address that services ask for, and to one service for all other
-/// addresses. Several services may have the same host port, on different nodes (swarmkit manager/controlapi/service.go
-/// `checkPortConflicts`).
+/// Two services may publish the same mesh port only on different ingress addresses. All services that name no address count as being
+/// on one address. Services may share a host port, on different nodes (swarmkit manager/controlapi/service.go `checkPortConflicts`).
 fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Refused> {
     let asked: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     let asked = asked.iter().filter(|p| p.published_port != 0);
@@ -257,8 +255,7 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
     Ok(())
 }
 
-/// The spec's ports, with a published port chosen for each port of the mesh that has none. A service keeps a port once it is
-/// chosen.
+/// Returns the spec's ports, and chooses a published port for each mesh port that lacks one. Earlier choices are kept.
 fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Refused> {
     let asked: &[PortConfig] = service.spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     if asked.iter().all(|p| p.published_port != 0) {
@@ -294,8 +291,7 @@ fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Ref
     Ok(ports)
 }
 
-/// The virtual IPs of a service in VIP mode: one of each family on each network. The service keeps them while it stays on the
-/// network.
+/// Returns one virtual IP per address family and network for a service in VIP mode. Existing virtual IPs on these networks are kept.
 fn vips(state: &ClusterState, at: At, service: &Service) -> Result<Vec<VirtualIp>, Refused> {
     if !is_vip_mode(service.spec.endpoint.as_ref()) {
         return Ok(Vec::new());

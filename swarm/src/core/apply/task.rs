@@ -1,5 +1,4 @@
-//! Stores new tasks with their addresses and nodes, and what nodes report of them. How tasks end: `retire.rs`. Decisions about tasks:
-//! `core/plan/`.
+//! Stores new tasks, their addresses and nodes, and status reports. `core/plan/` makes the decisions, and `retire.rs` ends tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,16 +19,16 @@ const CONFIRMED: &str = "scheduler confirmed task can run on preassigned node";
 /// The error of swarmkit's allocator. It is shown as the task's error.
 const NO_ADDRESS: &str = "could not find an available IP";
 
-/// What a plan needs to know about the whole state. It is read once for all steps of the plan.
+/// Data about the whole state that the steps of a plan need. It is collected once per plan.
 struct Round {
     book: AddressBook,
-    /// The number of wanted tasks in each place. The key is the service, the slot, and the node of a task that has no slot.
+    /// The number of wanted tasks in each place. A place is (service id, slot, node id). The node id is set only if there is no slot.
     live: BTreeMap<(String, u64, String), usize>,
-    /// The node with the data of each slot that has local volumes.
+    /// The node that holds the local volumes of each slot.
     data: BTreeMap<(String, u64), String>,
 }
 
-/// For each slot with local volumes, the node that has their data: the node where the slot's newest task ran.
+/// Finds the node that holds the local volumes of each slot. That is the node where the slot's newest task ran.
 fn data(state: &ClusterState) -> BTreeMap<(String, u64), String> {
     let mut newest: BTreeMap<(&str, u64), &Task> = BTreeMap::new();
     for task in state
@@ -59,7 +58,7 @@ fn node_with_data(task: &Task) -> &String {
     }
 }
 
-/// Applies each step whose premise still holds.
+/// Applies each step of the plan whose preconditions still hold.
 pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
     let mut round: Option<Round> = None;
     for action in c.steps.iter().filter_map(|s| s.action.as_ref()) {
@@ -113,7 +112,7 @@ impl Round {
         Round { book, live, data }
     }
 
-    /// Takes a place for a new task. A place has room for one task, and for a second task that starts beside the running one.
+    /// Reserves a place for a new task. A place holds one task, or two if the new task starts beside the running one.
     fn enter(&mut self, step: &CreateTask) -> bool {
         let wanted = self
             .live
@@ -139,7 +138,7 @@ fn key(task: &Task) -> (String, u64, String) {
     (task.service_id.clone(), task.slot, node_id.to_string())
 }
 
-/// Creates a task unless its place is full. A slot has two wanted tasks only while one starts beside the other, whoever plans them.
+/// Creates a task unless its place is full. So no plan can give a slot two wanted tasks, except while one starts beside the other.
 fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round) {
     let Some(service) = state.services.get(&step.service_id).cloned() else {
         return;
@@ -222,8 +221,8 @@ fn status(at: At, state: TaskState, message: &str) -> TaskStatus {
     }
 }
 
-/// Gives the task an address on each of its networks. If a network is full, the task gets no address at all, and an error. On
-/// node-local networks, the node's Engine gives out the address.
+/// Gives the task an address on each of its networks. If any network is full, the task gets an error and no addresses. On node-local
+/// networks, the node's Engine allocates the address.
 fn allocate(state: &mut ClusterState, at: At, id: &str, book: &mut AddressBook) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state != TaskState::New as i32 || !is_wanted(task) {
@@ -285,7 +284,7 @@ fn connect(state: &mut ClusterState, at: At, step: &ConnectTask, book: &mut Addr
     state.tasks.insert(step.id.clone(), Arc::new(task));
 }
 
-/// Takes the gateway off a network that is removed.
+/// Disconnects the gateway's tasks from a network that is being removed.
 pub(super) fn disconnect_gateway(state: &mut ClusterState, at: At, network_id: &str) {
     for task in state.tasks.values_mut().filter(|task| is_gateway_task(task)) {
         if task

@@ -1,5 +1,5 @@
-//! Refuses ingress addresses whose prefix, interface or constraints are invalid. Also refuses invalid values of the
-//! labels `skep.ingress.mode` and `skep.ingress.address`. Conflicts with nodes and networks: `core/apply/ingress.rs`.
+//! Refuses ingress addresses with an invalid prefix, interface or constraint. Also refuses invalid values of the labels
+//! `skep.ingress.mode` and `skep.ingress.address`. `core/apply/ingress.rs` checks for conflicts with nodes and networks.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -37,7 +37,7 @@ pub fn labels(spec: &ServiceSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Parses an ingress address. It must be an address that a host in its subnet could have.
+/// Parses an ingress address, which must be a valid host address in its subnet.
 fn address(text: &str) -> Result<Ipv4Net, Refused> {
     let no_cidr = || {
         invalid(format!(
@@ -65,7 +65,7 @@ fn address(text: &str) -> Result<Ipv4Net, Refused> {
     if address.is_link_local() {
         return not("a link-local address");
     }
-    // 0/8 is "this network" and 240/4 reserved (RFC 6890); the broadcast address is in the latter.
+    // 0/8 means "this network", and 240/4 is reserved (RFC 6890). 240/4 includes the broadcast address.
     if address.octets()[0] == 0 || address.octets()[0] >= 240 {
         return not("reserved");
     }

@@ -1,7 +1,7 @@
-//! Refuses invalid options of `docker network create`: an MTU that is too small, a subnet of a wrong size, or an
-//! ingress network that is `--attachable`. Conflicts with other networks: `core/apply/network.rs`.
+//! Refuses invalid options of `docker network create`: an MTU that is too small, a subnet of the wrong size, or an ingress network
+//! that is `--attachable`. `core/apply/network.rs` checks for conflicts with other networks.
 //!
-//! These checks refuse a mistake at once, before it can fail every task on every node.
+//! Without these checks, a mistake would show only later, by making every task on every node fail.
 
 use ipnet::IpNet;
 

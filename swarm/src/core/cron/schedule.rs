@@ -1,8 +1,8 @@
-//! When a schedule such as `0 3 * * *` or `@every 1h30m` is due, in its time zone. Decides what becomes of times that summer time
-//! leaves out or repeats, and how many times were missed.
+//! Computes when a schedule such as `0 3 * * *` or `@every 1h30m` is due in its time zone, and which times were missed. Handles the
+//! times that daylight saving time skips or repeats.
 //!
-//! When clocks go forward, a skipped time is made up for right after the change. When clocks go back, a repeated time counts once.
-//! Both rules are for fixed times of the day. A schedule that runs every few minutes or hours follows the wall clock.
+//! When clocks go forward, a job whose time was skipped runs right after the change. When clocks go back, a repeated time counts once.
+//! Both rules apply to fixed times of day. A schedule that runs every few minutes or hours follows the wall clock.
 
 use std::sync::LazyLock;
 
@@ -32,19 +32,19 @@ enum Times {
     Every(Nanos),
 }
 
-/// Times of a schedule that have come.
+/// The scheduled times that are due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
     pub newest: Timestamp,
-    /// The first and the last time before `newest`.
+    /// The first and the last of the due times before `newest`.
     pub earlier: Option<(Timestamp, Timestamp)>,
 }
 
 impl Schedule {
-    /// `zone` is used if the text names no time zone.
+    /// Parses a schedule. `zone` is used if the text names no time zone.
     ///
     /// # Errors
-    /// What is wrong, worded to follow the schedule's text in a message.
+    /// The schedule or time zone is invalid. The message is worded so that it can follow the schedule's text.
     pub fn parse(text: &str, zone: &str) -> Result<Schedule, String> {
         let text = text.trim();
         let prefixed = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ="));
@@ -63,7 +63,7 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// The first scheduled time after `after`. `@every` counts from `decided`, the last time that was decided.
+    /// The first scheduled time after `after`. `@every` counts from `decided`, the last scheduled time that was handled.
     pub fn next(&self, decided: Timestamp, after: Timestamp) -> Option<Timestamp> {
         match &self.times {
             Times::Every(period) => {
@@ -102,7 +102,7 @@ impl Schedule {
         next(low).unwrap_or(decided)
     }
 
-    /// A time as people in the schedule's zone read it.
+    /// Formats a time in the schedule's time zone.
     pub fn text(&self, at: Timestamp) -> String {
         let local = self.local(at);
         local.map_or_else(String::new, |local| {

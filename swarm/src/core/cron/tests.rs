@@ -1,4 +1,4 @@
-//! Tests when schedules are due: compared with a walk through every minute, and on the days when clocks change.
+//! Tests when schedules are due. Compares them with a minute-by-minute search, and checks the days when clocks change.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ fn at(text: &str) -> Timestamp {
     Timestamp::try_from(at.as_nanosecond()).unwrap()
 }
 
-/// The times in a span, as UTC texts without the year.
+/// The scheduled times between `from` and `until`, formatted in UTC without the year.
 fn times(schedule: &str, zone: &str, from: &str, until: &str) -> Vec<String> {
     let schedule = Schedule::parse(schedule, zone).unwrap();
     let (mut now, until) = (at(from), at(until));
@@ -29,7 +29,7 @@ fn times(schedule: &str, zone: &str, from: &str, until: &str) -> Vec<String> {
     times
 }
 
-/// A field and the numbers that it means.
+/// Generates a cron field together with the numbers that it matches.
 fn field(low: u8, high: u8) -> impl Strategy<Value = (String, BTreeSet<u8>)> {
     let all = move || (low..=high).collect::<BTreeSet<u8>>();
     let number = low..=high;
@@ -52,7 +52,7 @@ fn field(low: u8, high: u8) -> impl Strategy<Value = (String, BTreeSet<u8>)> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// Every minute that fits is a time of the schedule, and no other.
+    /// A schedule is due at exactly the minutes that match its fields.
     #[test]
     fn a_schedule_is_what_a_walk_finds(
         (minute, minutes) in field(0, 59),
@@ -62,7 +62,7 @@ proptest! {
         zone in prop::sample::select(vec!["UTC", "Asia/Kolkata", "America/New_York"]),
         start in 0i64..3000,
     ) {
-        // Both clocks of New York are in it, but not the days on which they change.
+        // All tested days are between April and June, so the clocks in New York do not change during the test.
         let start = at("2027-04-01T00:00:00Z") + start * 40 * MINUTE;
         let schedule = Schedule::parse(&format!("{minute} {hour} {day} * {weekday}"), zone);
         let zone: TimeZone = find_zone(zone).unwrap();
@@ -96,15 +96,15 @@ proptest! {
 #[test]
 fn a_night_job_runs_once_on_the_days_when_clocks_change() {
     let nights = |schedule: &str, from: &str, until: &str| times(schedule, "Europe/Berlin", from, until);
-    // 02:00 becomes 03:00: half past two is made up for then.
+    // Clocks jump from 02:00 to 03:00, so the 02:30 job runs at 03:00.
     let spring = nights("30 2 * * *", "2027-03-27T12:00:00Z", "2027-03-29T12:00:00Z");
     assert_eq!(spring, ["03-28T01:00", "03-29T00:30"]);
-    // 03:00 becomes 02:00: only the first half past two counts.
+    // Clocks go back from 03:00 to 02:00, and the job runs only at the first 02:30.
     let autumn = nights("30 2 * * *", "2027-10-30T12:00:00Z", "2027-11-01T12:00:00Z");
     assert_eq!(autumn, ["10-31T00:30", "11-01T01:30"]);
     let list = nights("0 2,14 * * *", "2027-10-30T18:00:00Z", "2027-10-31T18:00:00Z");
     assert_eq!(list, ["10-31T00:00", "10-31T13:00"]);
-    // What runs every half hour goes on doing so.
+    // A half-hourly job keeps running every half hour.
     let autumn = nights("*/30 * * * *", "2027-10-31T00:00:00Z", "2027-10-31T02:00:00Z");
     assert_eq!(
         autumn,

@@ -1,4 +1,4 @@
-//! Tests of the rules by which something counts as wrong.
+//! Tests the rules that detect faults.
 
 use std::sync::Arc;
 

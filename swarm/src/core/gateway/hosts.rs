@@ -1,9 +1,9 @@
-//! What a host name in a label means, such as `auth` in `forwardauth.address=http://auth:9091`. The name belongs to the networks of
-//! the service that has the label. The gateway's own resolver cannot answer this, because it sees the networks of all stacks at once.
+//! Resolves host names in labels, such as `auth` in `forwardauth.address=http://auth:9091`. A name is looked up on the networks of the
+//! service that has the label. The gateway's own resolver cannot do this, because it sees the networks of all stacks at once.
 //!
-//! Names have the forms that DNS knows: a service, an alias or a container, also as `tasks.NAME` and `NAME.NETWORK`. The service's
-//! own stack comes first, then the full name of a service, then an alias in another stack. An alias in another stack never matches
-//! a name with a dot, because that may be a name outside of the swarm.
+//! As in the swarm's DNS, a name can refer to a service, an alias or a container, and can have the form `tasks.NAME` or
+//! `NAME.NETWORK`. The lookup tries the service's own stack first, then full service names, then aliases in other stacks. A name with
+//! a dot never matches an alias in another stack, because it may refer to a host outside of the swarm.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +14,9 @@ use crate::core::state::{ClusterState, networks_of};
 use crate::model::*;
 
 const STACK: &str = "com.docker.stack.namespace";
-/// The end of the labels whose value is a URL that the gateway asks.
+/// Labels with this suffix contain a URL that the gateway sends requests to.
 const ADDRESS: &str = ".forwardauth.address";
-/// The most services that the error for an ambiguous name lists.
+/// The error for an ambiguous name lists at most this many services.
 const SHOWN: usize = 4;
 
 /// The name of the service's stack. Empty if the service is in no stack.
@@ -24,14 +24,14 @@ pub fn stack_of(spec: &ServiceSpec) -> &str {
     spec.labels.get(STACK).map_or("", String::as_str)
 }
 
-/// All names on overlay networks.
+/// An index of all names on overlay networks.
 pub struct Directory<'a> {
     state: &'a ClusterState,
     /// Ids of the networks that the gateway is on, or joins for a route.
     joined: BTreeSet<&'a str>,
-    /// Who has each name, by the name in lower case and by network id. Built at the first look-up.
+    /// The owners of each name, keyed by the lower-case name and then by network id. Built when first needed.
     names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
-    /// All services, by their name in lower case. Built when first needed.
+    /// All services, keyed by their lower-case name. Built when first needed.
     services: OnceCell<BTreeMap<String, &'a Service>>,
 }
 
@@ -47,7 +47,7 @@ struct Bearer<'a> {
     name: &'a str,
 }
 
-/// One way to read a name: the name itself, and the network that follows it after a dot.
+/// One interpretation of a host name: the bare name, and the network name if one follows after a dot.
 type Reading<'n> = (&'n str, Option<&'n str>);
 
 impl<'a> Directory<'a> {
@@ -60,7 +60,7 @@ impl<'a> Directory<'a> {
         }
     }
 
-    /// The host names in a service's labels. Names that are left to the DNS outside of the swarm are absent.
+    /// Resolves the host names in a service's labels. Omits names that external DNS must resolve.
     pub fn of_service(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
         let hosts = named(&spec.labels).filter_map(|name| {
             let networks = networks_of(spec).iter().map(|network| network.target.as_str());
@@ -75,7 +75,7 @@ impl<'a> Directory<'a> {
         hosts.collect()
     }
 
-    /// The host names in the gateway's own labels. The gateway has no stack, and looks for aliases on the networks of all routes.
+    /// Resolves host names in the gateway's own labels. The gateway has no stack, and looks for aliases on all routes' networks.
     pub fn of_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
         let hosts = named(&spec.labels).filter_map(|name| {
             let host = self
@@ -87,11 +87,11 @@ impl<'a> Directory<'a> {
         hosts.collect()
     }
 
-    /// The service whose full name this is, whatever aliases others have. `own` and `stack` are the asker's networks and stack.
+    /// Finds a service by its full name, ignoring aliases. `own` and `stack` are the networks and stack of the service with the label.
     ///
-    /// The service may be on any network. In two cases it must be on one of the `own` networks. First, `NAME.NETWORK` may be a name
-    /// outside of the swarm. Second, a stack that says `auth` may mean its own service that is not deployed yet, rather than a
-    /// service without a stack.
+    /// The match may be on any network, except in two cases where it must be on one of the `own` networks:
+    /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
+    /// - The label is in a stack and the match is not. The name could then mean a service of that stack that is not deployed yet.
     fn in_full(&self, name: &str, own: &[&str], stack: &str) -> Option<HostItem> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();
@@ -119,15 +119,15 @@ impl<'a> Directory<'a> {
         })
     }
 
-    /// An alias in any stack, for a name without a dot.
+    /// Looks up a name as an alias in any stack. Names with a dot never match.
     fn by_alias(&self, name: &str, networks: Vec<&'a str>) -> Option<HostItem> {
         let is_short = !name.strip_prefix("tasks.").unwrap_or(name).contains('.');
         is_short.then(|| self.find(name, networks, None))?
     }
 
-    /// Looks a name up on these networks, in one stack or in all.
+    /// Looks up a name on these networks, in the given stack or else in all stacks.
     fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostItem> {
-        // Networks that the gateway has joined come first, so that it joins no other network without need.
+        // Prefer networks that the gateway has already joined, so that it does not join others needlessly.
         networks.sort_by_key(|id| !self.joined.contains(id));
         let groups = readings(name).into_iter().find_map(|(bare, network)| {
             let known = self.names().get(bare)?;
@@ -144,7 +144,7 @@ impl<'a> Directory<'a> {
         let bearers = groups.iter().flat_map(|(_, bearers)| bearers.iter());
         let all: BTreeSet<&str> = bearers.map(|bearer| bearer.name).collect();
         let all = Vec::from_iter(all);
-        // Services of one stack that share an alias on one network answer together, as in DNS.
+        // As in DNS, an alias resolves to all services of one stack that share it on one network.
         Some(
             match groups.iter().find(|(_, bearers)| bearers.len() >= all.len()) {
                 Some((network_id, bearers)) => HostItem {
@@ -161,8 +161,8 @@ impl<'a> Directory<'a> {
         )
     }
 
-    /// An obstacle for a name that exists only on networks where it does not count. Such a name must not reach the gateway's
-    /// resolver. A name with a dot may still be a name outside of the swarm, unless the gateway is on a network that has the name.
+    /// Returns an error item if the name exists only on networks that `asker` may not use. Such a name must not reach the gateway's
+    /// resolver. A name with a dot is left to external DNS, unless the name exists on a network that the gateway has joined.
     fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
         readings(name).into_iter().find_map(|(bare, network)| {
             let mut known = self.names().get(bare)?.iter();
@@ -238,7 +238,7 @@ fn named(labels: &Labels) -> impl Iterator<Item = String> {
     addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
 }
 
-/// All ways to read a name, in the order of `dns/src/core/answer.rs`: the whole name, then split at each dot from the right.
+/// All interpretations of a name, in the same order as `dns/src/core/answer.rs`: first unsplit, then split at each dot from the right.
 fn readings(name: &str) -> Vec<Reading<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name

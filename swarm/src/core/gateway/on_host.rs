@@ -1,4 +1,4 @@
-//! Routes to services on the network `host`. Their tasks have no address of their own, so the gateway asks their node's address.
+//! Builds routes to services on the network `host`. Their tasks have no address of their own, so the gateway uses the node's address.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn is_host(state: &ClusterState, network_id: &str) -> bool {
     predefined_name(network_id) == Some(HOST) || network.is_some_and(|network| network.spec.driver == HOST)
 }
 
-/// `None`: the task is still on the service's former networks, or its node has no known address.
+/// The address of a task on the network `host`. `None` if the task still uses the service's old networks, or its node has no address.
 pub fn task(state: &ClusterState, task: &Task) -> Option<HostTask> {
     task.networks
         .iter()
@@ -49,7 +49,7 @@ pub fn mesh_ports(state: &ClusterState) -> BTreeMap<u32, &str> {
     taken
 }
 
-/// Why the node's address does not lead to the service: the mesh would give its requests to another service, or back to the gateway.
+/// Returns an error text if the routing mesh uses the service's port. Requests would then reach another service or the gateway.
 pub fn obstacle(spec: &ServiceSpec, mesh_ports: &BTreeMap<u32, &str>) -> Option<String> {
     let ports = spec.labels.iter().filter(|(key, _)| {
         let key = key.to_ascii_lowercase();
