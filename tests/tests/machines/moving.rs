@@ -178,8 +178,8 @@ fn a_purge_leaves_nothing_behind(stage: &Stage) -> Result<()> {
 fn dockers_own_swarm_works_again(stage: &Stage) -> Result<()> {
     let machine = stage.machine(1);
     machine.docker_ok(&["swarm", "init"])?;
-    let platform = machine.docker_ok(&["version", "--format", "{{.Server.Version}}"])?;
-    ensure!(!platform.contains("skep"), "{platform}");
+    let server = machine.docker_ok(&["version", "--format", "{{json .Server}}"])?;
+    ensure!(!server.contains("Skep"), "{server}");
     machine.sh("printf back | docker secret create password -")?;
     machine.sh(DATABASE)?;
     passwords(machine, "swarm skep back")
