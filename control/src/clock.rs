@@ -1,4 +1,4 @@
-//! The time that a manager uses: its own clock, or the majority's time if its own clock is wrong. `core/clock.rs` sets how far a clock
+//! The time that a manager uses: its own clock, or the majority's time if its own clock is wrong. `swarm/src/core/clock.rs` sets how far a clock
 //! may be off, and `raft/time.rs` sets how often managers ask each other for the time.
 
 use std::sync::Arc;

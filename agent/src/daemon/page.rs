@@ -1,6 +1,6 @@
 //! Serves the values for `skep status`, `skep net drops`, `flows` and `tunnel` (`GET /skep/...`), including errors and damaged files.
 //! Also starts `skep net rekey`, and receives the notice that the host is shutting down. The row and column names are in
-//! `cli/show.rs`. The values for `skep ingress ls` are in `ingress/core/shown.rs`.
+//! `cli/show.rs`. The values for `skep ingress ls` are in `ingress/core/shown.rs`, this node's problems in `findings.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

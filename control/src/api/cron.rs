@@ -1,5 +1,5 @@
 //! `/skep/cron`, for `skep cron`: lists scheduled services and the results of their runs, starts manual runs, and switches support for
-//! swarm-cronjob's labels on or off. `core/cron.rs` interprets the labels, and `core/apply/cron.rs` checks the changes.
+//! swarm-cronjob's labels on or off. `swarm/src/core/cron.rs` interprets the labels, and `swarm/src/core/apply/cron.rs` checks the changes.
 
 use hyper::body::Incoming;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! `/skep/explain/REFERENCE`: explains a task or service for `skep explain`. The texts are in `core/explain.rs`.
+//! `/skep/explain/REFERENCE`: explains a task or service for `skep explain`. The texts are in `swarm/src/core/explain.rs`.
 
 use skep_swarm::core::explain;
 use skep_swarm::core::state::{ClusterState, is_wanted};

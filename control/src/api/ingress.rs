@@ -1,5 +1,5 @@
-//! `/skep/ingress/addresses`: lists, adds, removes and moves ingress addresses for `skep ingress`. `core/apply/ingress.rs` and
-//! `core/check/ingress.rs` check the changes. The node's own endpoint `/skep/ingress` shows the current holders. This file also serves
+//! `/skep/ingress/addresses`: lists, adds, removes and moves ingress addresses for `skep ingress`. `swarm/src/core/apply/ingress.rs` and
+//! `swarm/src/core/check/ingress.rs` check the changes. The node's own endpoint `/skep/ingress` shows the current holders. This file also serves
 //! `/skep/ingress/allow`, which controls who may connect to published ports.
 
 use hyper::StatusCode;

@@ -1,5 +1,5 @@
 //! `/skep/swarm/tokens`, for `skep swarm token`: creates, lists and removes join tokens that expire or have a limited number of uses.
-//! The docker CLI has no option for such tokens. Validates the requested role, lifetime and number of uses. `core/apply/join_token.rs`
+//! The docker CLI has no option for such tokens. Validates the requested role, lifetime and number of uses. `swarm/src/core/apply/join_token.rs`
 //! limits the number of tokens.
 
 use hyper::StatusCode;

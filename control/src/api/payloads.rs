@@ -1,5 +1,5 @@
 //! `docker secret` and `docker config`: `create`, `ls` with its filters, `inspect` and `rm`, also updates of their
-//! labels. Limits for names and sizes: `core/payload.rs`. The error "in use by": `core/apply/payload.rs`.
+//! labels. Limits for names and sizes: `swarm/src/core/payload.rs`. The error "in use by": `swarm/src/core/apply/payload.rs`.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

@@ -1,4 +1,4 @@
-//! The requests of `skep backup`, `skep restore` and `skep swarm reconnect`. Makes the swarm's backup key. The file: `core/backup.rs`.
+//! The requests of `skep backup`, `skep restore` and `skep swarm reconnect`. Makes the swarm's backup key. The file: `swarm/src/core/backup.rs`.
 //!
 //! All are `POST` requests, so a proxy that lets only `GET` through gives away neither the key nor a backup.
 

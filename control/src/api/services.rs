@@ -1,5 +1,5 @@
 //! `docker service create`, `update`, `ls`, `inspect` and `rm`. Handles filters, `--rollback`, registry credentials and a service's
-//! networks. `core/validate.rs` checks the other options, and `core/apply/service.rs` allocates ports and virtual IPs.
+//! networks. `swarm/src/core/validate.rs` checks the other options, and `swarm/src/core/apply/service.rs` allocates ports and virtual IPs.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `POST /skep/ui`, for `skep ui on` and `off`: switches the live page (crate `ui/`) on or off. Its settings are in `core/ui.rs`.
+//! `POST /skep/ui`, for `skep ui on` and `off`: switches the live page (crate `ui/`) on or off. Its settings are in `swarm/src/core/ui.rs`.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

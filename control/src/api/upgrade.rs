@@ -1,5 +1,5 @@
 //! `skep upgrade status` shows the swarm's level and the newest level that each node supports. `finish` raises the swarm's level,
-//! unless a node "needs a newer version of Skep". The rules are in `core/level.rs`.
+//! unless a node "needs a newer version of Skep". The rules are in `swarm/src/core/level.rs`.
 
 use serde_json::json;
 use skep_swarm::core::level;

@@ -1,4 +1,4 @@
-//! Removes nodes that joined the swarm but never opened a session with a manager. `core/newcomers.rs` sets the deadline.
+//! Removes nodes that joined the swarm but never opened a session with a manager. `swarm/src/core/newcomers.rs` sets the deadline.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Replaces the key that signs the probes between nodes after a node leaves or is removed. Warns about nodes that take too long to
-//! adopt the new key. The steps are in `core/probe_key.rs`.
+//! adopt the new key. The steps are in `swarm/src/core/probe_key.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Records which nodes are cut off from most others, so that new tasks avoid them. When a node counts as cut off: `core/reach.rs`.
+//! Records which nodes are cut off from most others, so that new tasks avoid them. When a node counts as cut off: `swarm/src/core/reach.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Writes the nodes' reports to the Raft log in batches. A node reports the states of its tasks, its description and its condition.
-//! `core/apply/{task,node}.rs` decide what a report may change.
+//! `swarm/src/core/apply/{task,node}.rs` decide what a report may change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

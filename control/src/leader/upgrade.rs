@@ -1,5 +1,5 @@
 //! Finishes an upgrade of Skep automatically: raises the swarm's level once all nodes have supported the next level for the time set
-//! in `core/level.rs`. An operator can raise the level sooner with `skep upgrade finish`.
+//! in `swarm/src/core/level.rs`. An operator can raise the level sooner with `skep upgrade finish`.
 
 use std::sync::Arc;
 use std::time::Duration;

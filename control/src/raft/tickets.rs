@@ -1,4 +1,4 @@
-//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost answer. `core/answers.rs`
+//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost answer. `swarm/src/core/answers.rs`
 //! keeps the answers for such retries.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Regularly asks the other managers for their time, with a timeout. `clock.rs` and `core/clock.rs` decide which time to use. Managers
+//! Regularly asks the other managers for their time, with a timeout. `clock.rs` and `swarm/src/core/clock.rs` decide which time to use. Managers
 //! follow the majority, so a single wrong clock neither expires certificates nor delays tasks, even on the leader.
 
 use std::sync::Arc;

@@ -59,7 +59,7 @@ impl Contents {
         let is_complete = assignments.kind() == AssignmentsKind::Complete;
         let changes = &mut assignments.changes;
         for (key, item) in &mut changes.put.payloads {
-            // No secret or config is empty (`core/payload.rs`).
+            // No secret or config is empty (`swarm/src/core/payload.rs`).
             if item.data.is_empty() {
                 item.data = self.0.get(key).ok_or_else(|| Missing(key.clone()))?.clone();
             } else {

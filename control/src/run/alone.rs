@@ -1,5 +1,5 @@
 //! `docker swarm init --force-new-cluster`: starts this node as the swarm's only manager, with everything in its log.
-//! `agent/src/daemon/alone.rs` decides when to refuse, and `core/apply/node.rs` changes the swarm's state.
+//! `agent/src/daemon/alone.rs` decides when to refuse, and `swarm/src/core/apply/node.rs` changes the swarm's state.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! `skep restore`: makes this node the only manager of the swarm in a backup. Refuses while a manager of that swarm still answers.
-//! What changes in the state: `core/restore.rs`.
+//! What changes in the state: `swarm/src/core/restore.rs`.
 //!
 //! The node gets a new key, and a new certificate signed by the backup's root, so the age of the backup does not matter. The node
 //! becomes a member when `node.json` is written, and contacts no other node before that.

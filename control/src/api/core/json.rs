@@ -1,5 +1,5 @@
 //! Parses the JSON of requests as Go does: member names are case-insensitive, and `null` means absent. Reports missing members, and
-//! "invalid JSON: ..." with the member's location. `model/json.rs` writes JSON.
+//! "invalid JSON: ..." with the member's location. `swarm/src/model/json.rs` writes JSON.
 
 use std::fmt;
 

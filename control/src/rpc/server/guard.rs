@@ -1,5 +1,5 @@
 //! Checks for each call to a manager whether the caller may use the method. Closes the connections of removed or demoted nodes after a
-//! short delay. `core/trust.rs` defines what a certificate allows, and has the error texts.
+//! short delay. `swarm/src/core/trust.rs` defines what a certificate allows, and has the error texts.
 //!
 //! The rule of each method is in `control/build.rs`, beside its name. A path without a rule is refused. The check comes before
 //! any of the call's content is read.

@@ -1,5 +1,5 @@
 //! What `GET /swarm` and `docker info` show of the swarm: its settings, default address pools, subnet size, data path
-//! port and root certificate (`TLSInfo`). The settings and their defaults: `model/cluster.rs`.
+//! port and root certificate (`TLSInfo`). The settings and their defaults: `swarm/src/model/cluster.rs`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
