@@ -150,10 +150,9 @@ fn all_places_agree(node: &Node, webhook: &Webhook) -> Result<()> {
         ];
         Ok(node.exec(&[&curl[..], options].concat())?.stdout)
     };
-    let host = node.docker_host();
     let stream = [
         "--unix-socket",
-        host.trim_start_matches("unix://"),
+        "/run/skep/docker.sock",
         "http://docker/skep/watch",
     ];
     node.skep(&["metrics", "on"])?;
