@@ -1,7 +1,6 @@
-//! `skep migrate`: moves a Docker swarm to Skep. `plan` and `rescue` are here, `run` and `undo` are in `migrate/in_place.rs`, and
-//! `status` is in `migrate/progress.rs`. The crate `skep-migrate` reads and translates the old swarm.
+//! `skep migrate`: the commands that move a Docker swarm to Skep. This file has `plan` and `rescue`.
+//! `status`: `migrate/progress.rs`. Reading and translating the old swarm: the crate `skep-migrate`.
 
-mod in_place;
 mod progress;
 mod reading;
 
@@ -24,23 +23,8 @@ pub enum MigrateCommand {
         #[command(flatten)]
         source: Source,
     },
-    /// Move a swarm of one host to Skep, in place. Its services stop, and start again
-    Run {
-        #[command(flatten)]
-        source: Source,
-        #[command(flatten)]
-        consent: Consent,
-        #[command(flatten)]
-        addresses: Addresses,
-    },
     /// Show how far a move is: which services run, and how the other hosts join
     Status,
-    /// Go back to Docker Swarm as it was before `skep migrate run`
-    Undo {
-        /// Do not ask
-        #[arg(short, long)]
-        yes: bool,
-    },
     /// Make a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
     Rescue {
         /// A copy of a manager's /var/lib/docker/swarm
@@ -63,13 +47,7 @@ pub enum MigrateCommand {
 pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
     match command {
         MigrateCommand::Plan { folder, source } => plan(folder, source).await,
-        MigrateCommand::Run {
-            source,
-            consent,
-            addresses,
-        } => in_place::run(source, consent, addresses.into()).await,
         MigrateCommand::Status => status().await,
-        MigrateCommand::Undo { yes } => in_place::undo(yes).await,
         MigrateCommand::Rescue {
             folder,
             node,
@@ -95,14 +73,7 @@ async fn plan(folder: Option<PathBuf>, source: Source) -> anyhow::Result<()> {
     };
     let translated = reader.translate(&old, node_named(&old, &name))?;
     say!("{}\n", reader.plan(&old, &translated));
-    let next = match (is_own, old.nodes.len()) {
-        (false, _) => "`skep migrate rescue` makes a Skep swarm from these files.",
-        (true, 1) => {
-            "`skep migrate run` moves this host. Its services pause while their containers stop and start."
-        }
-        (true, _) => in_place::SEVERAL_HOSTS,
-    };
-    say!("Nothing was changed. {next}");
+    say!("Nothing was changed. The steps of a move: /usr/share/doc/skep/docs/move.md");
     Ok(())
 }
 
@@ -142,11 +113,5 @@ async fn status() -> anyhow::Result<()> {
         say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
         return Ok(());
     }
-    if in_place::is_half_moved(&folder).await {
-        say!("{}.", in_place::HALF_MOVED);
-        return Ok(());
-    }
-    progress::show().await?;
-    in_place::say_way_back(&folder);
-    Ok(())
+    progress::show().await
 }

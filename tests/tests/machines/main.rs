@@ -1,12 +1,11 @@
 //! Tests on three real Debian machines with systemd, apt and plain `docker`. They tell one story, as docs/move.md does, so they
 //! run in order: a host in Docker's own Swarm mode moves to Skep (`moving`), a swarm is made, restarts, upgrades and power cuts
-//! (`living`), removal (`moving` again), and `skep migrate run` (`in_place`).
+//! (`living`), removal (`moving` again).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as an older version,
 //! and knows only the swarm's previous level.
 
 mod firewall;
-mod in_place;
 mod inventory;
 mod living;
 mod moving;
@@ -43,7 +42,7 @@ impl Stage {
 }
 
 fn main() -> ExitCode {
-    let tests: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK, in_place::TESTS].concat();
+    let tests: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
     suite::run(build, &tests)
 }
 

@@ -1,20 +1,14 @@
 //! `skep migrate status`: shows how many tasks run after a migration, why the others do not, and the join command for each old host.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::Context;
 use hyper::Method;
 use serde_json::Value;
 use skep_swarm::core::awaited;
-use tokio::time::{Instant, sleep};
 
 use crate::cli::ask::request;
 use crate::cli::show::{list, text};
-
-/// How long `skep migrate run` watches tasks start.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(500);
 
 pub async fn get(path: &str) -> anyhow::Result<Value> {
     let answer = request(Method::GET, path, None).await?;
@@ -46,23 +40,6 @@ pub async fn show() -> anyhow::Result<()> {
              If a host is lost for good, remove its node with `docker node rm`. Its tasks then start elsewhere, with empty volumes.",
             joins.join("\n")
         );
-    }
-    Ok(())
-}
-
-/// Waits until all tasks run, or until the patience ends.
-pub async fn watch() -> anyhow::Result<()> {
-    let (end, mut shown) = (Instant::now() + PATIENCE, 0);
-    while Instant::now() < end {
-        // The planners need a moment to create the first tasks.
-        sleep(LOOK).await;
-        let count = waiting(&get("/services").await?, &get("/tasks").await?).len();
-        if count == 0 {
-            break;
-        }
-        if std::mem::replace(&mut shown, count) != count {
-            say!("waiting for tasks to start: {count}");
-        }
     }
     Ok(())
 }
