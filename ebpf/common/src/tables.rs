@@ -16,6 +16,8 @@ pub const OVERLAY: u32 = 3;
 
 /// Size of `HEARD` (2 MiB) and `KNOWN` (256 KiB), so that a client's SYN is still known after a second of 400,000 others.
 pub const HEARD_GROUPS: u32 = 1 << 16;
+/// Size of `OPENED` (128 KiB). Senders in one group have one share.
+pub const SENDER_GROUPS: u32 = 1 << 14;
 /// Size of `BULK`; streams share slots.
 pub const BULK_SLOTS: u32 = 4096;
 /// EtherType of the packets by which nodes test the way of overlay networks (IEEE 802: free for experiments). Those that come out of

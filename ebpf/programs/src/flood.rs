@@ -5,6 +5,8 @@
 //! second (RFC 6298, 2.1). So during a flood, a first SYN is dropped and a second one let in. This costs one look-up in a table,
 //! whereas a task's answer costs the node twenty times as much. A client that finished a handshake lately, such as a load balancer,
 //! need not wait.
+//!
+//! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a share of the table: [`Opened`].
 
 /// Handshakes that no client has finished, by the second. Written by every CPU without a lock: a count that is lost is one of
 /// thousands.
@@ -35,6 +37,35 @@ impl Handshakes {
     #[inline(always)]
     pub fn finish(&mut self) {
         self.unfinished = self.unfinished.saturating_sub(1);
+    }
+}
+
+/// A sender's share, in new UDP flows per second. One sender needs over two minutes to fill 8,192 places, and no idle flow lives
+/// that long.
+const SHARE: u32 = 64;
+
+/// The UDP flows that a sender has opened in one second. Flows beyond the sender's share wait in a table of their own, where they
+/// evict only each other. Every CPU writes the count without a lock, so a few more flows may count as within the share.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct Opened {
+    second: u32,
+    flows: u32,
+}
+
+impl Opened {
+    /// Counts a new flow. `false`: the flow is beyond the share.
+    #[inline(always)]
+    pub fn take(&mut self, now_s: u32) -> bool {
+        if self.second != now_s {
+            self.second = now_s;
+            self.flows = 0;
+        }
+        if self.flows >= SHARE {
+            return false;
+        }
+        self.flows += 1;
+        true
     }
 }
 
@@ -124,6 +155,14 @@ mod tests {
         assert_eq!(flooded, 10);
         assert!(handshakes.begin(101, 10));
         assert!(!handshakes.begin(102, 10));
+    }
+
+    #[test]
+    fn a_sender_has_its_share_in_each_second() {
+        let mut opened = Opened::default();
+        for now_s in [100, 101] {
+            assert_eq!((0..1000).filter(|_| opened.take(now_s)).count(), 64);
+        }
     }
 
     #[test]

@@ -143,6 +143,7 @@ fn load(pins: &Path, object: &Path) -> Result<Ebpf> {
         "HALF_OPEN",
         "HALF_OPEN_UDP",
         "HALF_OPEN_VIP",
+        "HALF_OPEN_BUSY",
         "FRAGMENTS",
     ] {
         loader.map_max_entries(name, 1);

@@ -2,9 +2,9 @@
 //! Also sizes the buffer for `skep flows`.
 
 /// Kernel memory per established flow that fits, its share of the half-open ones included. The kernel's own account
-/// (`memlock` of the maps) for 131,072 flows on Linux 6.18 is 28.6 MB, 7.6 MB of it before the first; the test
+/// (`memlock` of the maps) for 131,072 flows on Linux 6.18 is 30.0 MB, 9.0 MB of it before the first; the test
 /// `a_flow_costs_as_many_bytes_as_the_sizes_say` measures it on whatever kernel it runs.
-pub const BYTES_PER_FLOW: u64 = 218;
+pub const BYTES_PER_FLOW: u64 = 229;
 /// What a node of any size has room for.
 pub const LEAST_FLOWS: u32 = 131_072;
 const MOST_FLOWS: u32 = 1 << 23;
@@ -17,7 +17,7 @@ pub fn max_flows(memory: u64) -> u32 {
     fitting.clamp(LEAST_FLOWS, MOST_FLOWS)
 }
 
-/// Size of the table of half-open TCP flows to published ports beside it. The two other tables of half-open flows are half as large.
+/// Size of the table of half-open TCP flows to published ports beside it. The three other tables of half-open flows are half as large.
 pub fn half_open_flows(max_flows: u32) -> u32 {
     (max_flows / 8).max(1024)
 }

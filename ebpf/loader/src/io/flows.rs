@@ -11,8 +11,10 @@ use crate::io::raw_map::{Added, RawMap, RawMapError, bytes, from_bytes};
 use crate::tables::TableUsage;
 
 pub const ESTABLISHED: &str = "FLOWS";
-/// In the order of [`HalfOpen`].
-pub const HALF_OPEN: [&str; 3] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP"];
+/// The UDP flows that senders opened beyond their share.
+const BUSY: &str = "HALF_OPEN_BUSY";
+/// In the order of [`HalfOpen`], and then [`BUSY`].
+pub const HALF_OPEN: [&str; 4] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP", BUSY];
 /// Layouts whose entries mean the same, byte for byte. A layout with other flows gets a converter in [`take`], and one in
 /// `flows::adopt` of the programs.
 const ALIKE: std::ops::RangeInclusive<u32> = 1..=LAYOUT;
@@ -80,15 +82,15 @@ impl FlowTable {
 
 /// The tables of half-open flows.
 #[derive(Debug)]
-pub struct HalfOpenTables(pub [FlowTable; 3]);
+pub struct HalfOpenTables(pub [FlowTable; 4]);
 
 impl HalfOpenTables {
     pub fn open(pins: &Path) -> Result<Self, RawMapError> {
-        let [connections, datagrams, inside] = HALF_OPEN.map(|name| FlowTable::open(pins, name));
-        Ok(Self([connections?, datagrams?, inside?]))
+        let [connections, datagrams, inside, busy] = HALF_OPEN.map(|name| FlowTable::open(pins, name));
+        Ok(Self([connections?, datagrams?, inside?, busy?]))
     }
 
-    /// The table for this flow.
+    /// The usual table for this flow.
     pub fn of(&self, key: &FlowKey) -> &FlowTable {
         &self.0[HalfOpen::of(key.kind, key.protocol) as usize]
     }
@@ -129,13 +131,14 @@ pub struct Taken {
 /// Copies the flows of another layout's directory. What is here already is newer and stays.
 pub fn take(from: &Path, established: &FlowTable, half_open: &HalfOpenTables) -> Result<Taken, RawMapError> {
     let mut taken = Taken::default();
+    let [.., busy] = &half_open.0;
     // Up to layout 6, there was only one table of half-open flows.
     let others = HALF_OPEN.into_iter().filter(|name| from.join(name).exists());
     for name in [ESTABLISHED].into_iter().chain(others) {
         let mut flows: Vec<(FlowKey, FlowValue)> = Vec::new();
         FlowTable::open(from, name)?.walk(|key, value| flows.push((key, value)))?;
         for (key, value) in &flows {
-            let half_open = half_open.of(key);
+            let half_open = if name == BUSY { busy } else { half_open.of(key) };
             let (key, lasting) = (bytes(key), name == ESTABLISHED && is_open(value));
             let mut added = Added::Full;
             if lasting {

@@ -20,7 +20,7 @@ const STAMP: &str = "build_";
 const LENT: &str = "lent_";
 
 /// The maps without a pin that attached programs use. `WATCH` must not keep a pin: the kernel clears it only when no handle is left.
-const UNPINNED: [&str; 13] = [
+const UNPINNED: [&str; 14] = [
     "BULK",
     "FLOWS_BEFORE",
     "FRAGMENTS_BEFORE",
@@ -28,6 +28,7 @@ const UNPINNED: [&str; 13] = [
     "HANDSHAKES",
     "HEARD",
     "KNOWN",
+    "OPENED",
     "PACKING",
     "UDP_BEFORE",
     "VIP_BEFORE",

@@ -30,6 +30,7 @@ const SIZES: &[(&str, usize, usize)] = &[
     size::<FlowKey, FlowValue>("HALF_OPEN"),
     size::<FlowKey, FlowValue>("HALF_OPEN_UDP"),
     size::<FlowKey, FlowValue>("HALF_OPEN_VIP"),
+    size::<FlowKey, FlowValue>("HALF_OPEN_BUSY"),
     size::<u32, u32>("GATE"),
     size::<u32, u32>("PRESSURE"),
     size::<u32, u32>("OWN_PORTS"),

@@ -22,7 +22,8 @@ pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT
 
 /// Maps that stand for those of another layout, and the names of these.
 const BEFORE: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
-/// The maps that stand for its tables of half-open flows, in the order of [`HALF_OPEN`].
+/// The maps that stand for its tables of half-open flows, in the order of [`HALF_OPEN`]. The flows of busy senders have none:
+/// the programs find them once they are copied.
 const HALF_OPEN_BEFORE: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFORE"];
 
 #[derive(Debug, thiserror::Error)]
@@ -112,6 +113,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
         .map_max_entries("HALF_OPEN", half_open)
         .map_max_entries("HALF_OPEN_UDP", half_open_flows(source.max_flows / 2))
         .map_max_entries("HALF_OPEN_VIP", half_open_flows(source.max_flows / 2))
+        .map_max_entries("HALF_OPEN_BUSY", half_open_flows(source.max_flows / 2))
         .map_max_entries("SAMPLES", samples(processors))
         .override_global("HALF_OPEN_FLOWS", &half_open, true)
         .override_global("GATED", &gated, true)

@@ -33,4 +33,5 @@ mod space;
 mod stack;
 mod syn_flood;
 mod traffic;
+mod udp_flood;
 mod watching;

@@ -1,12 +1,12 @@
 //! Decides during a SYN flood whether a client's first packet to a published port is let in, or dropped until the client sends it
-//! again. See `src/flood.rs` for limits and times.
+//! again. Also counts the UDP flows of each sender. See `src/flood.rs` for limits and times.
 
-use skep_ebpf_common::hash::flow_hash;
-use skep_ebpf_common::{Address, HEARD_GROUPS};
+use skep_ebpf_common::hash::{client_hash, flow_hash};
+use skep_ebpf_common::{Address, HEARD_GROUPS, SENDER_GROUPS};
 use skep_ebpf_programs::flood::Known;
 
 use crate::family::Family;
-use crate::maps::{HANDSHAKES, HEARD, KNOWN, half_open_flows};
+use crate::maps::{HANDSHAKES, HEARD, KNOWN, OPENED, half_open_flows};
 use crate::work::Work;
 
 /// The first packet of a connection from outside. 1: there is a flood, and it must come again. More handshakes than there is
@@ -41,6 +41,16 @@ pub fn note_finished<A: Family>(work: &Work<A>) -> u32 {
         }
     }
     0
+}
+
+/// Counts a new UDP flow of the client of `work.key`. 1: the flow is beyond the share of the client's address (IPv6: its /64).
+#[inline(never)]
+pub fn is_beyond_share<A: Family>(work: &Work<A>) -> u32 {
+    let group = client_hash(0, &work.key.client) as u32 % SENDER_GROUPS;
+    let Some(opened) = OPENED.get_ptr_mut(group) else {
+        return 0;
+    };
+    u32::from(!unsafe { &mut *opened }.take(work.now_s))
 }
 
 /// Group and mark of a client.

@@ -12,8 +12,8 @@ use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FR
 use crate::family::Family;
 use crate::flood;
 use crate::maps::{
-    FLOWS, FLOWS_BEFORE, FRAGMENTS, FRAGMENTS_BEFORE, HALF_OPEN, HALF_OPEN_BEFORE, HALF_OPEN_UDP,
-    HALF_OPEN_VIP, OWN_PORTS, PRESSURE, UDP_BEFORE, VIP_BEFORE, moving,
+    FLOWS, FLOWS_BEFORE, FRAGMENTS, FRAGMENTS_BEFORE, HALF_OPEN, HALF_OPEN_BEFORE, HALF_OPEN_BUSY,
+    HALF_OPEN_UDP, HALF_OPEN_VIP, OWN_PORTS, PRESSURE, UDP_BEFORE, VIP_BEFORE, moving,
 };
 use crate::work::Work;
 
@@ -101,7 +101,11 @@ pub fn find<A: Family>(work: &Work<A>, kind: u8) -> Option<Found> {
 fn look_up(key: &FlowKey, kind: u8) -> Option<Found> {
     let (pointer, half_open) = match FLOWS.get_ptr_mut(key) {
         Some(pointer) => (pointer, false),
-        None => (half_open(kind, key.protocol).get_ptr_mut(key)?, true),
+        None => match half_open(kind, key.protocol).get_ptr_mut(key) {
+            Some(pointer) => (pointer, true),
+            None if has_shares(kind, key.protocol) => (HALF_OPEN_BUSY.get_ptr_mut(key)?, true),
+            None => return None,
+        },
     };
     // SAFETY: the entry stays readable for this run even if it is removed meanwhile; fields are plain numbers.
     Some(Found {
@@ -117,6 +121,12 @@ fn half_open(kind: u8, protocol: u8) -> &'static LruHashMap<FlowKey, FlowValue> 
         HalfOpen::Datagrams => &HALF_OPEN_UDP,
         HalfOpen::Inside => &HALF_OPEN_VIP,
     }
+}
+
+/// Whether a half-open flow of this kind may be in `HALF_OPEN_BUSY` instead of its usual table.
+#[inline(always)]
+fn has_shares(kind: u8, protocol: u8) -> bool {
+    HalfOpen::of(kind, protocol) == HalfOpen::Datagrams
 }
 
 /// While flows move from the tables of another layout: one that user space has not copied yet comes with its next packet,
@@ -173,9 +183,17 @@ pub fn create<A: Family>(work: &mut Work<A>, kind: u8) -> bool {
     if FLOWS.get_ptr_mut(&work.key).is_some() && FLOWS.remove(&work.key).is_err() {
         return false;
     }
-    half_open(kind, work.key.protocol)
-        .insert(&work.key, &work.value, u64::from(BPF_ANY))
-        .is_ok()
+    let mut table = half_open(kind, work.key.protocol);
+    if has_shares(kind, work.key.protocol) {
+        // The new flow may replace a flow in the other table. Usually there is none.
+        if flood::is_beyond_share(work) == 0 {
+            HALF_OPEN_BUSY.remove(&work.key).unwrap_or(());
+        } else {
+            HALF_OPEN_UDP.remove(&work.key).unwrap_or(());
+            table = &HALF_OPEN_BUSY;
+        }
+    }
+    table.insert(&work.key, &work.value, u64::from(BPF_ANY)).is_ok()
 }
 
 /// Notes a packet from the client. The flow may move to another table.
@@ -244,7 +262,11 @@ fn place<A: Family>(work: &Work<A>, flow: &FlowValue, is_half_open: u32) -> u32 
         return 0;
     }
     match FLOWS.insert(key, flow, u64::from(BPF_NOEXIST)) {
-        Ok(()) | Err(EXISTS) => table.remove(key).unwrap_or(()),
+        Ok(()) | Err(EXISTS) => {
+            if table.remove(key).is_err() && has_shares(key.kind, key.protocol) {
+                HALF_OPEN_BUSY.remove(key).unwrap_or(());
+            }
+        }
         Err(_) => note_pressure(work.now_s),
     }
     0

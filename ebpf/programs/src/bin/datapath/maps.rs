@@ -6,7 +6,7 @@ use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap, PerCpuArray, ProgramArray, Queue, RingBuf};
 use skep_ebpf_common::*;
-use skep_ebpf_programs::flood::{Handshakes, Heard, Known};
+use skep_ebpf_programs::flood::{Handshakes, Heard, Known, Opened};
 
 use crate::work::Work;
 
@@ -60,6 +60,9 @@ pub static FLOWS: HashMap<FlowKey, FlowValue> = HashMap::pinned(131_072, BPF_F_N
 pub static HALF_OPEN: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(16_384, 0);
 #[map]
 pub static HALF_OPEN_UDP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
+/// The half-open UDP flows that senders open beyond their share of `HALF_OPEN_UDP`: see [`Opened`].
+#[map]
+pub static HALF_OPEN_BUSY: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
 #[map]
 pub static HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
 #[map]
@@ -98,6 +101,9 @@ pub static HEARD: Array<Heard> = Array::with_max_entries(HEARD_GROUPS, 0);
 /// Clients from outside that lately finished a handshake.
 #[map]
 pub static KNOWN: Array<Known> = Array::with_max_entries(HEARD_GROUPS, 0);
+/// How many UDP flows each group of senders has opened in this second.
+#[map]
+pub static OPENED: Array<Opened> = Array::with_max_entries(SENDER_GROUPS, 0);
 #[map]
 pub static DROPS: PerCpuArray<u64> = PerCpuArray::pinned(DROP_SLOTS, 0);
 #[map]
