@@ -35,6 +35,8 @@ pub struct Table {
     index: Index,
     /// The targets, by the key that `table/merge.rs` gives them.
     targets: HashMap<String, Arc<Target>>,
+    /// The routers by name. Several have one name if services define it differently.
+    routers: HashMap<String, Vec<Arc<Router>>>,
     memory: Memory,
     /// Each table inherits the meters of its predecessor.
     pub meters: Arc<Meters>,
@@ -87,9 +89,17 @@ impl Table {
             memory.list(defined.owners[0], defined.spec, state, defined.conflict.is_some());
         }
         memory.shelf = shelf;
+        let mut routers: HashMap<String, Vec<Arc<Router>>> = HashMap::new();
+        for Route { router, .. } in &routes {
+            routers
+                .entry(router.name.clone())
+                .or_default()
+                .push(Arc::clone(router));
+        }
         Table {
             index: Index::new(routes),
             targets: targets.by_key(),
+            routers,
             memory,
             meters,
         }
@@ -124,6 +134,13 @@ impl Table {
     /// The target with this key, as in [`super::request::Page`].
     pub fn target(&self, key: &str) -> Option<&Arc<Target>> {
         self.targets.get(key)
+    }
+
+    /// This table's version of the target of a router from an earlier table. `None`: the router is gone, or leads elsewhere now.
+    pub fn renewed(&self, router: &Router) -> Option<&Arc<Target>> {
+        let namesakes = self.routers.get(&router.name)?;
+        let mut targets = namesakes.iter().map(|namesake| &namesake.target);
+        targets.find(|target| target.name == router.target.name && target.service == router.target.service)
     }
 
     /// All routers, also those that are not served.

@@ -79,10 +79,10 @@ impl Default for Call {
 impl Call {
     /// The request's target. After a task has failed, the target is looked up again, because that task may have been replaced.
     pub fn target<'a>(&'a self, table: &'a Table) -> Option<&'a Arc<Target>> {
-        let target = &self.router.as_ref()?.target;
+        let router = self.router.as_ref()?;
         match self.tried.is_empty() {
-            true => Some(target),
-            false => table.target(&target.name).or(Some(target)),
+            true => Some(&router.target),
+            false => table.renewed(router).or(Some(&router.target)),
         }
     }
 

@@ -155,3 +155,27 @@ fn thousands_of_stacks_with_the_same_names_make_a_report_of_short_lines() {
     assert_eq!(report.routers.len(), 6000);
     assert!(report.routers.iter().all(|row| row.state.len() < 200));
 }
+
+#[test]
+fn a_retry_finds_the_new_tasks_of_its_own_target() {
+    let service = |stack: &str, name: &str, task: &str| {
+        let mut service = of(stack, name, "auth", &[AUTH]);
+        service.tasks[0].task_id = task.to_string();
+        service
+    };
+    let all = |task| {
+        let names = [("a", "web"), ("b", "web"), ("c", "Shop")];
+        names.map(|(stack, name)| service(stack, name, &format!("{stack}{task}")))
+    };
+    let (old, new) = (table(&[], all(1).to_vec()), table(&[], all(2).to_vec()));
+    let renewed = |new: &Table, url| {
+        new.renewed(router(&old, url))
+            .map(|target| tasks(target).concat())
+    };
+    assert_eq!(renewed(&new, "http://shop.c").as_deref(), Some("c2"));
+    assert_eq!(renewed(&new, "http://web.a").as_deref(), Some("a2"));
+    assert_eq!(renewed(&new, "http://web.b").as_deref(), Some("b2"));
+    let without_a = table(&[], vec![service("b", "web", "b3")]);
+    assert_eq!(renewed(&without_a, "http://web.a"), None);
+    assert_eq!(renewed(&without_a, "http://web.b").as_deref(), Some("b3"));
+}
