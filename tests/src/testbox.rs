@@ -8,7 +8,10 @@ use anyhow::{Context, Result};
 
 use crate::{command, target_dir, workspace};
 
-/// Path of the program, built if its sources are newer. Larger builds beside it, which end later, come first.
+/// Only ends a build that hangs. The build has the lowest priority, so it can take as long as all other builds on the machine.
+const DEADLINE: Duration = Duration::from_secs(3600);
+
+/// Returns the path of the program, and builds it first if its sources are newer. Larger builds that run meanwhile get the CPU first.
 pub fn build() -> Result<PathBuf> {
     let triple = host_triple()?;
     let directory = target_dir().join("testbox");
@@ -30,7 +33,7 @@ pub fn build() -> Result<PathBuf> {
             .arg("--target-dir")
             .arg(&directory)
             .env("RUSTFLAGS", "-Ctarget-feature=+crt-static"),
-        Duration::from_secs(600),
+        DEADLINE,
     )?;
     output.ok()?;
     Ok(directory.join(triple).join("release/skep-testbox"))
