@@ -2,21 +2,21 @@
 //! `network/driver.rs` connects containers to overlays, and `network/tunnel.rs` handles encryption.
 //!
 //! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. The agent calls
-//! [`start`] once this node is in a swarm (after a boot, it learns that from the ledger). After any change to items, liveness, local
-//! endpoints or links, the whole network is computed again and compared with the node's actual state.
+//! [`start`] once this node is in a swarm. After a boot, it reads that fact from disk. The network is computed from the managers'
+//! items, node liveness, local endpoints and interfaces. After any change, it is computed again and compared with the actual state.
 //!
 //! - [`core`]: pure functions that check Docker's requests and compute the data plane's tables and the firewall's rules;
-//! - `inputs`, `error`: what the network is given, and how it fails;
+//! - `inputs`, `error`: the network's settings and error type;
 //! - [`start`](mod@start): brings the network up;
 //! - [`driver`]: the Docker network driver and its records;
 //! - [`flows`]: cleans and counts the flow tables;
-//! - [`keeper`]: the task that owns the data plane and makes each pass;
+//! - [`keeper`]: the task that owns the data plane and keeps it up to date;
 //! - [`lookout`]: the task that notices when others change the firewall;
 //! - [`reach`]: the task that tests the network to other nodes;
-//! - [`tunnel`]: the task that keeps the WireGuard devices of encrypted networks;
+//! - [`tunnel`]: the task that maintains the WireGuard devices of encrypted networks;
 //! - `zones`: the DNS server for clients outside the swarm, which runs if the swarm has DNS zones;
 //! - [`twins`]: the Engine's local networks, one for each of the swarm's networks that is used here;
-//! - [`watching`]: reports who talks to whom, while `skep flows` runs;
+//! - [`watching`]: reports this node's connections while `skep flows` runs;
 //! - [`remove`]: removes the leftovers of a network that is not running;
 //! - [`io`]: rtnetlink, nft, iptables, firewalld, sysctls, guard sockets, the driver's socket, files.
 
@@ -71,10 +71,10 @@ use crate::network::io::namespace::Namespace;
 use crate::network::keeper::{KeeperReports, Question};
 
 const DNS_PORT: u16 = 53;
-/// How many requests may be queued for the keeper. Further senders wait for a free place, each with its own deadline.
+/// How many requests may be queued for the keeper task. When the queue is full, each sender waits until its own deadline.
 const QUEUE: usize = 64;
 
-/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver reads its records from `run_dir`, or else `state_dir`.
+/// Serves the Docker network driver on `<plugin_dir>/skep.sock`. The driver loads its saved state from `run_dir`, or else `state_dir`.
 ///
 /// # Errors
 /// When the socket or the driver's records cannot be made.
@@ -96,7 +96,7 @@ pub fn withdraw_driver(plugin_dir: &Path) -> Result<(), NetworkError> {
     Ok(driver_socket::withdraw(plugin_dir)?)
 }
 
-/// A running network.
+/// The handle of this node's running network.
 #[derive(Debug)]
 pub struct Network {
     driver: Driver,
@@ -120,16 +120,16 @@ pub struct Network {
     keeper: JoinHandle<()>,
     /// Helper tasks, which end with the network.
     helpers: Mutex<Vec<AbortOnDropHandle<()>>>,
-    /// The channel to the readers of `skep flows`; `None` while nobody reads.
+    /// The channel that sends connections to running `skep flows` commands; `None` while no such command runs.
     readers: Mutex<Option<broadcast::Sender<Arc<Vec<Flow>>>>>,
-    /// Held while a twin is made, so that no other twin appears between the check for clashes and the creation.
+    /// Held while a local Docker network is checked for clashes and created, so that no other network is created in between.
     twin_turn: Mutex<()>,
     /// Set when the node leaves its swarm.
     leaves: AtomicBool,
 }
 
 impl Network {
-    /// The Raft index of the items that were last applied to the kernel's tables, the firewall and DNS.
+    /// The Raft index of the desired state that was last applied to the eBPF maps, the firewall and DNS.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.told.applied.clone()
     }
@@ -139,17 +139,17 @@ impl Network {
         self.told.problems.clone()
     }
 
-    /// Why this node's containers do not reach those of other nodes; empty if they do.
+    /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no outage.
     pub fn outage(&self) -> watch::Receiver<String> {
         self.told.outage.clone()
     }
 
-    /// Whether each node is alive, by node index. A node counts as dead while several peers miss it.
+    /// Whether each node is alive, by node index. A node counts as dead while it does not answer the probes of several peers.
     pub fn alive(&self) -> watch::Receiver<Arc<BTreeMap<u32, bool>>> {
         self.probe.alive.clone()
     }
 
-    /// Whether every other node is marked as dead or is silent. Silence counts, too, because a node that is cut off marks nobody.
+    /// Whether all other nodes are dead or silent. Silence is checked, too, because an isolated node never marks others as dead.
     pub fn hears_nobody(&self) -> bool {
         let (alive, troubles) = (
             self.probe.alive.borrow().clone(),
@@ -163,23 +163,23 @@ impl Network {
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
-    /// The unexpected source addresses of probes, from nodes that are known under another address.
+    /// The source addresses of received probes that differ from the sending node's known address.
     pub fn new_sources(&self) -> Vec<IpAddr> {
         let troubles = self.probe.troubles.borrow();
         troubles.values().filter_map(|trouble| trouble.source).collect()
     }
 
-    /// The holder of each ingress address, by the address's index.
+    /// The node that currently holds each ingress address, by the address's index.
     pub fn held(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()
     }
 
-    /// Largest IP packet, in bytes, that containers of other nodes can send here without fragments.
+    /// The size in bytes of the largest IP packet that containers on other nodes can send here without fragmentation.
     pub fn mtu(&self) -> watch::Receiver<u32> {
         self.told.mtu.clone()
     }
 
-    /// Whether packets with another node's source address arrive here.
+    /// The result of the test that checks whether packets with another node's source address reach this node.
     pub fn finding(&self) -> watch::Receiver<Finding> {
         self.finding.clone()
     }
@@ -210,7 +210,7 @@ impl Network {
         answered.await.map_err(|_| NetworkError::Stopped)
     }
 
-    /// The interfaces on which this node would carry ingress addresses.
+    /// The interfaces to which this node adds ingress addresses when it takes them over.
     pub fn local_ingress(&self) -> Arc<LocalIngress> {
         self.told.local_ingress.borrow().clone()
     }
@@ -220,7 +220,7 @@ impl Network {
         self.probe.hand_over_all(deadline).await;
     }
 
-    /// Packets dropped so far, by reason.
+    /// The number of packets that were dropped so far, by reason.
     ///
     /// # Errors
     /// When the counters cannot be read.
@@ -228,7 +228,7 @@ impl Network {
         self.ask(Question::Drops).await?
     }
 
-    /// The addresses on which this node answers for the swarm's DNS zones, and the reasons why it cannot answer on others.
+    /// The addresses on which this node serves the swarm's DNS zones, and an error message for each port that it cannot use.
     ///
     /// # Errors
     /// When the network has stopped.
@@ -244,7 +244,7 @@ impl Network {
         flows::usage(&self.flows).await
     }
 
-    /// Asks the keeper, and waits for its answer.
+    /// Sends a request to the keeper task, and waits for the answer.
     async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Question) -> Result<T, NetworkError> {
         let (answer, answered) = oneshot::channel();
         let sent = self.questions.send(question(answer)).await;
@@ -257,7 +257,7 @@ impl Network {
         Arc::clone(&self.dns_counts)
     }
 
-    /// DNS server for containers on overlay networks.
+    /// The address of the DNS server that containers on overlay networks use.
     pub fn resolver(&self) -> Ipv4Addr {
         RESOLVER
     }
@@ -270,13 +270,13 @@ impl Network {
     pub async fn stop(&self, remove: bool) -> Result<(), NetworkError> {
         let mut errors = Vec::new();
         if remove {
-            // No twin is made from now on.
+            // This flag keeps new local Docker networks (twins) from being created.
             self.leaves.store(true, Ordering::Release);
             let _turn = self.twin_turn.lock().await;
             let taken = take_twins_away(&self.engine, &self.driver).await;
             errors.extend(taken.err().map(Into::into));
         }
-        // The helpers end first, before the objects that they look after are removed.
+        // The helper tasks are stopped first, before the objects that they manage are removed.
         for helper in self.helpers.lock().await.drain(..) {
             helper.abort();
             if let Err(error) = helper.await
@@ -297,7 +297,7 @@ impl Network {
             errors.extend(self.namespace.remove().err().map(Into::into));
             errors.extend(self.keys.remove().err().map(Into::into));
         }
-        // The keeper has answered, so its work is done.
+        // The keeper task has answered the stop request, so it has no work left.
         self.keeper.abort();
         if errors.is_empty() {
             Ok(())

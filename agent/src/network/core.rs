@@ -5,15 +5,15 @@
 //!
 //! In reading order:
 //! - [`wire`]: the requests and answers between Docker and a network driver.
-//! - [`records`]: what the driver has to remember, and which of Docker's requests it accepts.
+//! - [`records`]: the driver's saved state, and the checks of Docker's requests.
 //! - [`ports`]: the published ports of the swarm.
 //! - [`probe_keys`]: the keys that sign probes.
 //! - [`fixed`]: addresses and numbers that are equal on all nodes.
-//! - [`links`]: which interfaces are uplinks, and how large packets may be.
+//! - [`links`]: finds the uplinks, and computes the MTU.
 //! - [`problems`]: faults of the node's network, and their remedies.
 //! - [`limits`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
 //! - [`source_ports`]: keeps outgoing connections away from published ports.
-//! - [`crowding`]: when the flow table counts as nearly full.
+//! - [`crowding`]: decides when the flow table is nearly full.
 //! - [`tunnel`]: the peers and keys of encrypted networks, and the replacement of keys.
 //! - [`reach`]: finds broken paths to other nodes.
 //! - [`tables`]: makes the data plane's tables from items, liveness and local endpoints.

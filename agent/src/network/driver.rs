@@ -31,13 +31,13 @@ use crate::network::io::sysctl::{self, SysctlError};
 use crate::network::{Feed, tunnel};
 use crate::publish::publish;
 
-/// How long a call waits for the data plane. The data plane starts from files on disk, moments after the socket appears.
+/// How long a call from Docker waits for the data plane. The data plane normally starts from local files just after the driver.
 const PLANE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// An ended container loses its namespace within this time. If the namespace still exists, the container has only left our networks.
+/// An exited container loses its namespace within this time. If the namespace lasts longer, the container is still running.
 const ENDED_WITHIN: Duration = Duration::from_millis(300);
 
-/// Smallest MTU of IPv6 (RFC 8200, 5), in bytes.
+/// The smallest MTU that IPv6 allows, in bytes (RFC 8200, section 5).
 const MIN_MTU_V6: u32 = 1280;
 
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ pub enum DriverError {
 #[derive(Debug, Clone)]
 pub struct Plane {
     pub desired: watch::Receiver<Feed>,
-    /// Asks the keeper to apply the current state, and to answer when that state is in the kernel.
+    /// Asks the keeper task to apply the current state. The keeper answers once that state is in the kernel.
     pub apply: mpsc::Sender<ApplyRequest>,
     /// MTU of containers' interfaces, in bytes.
     pub mtu: watch::Receiver<u32>,
@@ -81,7 +81,7 @@ pub struct Plane {
 /// A request to apply the current state. If that fails, the answer is an error text for the user.
 pub type ApplyRequest = oneshot::Sender<Result<(), String>>;
 
-/// The network driver that serves the socket. All clones share one state, which lives as long as the process.
+/// The Docker network driver behind `skep.sock`. All clones share one state, which lives as long as the process.
 #[derive(Debug, Clone)]
 pub struct Driver {
     shared: Arc<Shared>,
@@ -94,7 +94,7 @@ struct Shared {
     locals: watch::Sender<Arc<BTreeMap<String, Local>>>,
     twins: watch::Sender<Arc<BTreeMap<String, String>>>,
     plane: watch::Sender<Option<Plane>>,
-    /// Why the data plane will not come up soon.
+    /// The reason why the data plane cannot start for now, if one is known.
     obstacle: watch::Sender<Option<String>>,
 }
 
@@ -110,7 +110,7 @@ impl State {
         self.file.save(&self.records, durable)
     }
 
-    /// Saves the records after a removal. A failure is only logged, because [`Driver::prune`] removes a stale endpoint again.
+    /// Saves the records after a removal. A failure is only logged, because [`Driver::prune`] cleans up stale endpoints later.
     fn keep(&mut self, durable: bool) {
         if let Err(error) = self.save(durable) {
             tracing::warn!(error = %chain(&error), "forget what has gone");
@@ -156,12 +156,12 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Plugged-in endpoints by Engine endpoint id.
+    /// The connected container endpoints, by the Engine's endpoint id.
     pub fn locals(&self) -> watch::Receiver<Arc<BTreeMap<String, Local>>> {
         self.shared.locals.subscribe()
     }
 
-    /// Engine network id -> swarm network id.
+    /// Maps the Engine's id of each local network to the swarm's id of that network.
     pub fn twins(&self) -> watch::Receiver<Arc<BTreeMap<String, String>>> {
         self.shared.twins.subscribe()
     }
@@ -170,23 +170,23 @@ impl Driver {
         &self.shared.links
     }
 
-    /// Sets the data plane for endpoints, or removes it with `None`.
+    /// Gives the driver access to the running data plane. `None` means that the data plane has stopped.
     pub fn set_plane(&self, plane: Option<Plane>) {
         self.shared.plane.send_replace(plane);
     }
 
-    /// Sets the reason why the data plane will not come up soon. While a reason is set and there is no data plane, calls fail at once
-    /// with that reason. Docker must not wait in vain, because it answers no client until it has tried to start its containers.
+    /// Sets the reason why the data plane cannot start for now. Calls that need the missing data plane then fail at once with that
+    /// reason. Waiting would block Docker, which answers no client until it has tried to start its containers.
     pub fn set_obstacle(&self, obstacle: Option<String>) {
         self.shared.obstacle.send_replace(obstacle);
     }
 
-    /// Unplugs endpoints whose veth is gone. Returns the node's interfaces.
+    /// Marks endpoints whose veth is gone as disconnected. Returns the node's interfaces.
     ///
     /// # Errors
     /// When interfaces cannot be listed.
     pub async fn prune(&self) -> Result<Snapshot, DriverError> {
-        // The interfaces are listed under the lock. Otherwise a veth that a Join made just after the list would look gone.
+        // The interfaces are listed under the lock. Otherwise a concurrent Join could add a veth that is missing from the list.
         let mut state = self.shared.state.lock().await;
         let snapshot = self.shared.links.snapshot().await?;
         let changed = state
@@ -235,7 +235,7 @@ impl Driver {
             "NetworkDriver.Leave" => self.leave(&read(operation, body)?).await,
             "NetworkDriver.ProgramExternalConnectivity" => self.program_ports(&read(operation, body)?).await,
             "NetworkDriver.RevokeExternalConnectivity" => self.revoke_ports(&read(operation, body)?).await,
-            // Discovery and allocation are for drivers of global scope.
+            // These calls matter only to drivers of global scope, so they get an empty answer.
             "NetworkDriver.DiscoverNew"
             | "NetworkDriver.DiscoverDelete"
             | "NetworkDriver.AllocateNetwork"
@@ -252,7 +252,7 @@ impl Driver {
     /// Records an Engine network that is new, or that is missing from the records.
     ///
     /// # Errors
-    /// When the network is no twin of an overlay, or the records cannot be saved.
+    /// When the network does not stand for an overlay, or the records cannot be saved.
     pub async fn adopt(&self, request: &wire::CreateNetwork) -> Result<(), DriverError> {
         let mut state = self.shared.state.lock().await;
         state.records.create_network(request)?;
@@ -266,7 +266,7 @@ impl Driver {
         Ok(json!({}))
     }
 
-    /// Notes a network of the swarm that another driver of this node has made.
+    /// Records a swarm network that another driver, such as macvlan, has created on this node.
     ///
     /// # Errors
     /// When the records cannot be saved.
@@ -283,7 +283,7 @@ impl Driver {
         Ok(())
     }
 
-    /// The networks that another driver has made. Maps the Engine's network id to the swarm's network id.
+    /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has created on this node.
     pub async fn parts(&self) -> BTreeMap<String, String> {
         self.shared.state.lock().await.records.parts.clone()
     }
@@ -316,7 +316,7 @@ impl Driver {
         Ok(json!({}))
     }
 
-    /// The container's process starts when this call is answered, so its network must work by then.
+    /// Connects a container to a network. Docker starts the container's process after this call, so the network must work by then.
     async fn join(&self, request: &wire::Join) -> Result<Value, DriverError> {
         let plane = self.plane().await?;
         let plan = self.shared.state.lock().await.records.join(request, RESOLVER)?;
@@ -345,8 +345,8 @@ impl Driver {
             }
         }
         let mtu = network_mtu(mtu, plan.mtu.as_deref());
-        // The kernel switches IPv6 off on an interface with an MTU below this minimum. If a packet is too big for the path, the outer
-        // packet is fragmented.
+        // The MTU is raised to 1280, because the kernel disables IPv6 below that. If the path's MTU is smaller, the outer packets are
+        // fragmented.
         let mtu = if plan.has_v6 { mtu.max(MIN_MTU_V6) } else { mtu };
         let ifindex = self
             .shared
@@ -379,13 +379,13 @@ impl Driver {
         Ok(())
     }
 
-    /// Gives a container's DNS queries back to Docker's resolver, if the container keeps running after it has left all our networks.
+    /// Sends a container's DNS queries to Docker's resolver again, if the container has left all our networks but keeps running.
     fn release_names(&self, left: JoinRecord) {
         let driver = self.clone();
         let namespace = PathBuf::from(&left.sandbox_key);
         tokio::spawn(async move {
             sleep(ENDED_WITHIN).await;
-            // The lock is held, because the container may join again meanwhile.
+            // The lock keeps the container from joining a network again while the DNS rules are removed.
             let state = driver.shared.state.lock().await;
             if state.records.is_joined(&left.sandbox_key) || !sandbox::is_there(&namespace) {
                 return;
@@ -476,7 +476,7 @@ impl Driver {
     }
 }
 
-/// Waits for the tunnel. A container of an encrypted network starts only on a node that can encrypt.
+/// Waits until the WireGuard tunnel is up. A container on an encrypted network must not start before its node can encrypt.
 async fn tunnelled(plane: &Plane) -> Result<(), DriverError> {
     let mut tunnel = plane.tunnel.clone();
     let settled = tunnel.wait_for(|tunnel| tunnel.up || tunnel.problem.is_some());

@@ -77,7 +77,7 @@ impl From<EngineError> for NetworkError {
 }
 
 impl NetworkError {
-    /// Whether the error goes away by itself after a while.
+    /// Whether the error is temporary, so that a later retry can succeed.
     pub fn will_pass(&self) -> bool {
         matches!(self, Self::Twin(TwinError::Leaving { .. }))
     }

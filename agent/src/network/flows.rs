@@ -1,7 +1,7 @@
 //! Removes finished and idle connections from the flow tables, makes room in a full table, and reads the numbers for `skep net flows`.
 //! The idle timeouts are in `ebpf/common/src/state.rs`, and the table sizes are in `ebpf/loader/src/core/sizes.rs`.
 //!
-//! The work runs on blocking threads with their own handles: reading a full table takes tens of milliseconds, and the keeper is busy.
+//! Reading a full table takes tens of milliseconds. The work therefore runs on blocking threads, not in the busy keeper task.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// How often the collector checks whether the table is full and needs room.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Removes finished and idle flows forever, and makes room in a full table. Sets `warning` while the table is nearly full.
+/// Runs forever, removing finished and idle flows and making room in a full table. Sets `warning` while the table is nearly full.
 pub async fn collect(tables: Arc<FlowTables>, warning: watch::Sender<Option<Problem>>) -> Infallible {
     let mut crowding = Crowding::default();
     let is_pressed = || {
@@ -62,7 +62,7 @@ impl Pace {
         Pace { tick, due }
     }
 
-    /// Returns after [`PERIOD`], or earlier if a tick finds the table full.
+    /// Waits for [`PERIOD`], but returns earlier if `is_pressed` reports that the table is full.
     async fn wait(&mut self, is_pressed: impl Fn() -> bool) {
         loop {
             let now = self.tick.tick().await;

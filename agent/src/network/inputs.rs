@@ -18,18 +18,18 @@ use crate::io::docker::Engine;
 pub struct NetworkConfig {
     /// Folder for files that must survive a reboot.
     pub state_dir: PathBuf,
-    /// Folder for files that a reboot may remove: the namespace of encrypted networks, and the sockets of their devices.
+    /// The folder for files that a reboot may remove: the namespace of encrypted networks, and the WireGuard control sockets.
     pub run_dir: PathBuf,
-    /// This node's own directory on a bpffs.
+    /// This node's directory for pinned eBPF objects, on a bpffs.
     pub pin_dir: PathBuf,
     pub engine: Engine,
     pub gateway: GatewayFiles,
-    /// Address of this node that VXLAN packets come from.
+    /// The source address of this node's VXLAN packets.
     pub data_path_address: IpAddr,
     pub self_index: u32,
     /// Whether the node has just joined.
     pub is_new: bool,
-    /// UDP port of VXLAN: 4789 unless the swarm says otherwise.
+    /// The UDP port of VXLAN. The default is 4789.
     pub data_path_port: u16,
     /// How the eBPF programs are attached to interfaces.
     pub hook: Hook,
@@ -37,7 +37,7 @@ pub struct NetworkConfig {
     pub memory: u64,
     /// The command to run when this node takes over an ingress address.
     pub ingress_hook: Option<PathBuf>,
-    /// The node's identity. Its certificate may be presented to outside clients that use DNS over TLS.
+    /// The node's identity. The DNS server may present its certificate to outside clients that use DNS over TLS.
     pub identity: watch::Receiver<Identity>,
 }
 
@@ -47,6 +47,6 @@ pub struct Feed {
     pub items: Arc<Items>,
     /// Raft index of `items`.
     pub index: u64,
-    /// Hashes of this node's tasks that have ended, even if the items still list them.
+    /// The hashes of this node's ended tasks. `items` may still list these tasks.
     pub ended: Arc<BTreeSet<u64>>,
 }

@@ -1,10 +1,10 @@
 //! Keeps this node's published ports, DNS, firewall and MTU up to date, and retries after errors. Problems in `skep status` such as
 //! "published port ... does not work on this node" come from here. `network/core/tables.rs` decides which tasks get connections.
 //!
-//! The keeper task owns the data plane. It reads the desired items, the probes' liveness marks, the ended tasks, the driver's
-//! endpoints and the node's links. It writes the kernel's tables, the firewall, the guards of published ports, the DNS server's table,
-//! and the probes' watch list. After any change, the keeper makes one whole pass. A failed pass is repeated at the next tick. Liveness
-//! marks need no pass, because the probes write them to the kernel at once: see [`crate::ingress::io::sink`].
+//! The keeper task owns the data plane. It reads the desired state, node liveness, the ended tasks, the driver's endpoints and the
+//! node's interfaces. It updates the eBPF maps, the firewall, the port reservations, the DNS table and the probes' peer list. Any
+//! change triggers one full update, called a *pass*. A failed pass is repeated at the next tick. Liveness does not wait for a pass,
+//! because the probes write it to the kernel at once: see [`crate::ingress::io::sink`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -49,18 +49,18 @@ use crate::network::tunnel::State;
 use crate::network::{Feed, NetworkConfig, NetworkError, flows, zones};
 use crate::publish::publish;
 
-/// How often a pass runs even without a known change. These passes retry after failures, and find changes that nobody reported.
+/// How often the network is updated even if nothing is known to have changed. This retries failures and finds unreported changes.
 const TICK: Duration = Duration::from_secs(5);
-/// The shortest wait after an interface changes. Such changes come in bursts, and Skep causes most of them itself.
+/// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly from Skep itself.
 const LINK_PAUSE: Duration = Duration::from_millis(100);
-/// Passes after interface changes take at most 1/`LINK_SHARE` of the time, because a pass is slow with hundreds of containers.
+/// Updates after interface changes may use at most 1/`LINK_SHARE` of the time, because they are slow with hundreds of containers.
 const LINK_SHARE: u32 = 10;
 
 #[derive(Debug)]
 pub enum Question {
     Answering(oneshot::Sender<Answering>),
     Drops(oneshot::Sender<Result<Vec<(DropReason, u64)>, NetworkError>>),
-    /// Starts the reports of who talks to whom.
+    /// Makes the eBPF programs report packets for `skep flows`.
     Watch(oneshot::Sender<Result<Watch, NetworkError>>),
     Stop {
         remove: bool,
@@ -68,7 +68,6 @@ pub enum Question {
     },
 }
 
-/// The keeper's inputs.
 pub struct Sources {
     pub desired: watch::Receiver<Feed>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
@@ -76,7 +75,7 @@ pub struct Sources {
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
     /// Hashes of the tasks that each node reports as ended, by node index.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
-    /// The problems that the caretaker of ingress addresses reports.
+    /// The problems reported by the task that manages ingress addresses.
     pub ingress_problems: watch::Receiver<Vec<String>>,
     pub tunnel: watch::Receiver<State>,
     pub locals: watch::Receiver<Arc<BTreeMap<String, Local>>>,
@@ -86,11 +85,10 @@ pub struct Sources {
     pub questions: mpsc::Receiver<Question>,
 }
 
-/// The keeper's outputs.
 pub struct Sinks {
     pub applied: watch::Sender<u64>,
     pub problems: watch::Sender<Vec<Problem>>,
-    /// Why this node's containers do not reach those of other nodes; empty if they do.
+    /// The reason why this node's containers cannot reach containers on other nodes; empty if there is no outage.
     pub outage: watch::Sender<String>,
     pub dns: watch::Sender<Arc<skep_dns::Table>>,
     /// The gateway's input; `None` if no gateway task runs on this node.
@@ -102,7 +100,7 @@ pub struct Sinks {
     pub mtu: watch::Sender<u32>,
 }
 
-/// The receiving ends of those [`Sinks`] that other tasks read.
+/// The receivers with which other tasks read some of the [`Sinks`].
 #[derive(Debug)]
 pub struct KeeperReports {
     pub applied: watch::Receiver<u64>,
@@ -151,23 +149,23 @@ pub struct Keeper {
     pub sinks: Sinks,
     pub guards: Guards,
     pub zones: zones::Keeper,
-    /// The text of the nftables table that is in force; empty if that is unknown.
+    /// The script of the nftables table that is currently installed; empty if the table's state is unknown.
     pub firewall: String,
-    /// Whether the last pass found the underlay's interface.
+    /// An error if the last update found no interface with the data path address.
     pub underlay: Result<(), NetworkError>,
-    /// Whether any pass has succeeded yet.
+    /// Whether the network has been updated successfully at least once.
     pub has_stood: bool,
 }
 
 impl Keeper {
-    /// Runs until it is told to stop or its network is dropped. If the channel of the items closes, the last items stay in force.
+    /// Runs until a stop request arrives or the `Network` is dropped. If the `desired` channel closes, its last state stays in force.
     pub async fn run(mut self) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut collector = std::pin::pin!(flows::collect(self.flows.clone(), self.crowding.clone()));
         let (mut link_due, mut link_pause) = (None, LINK_PAUSE);
         let mut fed = true;
-        // The caretaker, the lookout and the tunnel stop before the keeper does. These flags say which of them still run.
+        // The ingress, firewall and tunnel tasks stop before the keeper task. Each flag says whether one of them still runs.
         let (mut caring, mut watching, mut tunnelling) = (true, true, true);
         let mut waiting: Vec<ApplyRequest> = Vec::new();
         loop {
@@ -213,7 +211,7 @@ impl Keeper {
                 _ = tick.tick() => {}
                 never = &mut collector => match never {},
             }
-            // One pass serves all requests that are waiting.
+            // All queued requests are collected, so that one update serves them all.
             while let Ok(request) = self.sources.applies.try_recv() {
                 waiting.push(request);
             }
@@ -229,7 +227,7 @@ impl Keeper {
         }
     }
 
-    /// Applies the current inputs, and reports the problems and the index that was applied.
+    /// Applies the current inputs to the node. Then publishes the problems found and, on success, the applied Raft index.
     async fn pass(&mut self) -> Result<(), NetworkError> {
         let began = Instant::now();
         let desired = self.sources.desired.borrow_and_update().clone();
@@ -243,14 +241,14 @@ impl Keeper {
         self.tell_outage(&result);
         publish(&self.sinks.problems, problems.sorted());
         tracing::debug!(index = desired.index, took = ?began.elapsed(), "network pass");
-        // The index is published last, so that a task that waits for the index also sees the problems of this pass.
+        // The index is published last, so that a task that waits for it also sees the problems of this update.
         if result.is_ok() {
             self.sinks.applied.send_replace(desired.index);
         }
         result
     }
 
-    /// Reports an outage if the underlay is gone or no pass has ever succeeded. Other failures leave the previous state working.
+    /// Reports an outage if the underlay interface is gone or no update has ever succeeded. Other failures leave the network working.
     fn tell_outage(&mut self, result: &Result<(), NetworkError>) {
         let error = match (&self.underlay, result) {
             (Err(error), _) => Some(error),
@@ -320,8 +318,8 @@ impl Keeper {
         attached
     }
 
-    /// Handles an interface to which no program could be attached. For a container's interface, this returns an error, because the
-    /// container must not start. For an uplink, this adds a node problem. An interface that has vanished meanwhile is ignored.
+    /// Handles an interface to which the eBPF program could not be attached. For a container's interface, this returns an error,
+    /// because the container must not start. For an uplink, this adds to `problems`. An interface that no longer exists is ignored.
     fn not_attached(
         &self,
         ifindex: u32,
@@ -343,7 +341,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Tells the peers which tasks have ended. This comes first in a pass, because peers keep sending to these tasks until then.
+    /// Tells other nodes which local tasks have ended. This is urgent, because other nodes keep sending to these tasks until then.
     fn tell_ended(&self, desired: &Feed) {
         self.sinks.watched.send_if_modified(|watched| {
             let is_new = watched.withdrawn != *desired.ended;
@@ -371,7 +369,7 @@ impl Keeper {
         withdrawn
     }
 
-    /// Finds the interfaces of the ingress addresses. This must happen before the probes hear of the leases.
+    /// Finds the interface for each ingress address. This must happen before the probes are given the addresses' leases.
     fn ground(&mut self, items: &Items, snapshot: &Snapshot, problems: &mut Problems) -> Homes {
         problems.extend(self.sources.ingress_problems.borrow_and_update().clone());
         let (data_path_address, self_index) = (self.config.data_path_address, self.config.self_index);
@@ -391,7 +389,7 @@ impl Keeper {
         homes
     }
 
-    /// Keeps the node's own interfaces as the data plane expects them, and follows the underlay's MTU.
+    /// Repairs Skep's own interfaces if necessary, and adjusts their MTU when the underlay's MTU changes.
     async fn keep_links(&mut self, snapshot: &Snapshot, problems: &mut Problems) -> Result<(), NetworkError> {
         let address = self.config.data_path_address;
         let Some(underlay) = snapshot.by_address(address) else {
@@ -435,7 +433,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Reserves the published ports, and returns the ports that another process has.
+    /// Reserves the published ports, and returns those that another process has already bound.
     fn guard(&mut self, items: &Items, uplinks: &[UplinkEntry], problems: &mut Problems) -> BTreeSet<Port> {
         let own: Vec<IpAddr> = uplinks
             .iter()
@@ -510,7 +508,7 @@ impl Keeper {
         }
     }
 
-    /// Closes the data plane. With `remove`, also removes everything. Continues after errors and returns them.
+    /// Closes the data plane. With `remove`, also removes Skep's kernel objects. Continues after errors and returns them.
     async fn stop(self, remove: bool) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         self.driver.set_plane(None);
@@ -558,7 +556,7 @@ fn namespaces(locals: &BTreeMap<String, Local>) -> BTreeMap<IpAddr, PathBuf> {
     all.collect()
 }
 
-/// The keys, peers, leases and ended tasks that the probes need.
+/// Collects the input of the liveness probes: signing keys, peers, ingress address leases and ended tasks.
 fn watched(desired: &Feed) -> Arc<Watched> {
     let peers = desired.items.peers.values().filter_map(|peer| {
         Some(Peer {

@@ -3,8 +3,8 @@
 //! `ip_forward` on. `network/keeper.rs` restores the nftables table.
 //!
 //! The kernel notifies this task when somebody flushes Skep's table or rules. The task also checks regularly, because nothing reports
-//! a new chain of dockerd or a change by iptables-legacy. The task is separate from the keeper, because commands are slow on a busy
-//! machine, and must not delay the marking of dead nodes.
+//! a new chain of dockerd or a change by iptables-legacy. Firewall commands are slow on a busy machine. They run in this separate
+//! task, so that they do not delay the keeper's handling of dead nodes.
 
 use std::future::pending;
 use std::io;
@@ -19,18 +19,18 @@ use crate::network::io::nft_events::NftEvents;
 use crate::network::io::{firewalld, iptables, nft, sysctl};
 
 const TICK: Duration = Duration::from_secs(5);
-/// How soon to check again after rules were lost, because dockerd may still be restoring its own chains.
+/// The delay before a second check after rules were lost. dockerd may still be restoring its own chains during the first check.
 const SOON: Duration = Duration::from_secs(1);
 
-/// The result of the last look.
+/// The result of the last firewall check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
     pub table_is_gone: bool,
-    /// What could not be checked or repaired, as texts for the user.
+    /// A message for the user about each check or repair that failed.
     pub problems: Vec<String>,
 }
 
-/// Runs until it is dropped.
+/// Checks and repairs the firewall until this future is dropped.
 pub async fn run(seen: watch::Sender<Seen>) {
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -66,8 +66,8 @@ fn log_deafness(error: &io::Error) {
 
 async fn look(seen: &watch::Sender<Seen>) {
     let table = nft::exists().await;
-    // The keeper is notified at once, because the other checks may take long. Every check that misses the table notifies the keeper
-    // again, because the keeper may have failed to restore the table.
+    // The keeper task is notified at once, because the remaining checks may be slow. It is notified again at every check while the
+    // table is missing, because its attempt to restore the table may have failed.
     let is_gone = matches!(table, Ok(false));
     seen.send_if_modified(|seen| {
         seen.table_is_gone = is_gone;

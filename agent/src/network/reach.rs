@@ -1,7 +1,7 @@
-//! Tests the network to other nodes when any node joins, and for as long as something is wrong. `network/core/reach.rs` decides when
-//! to test and what counts as a fault. The texts are in `network/core/reach/words.rs`.
+//! Tests connectivity to other nodes. Tests run when a node joins, and repeat while there is a fault. `network/core/reach.rs` decides
+//! when to test and what counts as a fault. The texts are in `network/core/reach/words.rs`.
 //!
-//! - UDP 7946: the probes show which nodes are not heard, or do not hear this node.
+//! - UDP 7946: the liveness probes show whether packets are lost, and in which direction.
 //! - UDP 4789, and the tunnel of encrypted networks: this task sends small and full-size packets along the path of containers'
 //!   packets, and answers the tests of other nodes.
 //! - TCP 2377: this task opens a connection to each manager and closes it.
@@ -32,24 +32,24 @@ use crate::network::io::test_socket::{TestSocket, TestSocketError};
 use crate::network::tunnel;
 
 const CONNECT: Duration = Duration::from_secs(3);
-/// How long to collect changes of the swarm before acting. Changes come in bursts, and few of them concern the swarm's members.
+/// How long to collect changes of the swarm before acting. Changes come in bursts, and few of them affect the list of nodes.
 const GATHER: Duration = Duration::from_millis(500);
-/// After this time, a node reports what it knows, even if it has not tested all partners.
+/// The time limit for the first round of tests. After that, the node reports its results even if some nodes are untested.
 const FIRST: Duration = Duration::from_secs(8);
 /// The pause before the sockets are opened again after an error.
 const REOPEN: Duration = Duration::from_secs(60);
-/// How many results of connection attempts to managers may be queued.
+/// The capacity of the queue for the results of connection tests to managers.
 const DIALS: usize = 16;
-/// Enough bytes for a test's content. The rest of a large test is padding.
+/// The size of the receive buffer in bytes. Large test packets are truncated, which loses only padding.
 const BUFFER: usize = 128;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// The faults in traffic to this node, and this node's other faults.
+    /// The faults that this node reports itself. These are all faults except those in `outward`.
     pub findings: Vec<Finding>,
     /// The faults in traffic from this node to other nodes.
     pub outward: BTreeSet<Fault>,
-    /// Indexes of the nodes that overlay networks cannot reach; `None` until all nodes were tested.
+    /// The indexes of the nodes that overlay traffic cannot reach; `None` until the first round of tests is over.
     pub cut: Option<BTreeSet<u32>>,
 }
 
@@ -77,7 +77,7 @@ struct Tester<'a> {
     told: Option<BTreeSet<Fault>>,
 }
 
-/// Runs until it is dropped.
+/// Runs the connectivity tests until this future is dropped.
 pub async fn run(mut setup: Setup) {
     loop {
         if let Err(error) = test(&mut setup).await {
@@ -145,7 +145,7 @@ impl Tester<'_> {
         self.began.elapsed()
     }
 
-    /// Updates the partners and managers from the current items.
+    /// Reads the current desired state, and updates the lists of nodes and managers to test.
     fn look(&mut self) {
         let now = self.now();
         let items = self.setup.desired.borrow_and_update().items.clone();
@@ -154,7 +154,7 @@ impl Tester<'_> {
         self.reach.set(&items, &ways, mtu, now);
         let managers = items.swarm.as_ref().map_or(&[][..], |swarm| &swarm.managers);
         self.dials.set(managers, now);
-        // The faults are reported again, because the nodes' names may have changed.
+        // This forces a new report of the faults, because the host names in the messages may have changed.
         self.told = None;
     }
 
@@ -166,7 +166,7 @@ impl Tester<'_> {
             let answers = self.answers.clone();
             tokio::spawn(async move {
                 let error = dial(&address).await;
-                // The network may have stopped meanwhile.
+                // A failed send is ignored, because the network may have stopped in the meantime.
                 drop(answers.send((address, error)).await);
             });
         }

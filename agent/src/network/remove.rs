@@ -18,7 +18,7 @@ use crate::network::io::key_file::KeyFile;
 use crate::network::io::namespace::{Namespace, NamespaceError};
 use crate::network::io::{firewalld, iptables, nft};
 
-/// The places where parts of the network may be left.
+/// The handles and folders that are needed to clean up a network that is not running.
 #[derive(Debug, Clone)]
 pub struct Leftover {
     pub driver: Driver,
@@ -29,7 +29,7 @@ pub struct Leftover {
 }
 
 impl Leftover {
-    /// Removes all that is left, without loading or starting anything. Goes on after errors and returns them.
+    /// Removes everything that is left of the network, without loading or starting anything. Continues after errors and returns them.
     pub async fn remove(&self) -> Vec<NetworkError> {
         let mut errors: Vec<NetworkError> = Vec::new();
         errors.extend(
@@ -50,10 +50,10 @@ impl Leftover {
     }
 }
 
-/// Removes all twins, even if containers use them: they would block their names and subnets in the next swarm. Continues after errors.
+/// Removes the swarm's local Docker networks, even if in use, so that the next swarm can reuse their names and subnets.
 ///
 /// # Errors
-/// The last error that occurred.
+/// The last error that occurred. The other networks are still removed.
 pub async fn take_twins_away(engine: &Engine, driver: &Driver) -> Result<(), TwinError> {
     let mut result = Ok(());
     for twin in engine.twins().await? {
@@ -69,7 +69,7 @@ pub async fn take_twins_away(engine: &Engine, driver: &Driver) -> Result<(), Twi
     result
 }
 
-/// Removes the firewall's tables and rules, and the node's own interfaces. Goes on after errors and returns them.
+/// Removes Skep's firewall tables, rules and node interfaces. Continues after errors and returns them.
 pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     let mut errors: Vec<NetworkError> = Vec::new();
     errors.extend(nft::remove().await.err().map(Into::into));
@@ -80,7 +80,7 @@ pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     errors
 }
 
-/// Removes ingress addresses from the interfaces, and the routes to their subnets.
+/// Removes the ingress addresses from the interfaces, together with the routes to their subnets.
 async fn put_addresses_down() -> Result<(), InterfaceError> {
     let interfaces = Interfaces::open()?;
     let standing = interfaces.standing().await?;

@@ -34,7 +34,7 @@ use crate::network::io::links::Links;
 use crate::network::io::namespace::Namespace;
 use crate::network::io::{resolv_conf, sysctl};
 
-/// Brings the data plane up and keeps it equal to `desired`. Needs a multi-threaded runtime.
+/// Starts the data plane and keeps it in sync with `desired`. Needs a multi-threaded runtime.
 ///
 /// # Errors
 /// When this machine has no eBPF, another VXLAN device uses the port, or no interface has the address.
@@ -52,7 +52,7 @@ pub async fn start(
         .by_address(address)
         .ok_or(NetworkError::NoSuchAddress(address))?;
     let mtu = overlay_mtu(underlay.mtu, address);
-    // A failure is not fatal: a small swarm works with the default tables, and `skep doctor` reports when they fill up.
+    // A failure is not fatal. Small swarms work with the default table sizes, and `skep doctor` reports when the tables fill up.
     if let Err(error) = sysctl::enlarge_neighbour_tables() {
         tracing::warn!(error = %chain(&error), "the kernel's tables of neighbours stay small");
     }
@@ -180,7 +180,7 @@ async fn open_namespace(config: &NetworkConfig, driver: &Driver) -> Result<Arc<N
     Ok(Arc::new(namespace))
 }
 
-/// The probes, and the tasks that act on what they find.
+/// The liveness probes, and the tasks that react to their results.
 struct Peers {
     probe: Probe,
     caretaker: Caretaker,
@@ -239,7 +239,7 @@ fn watch_peers(
     })
 }
 
-/// The task that keeps the WireGuard devices.
+/// The task that manages the WireGuard devices, with its channels.
 struct Tunnel {
     state: watch::Receiver<tunnel::State>,
     renewals: mpsc::Sender<oneshot::Sender<bool>>,

@@ -1,7 +1,7 @@
-//! Maintains the WireGuard devices of encrypted networks and replaces their keys. The problem
-//! "encrypted networks do not work on this node" comes from here. `network/core/tunnel.rs` decides how long a key is used.
+//! Maintains the WireGuard devices of encrypted networks and replaces their keys. The problem "encrypted networks do not work on this
+//! node" comes from here. `network/core/tunnel.rs` decides how long a key is used.
 //!
-//! There is one device for each of this node's key pairs. The task reads the desired items and the probes' liveness marks. It makes
+//! There is one device for each of this node's key pairs. The task reads the desired state and the liveness of other nodes. It makes
 //! and watches the devices, gives them keys and peers, and replaces the key pair from time to time. Even if this task fails, no packet
 //! leaves in clear text, because the devices' namespace has no other way out.
 
@@ -26,12 +26,12 @@ use crate::network::core::tunnel::{self, Keys, Pair};
 use crate::network::io::key_file::KeyFile;
 use crate::publish::publish;
 
-/// How often a device is checked: `TICK` normally, and `SOON` while the device waits for its first sessions.
+/// How often the WireGuard devices are checked. `TICK` is the normal interval, and `SOON` applies while sessions are being set up.
 const TICK: Duration = Duration::from_secs(1);
 const SOON: Duration = Duration::from_millis(200);
 /// For this long after a change, devices are checked every `SOON`.
 const HURRY: Duration = Duration::from_secs(10);
-/// The pause between passes while there is nothing to encrypt. Passes still run, because the keys still expire.
+/// The pause between updates while there is nothing to encrypt. Updates continue, because the keys must still be rotated.
 const REST: Duration = Duration::from_secs(60);
 
 /// The tunnel's state, as other tasks read it.
@@ -39,7 +39,7 @@ const REST: Duration = Duration::from_secs(60);
 pub struct State {
     /// Whether the devices are up and know their peers.
     pub up: bool,
-    /// Why the devices are not up.
+    /// The error that keeps the devices from coming up.
     pub problem: Option<String>,
     /// Each node's addresses inside the tunnel, by node index. Packets are sent to the last address.
     pub ways: Arc<BTreeMap<u32, Vec<Ipv4Addr>>>,
@@ -64,17 +64,17 @@ struct Tunnel {
     setup: Setup,
     keys: Keys,
     devices: Devices,
-    /// The last configuration and MTU that each slot's device was given.
+    /// The configuration and MTU that were last applied to each WireGuard device, by slot.
     told: BTreeMap<u32, (Device, u32)>,
-    /// The slot through which packets leave.
+    /// The slot of the WireGuard device that the route currently points to.
     leads: Option<u32>,
-    /// The keys as they are on the disk.
+    /// The keys that were last saved to disk.
     saved: Option<Keys>,
     /// When a device's configuration last changed.
     changed: Instant,
 }
 
-/// Runs until it is dropped.
+/// Maintains the WireGuard devices until this future is dropped.
 pub async fn run(setup: Setup) {
     let mut tunnel = loop {
         match Tunnel::open(&setup) {
@@ -140,7 +140,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Brings the devices up to date, and returns the pause until the next pass.
+    /// Updates the WireGuard devices, and returns how long to wait before the next update.
     async fn pass(&mut self) -> Duration {
         let items = self.setup.desired.borrow_and_update().items.clone();
         let before = self.setup.state.borrow().clone();
@@ -165,7 +165,7 @@ impl Tunnel {
                     tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 }
                 state.problem = Some(format!("encrypted networks do not work on this node: {error}"));
-                // The known addresses stay, so packets to those nodes wait for the device and go nowhere else.
+                // The peers' tunnel addresses are kept, so that packets to those nodes wait for the device and take no other path.
                 state.ways = before.ways;
             }
         }
@@ -173,7 +173,7 @@ impl Tunnel {
         pause
     }
 
-    /// Updates the devices, and returns the peers' keys that have a session. Returns `None` if there is nothing to encrypt.
+    /// Updates the devices, and returns the public keys of the peers that have a session. Returns `None` if nothing needs encryption.
     async fn keep(&mut self, items: &Items) -> Result<Option<BTreeSet<Bytes>>, TunnelError> {
         if self.keys.is_old(now_s()) && self.keys.renew(&PrivateKey::generate(), now_s()) {
             tracing::info!("the node's WireGuard keys are replaced");
@@ -228,8 +228,8 @@ impl Tunnel {
             let links = self.devices.links();
             links.set_up_wireguard(&name(pair.slot), address, mtu).await?;
         }
-        // The change is computed against the last configuration that the device was given, because WireGuard updates a peer's endpoint
-        // from the peer's packets. If the device has another private key, the change is computed against its actual state instead.
+        // The diff is based on the last applied configuration, because WireGuard changes a peer's endpoint by itself when packets
+        // arrive. If the device has an unexpected private key, the diff is based on the device's actual state instead.
         let is_same = seen.device.private_key == wanted.private_key;
         let from = told
             .map(|(told, _)| told)
@@ -254,7 +254,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Ends the devices of all slots except `kept`.
+    /// Removes the WireGuard devices whose slot is not in `kept`.
     async fn take_down(&mut self, kept: &[u32]) -> Result<(), TunnelError> {
         for slot in [0, 1] {
             if !kept.contains(&slot) {

@@ -12,7 +12,7 @@ use crate::io::docker::networks::TwinError;
 use crate::io::docker::{DRIVER, EngineError};
 
 impl Network {
-    /// Makes the Engine's local twin of an overlay network, unless it exists. Returns the twin's Engine network id.
+    /// Creates the local Docker network (twin) for a swarm network, unless it exists. Returns the Engine's id of the local network.
     ///
     /// # Errors
     /// When the Engine is down, or a local network overlaps this one (the error names it). See [`NetworkError::will_pass`].
@@ -32,13 +32,13 @@ impl Network {
         let mut leaving = false;
         for twin in self.engine.twins().await? {
             if twin.network_id != network.network_id {
-                // The swarm frees a removed network's name and subnet at once, so that network's twin may clash with the new twin.
+                // A removed network's name and subnet can be reused at once, so its leftover local network may cause a clash.
                 let removed = !is_known(&items, &twin.network_id);
                 leaving |= removed && !self.engine.remove_network(&twin.engine_id, &twin.name).await?;
                 continue;
             }
             if !known.contains_key(&twin.engine_id) {
-                // The driver has lost the network's options, and Docker sends them only once.
+                // The driver has lost this network's options, and Docker will not resend them. They are restored from the Engine.
                 self.driver.adopt(&twin.made_of).await?;
             }
             return Ok(twin.engine_id);
@@ -54,7 +54,7 @@ impl Network {
         }
     }
 
-    /// Removes each unused twin whose network is no longer among the items.
+    /// Removes the local Docker networks that no container uses and that the managers no longer assign to this node.
     ///
     /// # Errors
     /// When the Engine does not answer.
@@ -77,7 +77,7 @@ impl Network {
         Ok(self.remove_unused_parts().await?)
     }
 
-    /// Removes each unused part (a network of another driver) that is no longer among the items.
+    /// Removes the local networks of other drivers (such as macvlan) that are unused and no longer assigned to this node.
     async fn remove_unused_parts(&self) -> Result<(), EngineError> {
         let items = self.desired.borrow().items.clone();
         for (engine_id, network_id) in self.driver.parts().await {

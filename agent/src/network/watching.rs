@@ -1,5 +1,5 @@
-//! Reports who talks to whom on this node, in batches, for `skep flows`. The eBPF programs report packets only while somebody reads
-//! the batches. `network/core/talk.rs` adds the names.
+//! Reports this node's connections in batches, for `skep flows`. The eBPF programs report packets only while somebody reads the
+//! batches. `network/core/talk.rs` adds the names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use crate::network::core::talk::Sums;
 use crate::network::keeper::Question;
 use crate::network::{Network, NetworkError};
 
-/// How often the programs' ring buffer is emptied. The buffer is small.
+/// How often the eBPF ring buffer is drained. The interval is short because the buffer is small.
 const READ: Duration = Duration::from_millis(100);
-/// How many reads make one batch for the readers.
+/// One batch for `skep flows` is sent after this many reads of the ring buffer.
 const READS: u32 = 5;
-/// How many batches wait for a slow reader. Beyond that, the reader misses the oldest batches.
+/// How many batches are queued for a slow reader. When the queue is full, the reader misses the oldest batches.
 const PENDING: usize = 16;
 
 /// Flows of the last half second.
 pub type Batch = Arc<Vec<Flow>>;
 
 impl Network {
-    /// Reports who talks to whom, for as long as the receiver lives.
+    /// Returns a receiver for batches of this node's connections. Reporting continues for as long as the receiver exists.
     ///
     /// # Errors
     /// When the network has stopped, or the kernel refuses the programs that report packets.
@@ -71,11 +71,11 @@ impl Network {
                 let items = self.desired.borrow().items.clone();
                 let locals = self.driver.locals().borrow().clone();
                 let flows = sums.flows(&items, &locals, clock.now());
-                // If there is no reader, the next round ends the loop.
+                // A send fails only if there is no reader. The loop then ends before the next batch.
                 drop(sender.send(Arc::new(flows)));
             }
             if watch.is_over() {
-                // The old watch is dropped first, because dropping it later would also end the new watch on the same programs.
+                // The old watch must be dropped first, because dropping it later would also stop the new watch.
                 drop(watch);
                 match self.watch().await {
                     Ok(next) => watch = next,

@@ -32,9 +32,9 @@ pub struct Keeper {
     server: Option<Outside>,
     /// The addresses on which the server answers, or would answer if there were a zone.
     addresses: BTreeSet<IpAddr>,
-    /// The gateway's routes, kept so that unchanged labels are not read again.
+    /// The gateway's routing table. It is cached so that unchanged labels are not parsed again.
     routes: Option<Table>,
-    /// The script of the firewall's rate limits that are in force; empty if that is unknown.
+    /// The nft script of the rate limits that are currently installed; empty if their state is unknown.
     limits: String,
 }
 
@@ -50,7 +50,7 @@ impl Keeper {
         }
     }
 
-    /// Notes that another program removed the firewall's rules, so that the next pass writes them again.
+    /// Records that another program removed the rate limit rules, so that the next update installs them again.
     pub fn forget_limits(&mut self) {
         self.limits.clear();
     }
@@ -75,7 +75,7 @@ impl Keeper {
             problems.extend(self.limit(&BTreeSet::new()).await.err());
             return;
         }
-        // The server does not run without the firewall's limits.
+        // The DNS server must not run if the firewall's rate limits could not be installed.
         if let Err(problem) = self.limit(&self.addresses.clone()).await {
             self.stop();
             problems.push(problem);
@@ -125,7 +125,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// The addresses on which the server answers, and the obstacles on other addresses. Without a zone, the ports are only tested.
+    /// Returns the addresses that the DNS server answers on, and the port errors. If no server runs, the ports are bound as a test.
     pub fn answering(&self) -> Answering {
         match &self.server {
             Some(server) => {
@@ -186,7 +186,7 @@ impl Keeper {
     }
 }
 
-/// Makes a message for each port that cannot be used. The message names the process that has the port.
+/// Returns a message for each port that cannot be bound. The message names the process that uses the port.
 fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
     let sentence = |busy: &Busy| {
         let Busy {
@@ -200,7 +200,7 @@ fn obstacles<'a>(busy: impl Iterator<Item = &'a Busy>) -> Vec<String> {
             return format!("DNS cannot answer on {place}: {}", chain(source));
         }
         let owner = match in_place(|| port_owner::find(*address, *port, transport)) {
-            // The agent itself holds the published ports.
+            // A port that the agent itself has bound is reserved for a published service.
             Some((_, pid)) if pid == std::process::id() => "a service that publishes it".to_string(),
             Some((name, pid)) => format!("{name} (pid {pid})"),
             None => "a service that publishes it, or by a process that could not be found".to_string(),

@@ -1,7 +1,7 @@
-//! Decides when `skep status` warns that this node's connection table is nearly full, and has the texts of the warning.
+//! Decides when `skep status` warns that this node's connection table is nearly full, and defines the warning's texts.
 //! `ebpf/loader/src/core/room.rs` decides which connections are ended in a full table.
 //!
-//! The texts have no numbers that change, because the managers store each new message of a node.
+//! The texts contain no changing numbers, because the managers store a node's message each time it changes.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::network::core::problems::Problem;
 /// The warning begins when the table is `TIGHT` percent full, and ends below `RELAXED` percent.
 const TIGHT: u64 = 80;
 const RELAXED: u64 = 70;
-/// How long the warning stays after connections were ended to make room.
+/// How long the warning stays after connections were evicted from the full table.
 const REMEMBERED: Duration = Duration::from_secs(600);
 
 const REMEDY: &str = "skep net flows shows the numbers, and skep flows who connects. Keep strangers out with skep.ingress.allow, \
                       or spread the tasks over more nodes";
 
-/// The recent state of the flow table, as the flow collector found it.
+/// Remembers whether the flow table is nearly full, and when connections were last evicted.
 #[derive(Debug, Default)]
 pub struct Crowding {
     is_tight: bool,
@@ -26,7 +26,7 @@ pub struct Crowding {
 }
 
 impl Crowding {
-    /// Takes the newest report, and returns the warning for it.
+    /// Records the newest report on the flow table, and returns a warning if one is needed.
     pub fn judge(&mut self, report: &FlowReport, now: Duration) -> Option<Problem> {
         let limit = report.limit;
         let percent = if self.is_tight { RELAXED } else { TIGHT };

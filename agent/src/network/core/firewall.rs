@@ -13,28 +13,28 @@ use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME, NAME_PREFIX};
 use crate::network::core::ports::{Port, protocol_name, ranges};
 use crate::network::core::records::{Local, PortRecord};
 
-/// Name of our table, in family inet.
+/// The name of Skep's nftables table, which is in the family `inet`.
 pub const TABLE: &str = "skep";
 
 #[derive(Debug, Clone)]
 pub struct FirewallInputs<'a> {
-    /// Published ports that this node answers.
+    /// The published ports on which this node accepts connections.
     pub ports: &'a BTreeSet<Port>,
     /// Published ports that answer only on one ingress address.
     pub dedicated: Vec<Dedicated>,
-    /// Plugged-in endpoints, for `docker run -p`.
+    /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
     pub locals: Vec<&'a Local>,
-    /// The address that stands for "a published port of this node".
+    /// The placeholder address to which this node's own connections to published ports are redirected.
     pub mesh_address: Ipv4Addr,
     /// The source address of the node's own connections to published ports.
     pub node_address: Ipv4Addr,
     /// UDP port of the VXLAN device.
     pub data_path_port: u16,
-    /// More chains: see `network/core/limits.rs` and `network/core/source_ports.rs`.
+    /// The text of additional chains, which come from `network/core/limits.rs` and `network/core/source_ports.rs`.
     pub limits: String,
 }
 
-/// A port that answers on only one ingress address. `stand_in` replaces that address in the node's own traffic.
+/// A port that is published on only one ingress address. The node's own connections to it are redirected to the address `stand_in`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Dedicated {
     pub address: Ipv4Addr,
@@ -42,7 +42,7 @@ pub struct Dedicated {
     pub port: Port,
 }
 
-/// Finds the ports of dedicated ingress addresses in the tables.
+/// Lists the ports that are published on only one ingress address.
 pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
     let stand_ins = stand_ins(&tables.ingress);
     let ports = tables.published.iter().filter_map(|entry| {
@@ -67,22 +67,22 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
     found
 }
 
-/// The script for `nft -f`: replaces the table in one transaction.
+/// Returns the script for `nft -f` that replaces the table in one transaction. The rules have these effects:
 ///
 /// - Containers reach the outside with the node's address as their source. Both directions pass through the kernel's stack.
-/// - When a container on a bridge connects to a published port on any address of the node, the connection is sent into the mesh
-///   through `skep0`, because bridges have no eBPF program of ours. Packets of outside clients never reach these rules, because the
-///   uplink's program takes them first. The node's own processes already dial the mesh address, because programs on their sockets
-///   redirect them. For these processes, the rules only have to replace a loopback source address.
-/// - When a container calls a `docker run -p` port of a container on another network, the source also becomes the node's address,
+/// - A container on a bridge may connect to a published port on any address of the node. Bridges have no eBPF program of ours, so the
+///   rules send the connection into the mesh through `skep0`. Outside clients never reach these rules, because the uplink's program
+///   takes their packets first. Programs on sockets redirect the node's own processes to the mesh address. For these processes, the
+///   rules only replace a loopback source address.
+/// - A container may call a `docker run -p` port of a container on another network. The source then becomes the node's address,
 ///   because the caller's own address means nothing in the other network.
 /// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries of all containers.
 /// - No container reaches the node's loopback.
 /// - Connections into an overlay can be opened from outside only through a published port.
 /// - VXLAN packets between nodes are not tracked, because tracking would take longer than the VXLAN device itself.
 /// - No container on a bridge reaches this node's VXLAN device with a node's address as its source.
-/// - No container reaches another node's VXLAN device. Its packets would have this node's address as their source, and nodes recognise
-///   each other by that address alone.
+/// - No container reaches another node's VXLAN device. The container's packets would have this node's address as their source, and
+///   nodes recognise each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs);
     let stand_ins = format!("{}/{STAND_INS_PREFIX}", Ipv4Addr::from(STAND_INS));
@@ -138,7 +138,7 @@ table inet {TABLE} {{
     )
 }
 
-/// Rules for the ports of dedicated ingress addresses, whichever node holds the address. No other port answers on these addresses.
+/// Returns the rules for ports on dedicated ingress addresses. No other published port answers on these addresses, on any node.
 fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut numbers: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for entry in &inputs.dedicated {
@@ -179,7 +179,7 @@ fn mesh_rules(inputs: &FirewallInputs<'_>) -> String {
     rules
 }
 
-/// Rules for `docker run -p` of containers on overlays.
+/// Returns the rules for ports that containers on overlays publish with `docker run -p`.
 fn port_rules(inputs: &FirewallInputs<'_>) -> String {
     let mut rules = String::new();
     for local in &inputs.locals {
@@ -216,7 +216,7 @@ fn port_rule(local: &Local, record: &PortRecord) -> String {
 /// A chain of iptables that our packets must pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Chain {
-    /// Docker's chain for the rules of other programs. Docker's nftables backend (Engine 29) has no such chain.
+    /// The chain that Docker provides for the rules of other programs. Docker's nftables backend (Engine 29) has no such chain.
     DockerUser,
     Forward,
     Input,
@@ -231,7 +231,7 @@ impl Chain {
         }
     }
 
-    /// The arguments of `iptables` for each of our rules in this chain, without the command and the chain's name.
+    /// Returns the `iptables` arguments for each of our rules in this chain. The arguments omit the command and the chain's name.
     pub fn rules(self) -> Vec<Vec<String>> {
         match self {
             Chain::DockerUser | Chain::Forward => accept_rules().to_vec(),
@@ -240,15 +240,15 @@ impl Chain {
     }
 }
 
-/// Whether the INPUT chain may block containers' requests to their node, as with ufw. `input` is the output of `iptables -S INPUT`.
+/// Whether the INPUT chain may block packets from containers to their node, as ufw does. `input` is the output of `iptables -S INPUT`.
 pub fn may_stop_questions(input: &str) -> bool {
     let mut others = input.lines().filter(|line| !is_own_rule(line));
     !others.all(|line| line.trim().is_empty() || line == "-P INPUT ACCEPT")
 }
 
-/// Chooses the chain for the rules that let our packets pass. `forward` is the output of `iptables -S FORWARD`. The result is
-/// DOCKER-USER if that chain is in use. Otherwise it is FORWARD, if something in FORWARD may block packets: ufw's policy, for example,
-/// or a policy that Docker set before it was switched to nftables.
+/// Chooses the iptables chain for Skep's accept rules, given the output of `iptables -S FORWARD`. Returns DOCKER-USER if that chain is
+/// in use. Otherwise returns FORWARD if a rule or policy there may block packets. Such a policy may come from ufw, or from Docker
+/// before it was switched to nftables.
 pub fn chain_for_rules(forward: &str) -> Option<Chain> {
     let jump = format!("-j {}", Chain::DockerUser.name());
     if forward.lines().any(|line| line.ends_with(&jump)) {
@@ -261,7 +261,7 @@ pub fn chain_for_rules(forward: &str) -> Option<Chain> {
 
 /// Whether a line of `iptables -S` is one of [`accept_rules`].
 pub fn is_own_rule(line: &str) -> bool {
-    // Some versions write the comment in quotes.
+    // Some versions of iptables print the comment in quotes.
     line.replace('"', "").contains(&format!("--comment {COMMENT} "))
 }
 
@@ -386,7 +386,7 @@ mod tests {
         let own = "-A FORWARD -i skep+ -m comment --comment skep -j ACCEPT";
         let reject = "-A FORWARD -j REJECT --reject-with icmp-host-prohibited";
         for (forward, chain) in [
-            // Docker with iptables: first before version 28, then from version 28 on.
+            // These cases are Docker with iptables, before version 28 and since version 28.
             (
                 "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-ISOLATION-STAGE-1",
                 Some(Chain::DockerUser),
@@ -395,7 +395,7 @@ mod tests {
                 "-P FORWARD ACCEPT\n-A FORWARD -j DOCKER-USER\n-A FORWARD -j DOCKER-FORWARD",
                 Some(Chain::DockerUser),
             ),
-            // Docker with nftables: first alone, then beside ufw or other rules.
+            // These cases are Docker with nftables, both alone and together with ufw or other rules.
             ("-P FORWARD ACCEPT", None),
             ("", None),
             (

@@ -4,15 +4,15 @@ use std::net::Ipv4Addr;
 
 /// The link-local address at which containers find their node's DNS.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
-/// The address that stands for "a published port of this node" in the node's own traffic.
+/// The placeholder address to which a node's own connections to published ports are redirected.
 pub const MESH_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// The VNI of mesh packets on their first hop. It is below 16, because the swarm's networks do not use those VNIs.
+/// The VNI of routing mesh packets on their first hop. VNIs below 16 are free, because the swarm's networks do not use them.
 pub const MESH_VNI: u32 = 1;
-/// VNI of mesh packets that were forwarded once already.
+/// The VNI of routing mesh packets that were already forwarded once.
 pub const MESH_VNI_FORWARDED: u32 = 2;
-/// The file in the run directory that holds the namespace of encrypted networks.
+/// The file in the run directory on which the network namespace of encrypted networks is mounted.
 pub const NAMESPACE: &str = "tunnel.net";
-/// UDP port of VXLAN, unless the swarm has another one.
+/// The default UDP port of VXLAN. A swarm can be configured with another port.
 pub const VXLAN_PORT: u16 = 4789;
-/// Marks our routes (`RTPROT` numbers above 4 are free for administrators), and the ingress addresses held here (`IFA_PROTO`).
+/// The protocol number that marks Skep's routes (`RTPROT`) and ingress addresses (`IFA_PROTO`). `RTPROT` numbers above 4 are free.
 pub const PROTOCOL: u8 = 0x53;

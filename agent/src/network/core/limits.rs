@@ -1,6 +1,6 @@
-//! Enforces `skep.ingress.allow` in two more places than the swarm's ports on the uplinks. It makes data plane entries for ports that
-//! the node's Docker Engine publishes (`mode=host`), and firewall rules for all packets that reach the node's stack, such as packets
-//! from a VPN. `swarm/src/core/allow.rs` decides who may connect.
+//! Enforces `skep.ingress.allow` in two special cases. Ports that the Docker Engine publishes (`mode=host`) get data plane entries of
+//! their own. Firewall rules check all packets that reach the node's stack, such as packets from a VPN. `swarm/src/core/allow.rs`
+//! decides who may connect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,19 +13,19 @@ use skep_swarm::model::{Address, Items, PublishMode, TaskItem};
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME};
 use crate::network::core::ports::{Port, protocol_name, protocol_of};
 
-/// Converts an item's allowed networks to the data plane's type.
+/// Converts a list of allowed client networks to the data plane's type.
 pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
     allowed.iter().map(|address| address.net()).collect()
 }
 
-/// The data plane's entries for limited ports in host mode. Each port gets one entry for the node's own addresses, and one for each
-/// dedicated ingress address. For a packet to a dedicated address, the programs look only at the entries of that address.
+/// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for the node's own addresses,
+/// and one for each dedicated ingress address. The eBPF programs check a dedicated address only against its own entries.
 pub fn host_entries(items: &Items, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskItem> = BTreeMap::new();
     for task in items.tasks.values() {
         for port in host_ports(task) {
             let known = tasks.entry(port).or_insert(task);
-            // When a new task follows an old one on the port, the new task's limit counts.
+            // When a new task replaces an old one on the port, the new task's allow list applies.
             if known.is_leaving() {
                 *known = task;
             }
@@ -68,7 +68,7 @@ fn host_ports(task: &TaskItem) -> impl Iterator<Item = Port> {
     })
 }
 
-/// Where a port answers: on one ingress address, or on all addresses of one family.
+/// The addresses on which a port answers: one ingress address, or all addresses of one family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Address(IpAddr),
@@ -76,11 +76,11 @@ enum Place {
     V6,
 }
 
-/// The firewall's chains for packets that reach the node's stack; empty if no port is limited. Connections are always allowed from
-/// this node's processes, containers and bridges, and from other nodes.
+/// Returns the firewall chains that enforce allow lists in the node's stack; empty if no port has a list. Connections are always
+/// allowed from this node's processes, containers and bridges, and from other nodes.
 ///
-/// Packets from uplinks are checked here, too, because the uplink's program passes packets that it cannot parse, such as those with
-/// many IPv6 headers or stacked VLAN tags. The stack would deliver them to a port in host mode, or translate them into the mesh.
+/// Packets from uplinks are checked here, too, because the uplink's eBPF program lets through packets that it cannot parse. Examples
+/// are packets with many IPv6 headers or stacked VLAN tags. The stack would deliver these to a host-mode port, or to the mesh.
 pub fn chain(tables: &Tables) -> String {
     let v4 = tables.published.iter().map(|entry| (Place::V4, entry));
     let v6 = tables.published_v6.iter().map(|entry| (Place::V6, entry));
@@ -91,7 +91,7 @@ pub fn chain(tables: &Tables) -> String {
     if limited.is_empty() {
         return String::new();
     }
-    // One chain for each list of clients, and a map from the ports to these chains.
+    // Each distinct allow list gets one chain, and a map leads from each port to its chain.
     let mut lists: BTreeMap<&[IpNet], usize> = BTreeMap::new();
     let mut ports: BTreeMap<(Place, Protocol), BTreeMap<u16, usize>> = BTreeMap::new();
     for shared in limited.chunk_by(|(_, one), (_, other)| Arc::ptr_eq(&one.allowed, &other.allowed)) {
@@ -119,8 +119,8 @@ pub fn chain(tables: &Tables) -> String {
     let uplinks = set(uplinks).unwrap_or("{ 0 }".to_string());
     let nodes = tables.nodes.iter().map(|node| node.underlay);
     let nodes = accept_v4(&format!("iif {uplinks} ip saddr"), nodes);
-    // Resets are accepted. The uplink's program resets a client that is no longer allowed, and the client's own reset then tells the
-    // task that the connection is over.
+    // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets its connection. The client
+    // then sends a reset of its own, which tells the task that the connection is over.
     format!(
         "{lists}\tchain skep_limits {{
 \t\ttype filter hook prerouting priority mangle; policy accept;
@@ -134,7 +134,7 @@ pub fn chain(tables: &Tables) -> String {
     )
 }
 
-/// A set in nft's syntax. `None` without elements, because nft has no empty sets.
+/// Formats a set in nft's syntax. Returns `None` if there are no elements, because nft has no empty sets.
 fn set(elements: impl Iterator<Item = String>) -> Option<String> {
     let elements: BTreeSet<String> = elements.collect();
     let elements: Vec<String> = elements.into_iter().collect();
@@ -151,8 +151,8 @@ fn accept_v4(field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
     })
 }
 
-/// The rule that sends each packet to the allow-list chain of its port. It covers broadcasts and multicasts, which UDP sockets
-/// receive.
+/// Returns the rule that sends each packet to the allow-list chain of its port. The rule also matches broadcasts and multicasts,
+/// because UDP sockets receive them.
 fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> String {
     const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
     let destination = match place {
@@ -171,9 +171,9 @@ fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> S
     )
 }
 
-/// The chain that accepts these clients and drops all others.
+/// Returns the chain that accepts packets from the `allowed` networks and drops all others.
 fn list_chain(list: usize, allowed: &[IpNet]) -> String {
-    /// Lists up to this length get one rule per network instead of a set, because the kernel adds sets more slowly the more it has.
+    /// Lists up to this length get one rule per network instead of a set, because each set slows down the creation of further sets.
     const SHORT: usize = 32;
     // Older versions of nft refuse networks that overlap.
     let allowed = IpNet::aggregate(&allowed.to_vec());

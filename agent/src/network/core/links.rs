@@ -14,13 +14,13 @@ pub const ENDPOINT_GROUP: u32 = 0x736b;
 pub const NAME_PREFIX: &str = "skep";
 /// Index of `lo` in every network namespace.
 const LOOPBACK: u32 = 1;
-/// The flow-based VXLAN device.
+/// The name of the flow-based VXLAN device.
 pub const VXLAN_NAME: &str = "skep-vx";
-/// The flow-based VXLAN device of encrypted networks.
+/// The name of the flow-based VXLAN device for encrypted networks.
 pub const TUNNEL_NAME: &str = "skep-vxe";
-/// The end of the node's own veth pair that the node's stack uses.
+/// The name of one end of the node's own veth pair. The node's network stack uses this end.
 pub const HOST_NAME: &str = "skep0";
-/// The end of the node's own veth pair that carries the data plane's program.
+/// The name of the other end of the node's own veth pair. The data plane's eBPF program is attached to this end.
 pub const HOST_PEER_NAME: &str = "skep1";
 
 /// An interface with its addresses.
@@ -30,15 +30,15 @@ pub struct Link {
     pub name: String,
     pub mtu: u32,
     pub up: bool,
-    /// Whether the interface is up and has a carrier, as far as the device can tell.
+    /// Whether the interface is up and its device reports a carrier.
     pub running: bool,
     /// The hardware address; empty if the interface has none.
     pub mac: Vec<u8>,
-    /// Set for VXLAN devices.
+    /// The VXLAN settings; `None` unless this is a VXLAN device.
     pub vxlan: Option<Vxlan>,
     /// The node's own addresses, without the ingress addresses that the node currently holds.
     pub addresses: Vec<IpAddr>,
-    /// `addresses` with their prefix lengths.
+    /// The same addresses as in `addresses`, each with its prefix length.
     pub subnets: Vec<IpNet>,
 }
 
@@ -69,7 +69,7 @@ impl Snapshot {
     }
 }
 
-/// Whether the node's own interfaces are up, with these indexes, this MTU and the resolver's address.
+/// Whether Skep's four node interfaces are up with the given indexes and MTU, and `skep0` has the resolver's address.
 pub fn stand(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Addr) -> bool {
     let is_right = |name: &str, index: u32| {
         snapshot
@@ -85,9 +85,9 @@ pub fn stand(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Add
         && host.is_some_and(|host| host.addresses.contains(&IpAddr::V4(resolver)))
 }
 
-/// The interfaces through which outside clients come in: those that have the data path address or a default route. Each entry lists
-/// the addresses on which published ports answer. A reply leaves by the interface that has its source address. Addresses on the
-/// loopback (announced to a router, for example) are assigned to the first uplink.
+/// Finds the uplinks, through which outside clients come in. An uplink is an interface that has the data path address or a default
+/// route. Each entry lists the addresses on which published ports answer. A reply leaves by the interface that has its source address.
+/// Addresses on the loopback (announced to a router, for example) are assigned to the first uplink.
 pub fn uplinks(snapshot: &Snapshot, data_path_address: IpAddr) -> Vec<UplinkEntry> {
     let theirs = snapshot.links.iter().filter(|link| {
         !link.name.starts_with(NAME_PREFIX)
@@ -131,8 +131,8 @@ fn is_reachable(address: &IpAddr) -> bool {
     }
 }
 
-/// Largest IP packet that a container may send, in bytes: the underlay's MTU minus the outer headers (IP, UDP 8, VXLAN 8, inner
-/// Ethernet 14: RFC 7348).
+/// The size in bytes of the largest IP packet that a container may send. This is the underlay's MTU minus the added headers (IP, UDP
+/// 8, VXLAN 8, inner Ethernet 14: RFC 7348).
 pub const fn overlay_mtu(underlay_mtu: u32, underlay: IpAddr) -> u32 {
     let overhead = match underlay {
         IpAddr::V4(_) => 50,
@@ -141,7 +141,7 @@ pub const fn overlay_mtu(underlay_mtu: u32, underlay: IpAddr) -> u32 {
     underlay_mtu.saturating_sub(overhead)
 }
 
-/// `mtu`, lowered by the network's MTU option. The option includes 50 bytes of outer headers, whatever the underlay is (moby
+/// Limits `mtu` to the network's MTU option minus 50 bytes for outer headers. Like Docker, this subtracts 50 on any underlay (moby
 /// daemon/libnetwork/drivers/overlay, `maxMTU`). An option of 0 is ignored.
 pub fn network_mtu(mtu: u32, option: Option<&str>) -> u32 {
     let wish = option.and_then(|text| text.parse::<u32>().ok());

@@ -1,4 +1,4 @@
-//! Parses the kernel's messages to detect that another program removed Skep's nftables table, or rules for Skep's interfaces in other
+//! Parses nftables events to detect that another program removed Skep's table, or removed rules for Skep's interfaces from other
 //! tables. `nft flush ruleset` and `firewall-cmd --reload` do that. `network/lookout.rs` reacts to such a loss.
 //!
 //! Constants are from Linux include/uapi/linux/netfilter/nf_tables.h. Messages follow netlink(7); each has a four-byte `nfgenmsg`.
@@ -6,20 +6,20 @@
 use crate::network::core::firewall::TABLE;
 use crate::network::core::links::NAME_PREFIX;
 
-/// NFNL_SUBSYS_NFTABLES in the upper byte of a message's type.
+/// The subsystem id NFNL_SUBSYS_NFTABLES, shifted into the upper byte of a message's type.
 const NFTABLES: u16 = 10 << 8;
 const NEW_TABLE: u16 = NFTABLES;
 const DELETED_TABLE: u16 = NFTABLES | 2;
 const DELETED_RULE: u16 = NFTABLES | 8;
-/// The end of a transaction.
+/// The message type that ends a transaction.
 const NEW_GENERATION: u16 = NFTABLES | 15;
 const HEADER: usize = 16;
-/// Offset of the table's name in a message: after the header, `nfgenmsg` and the header of the first attribute.
+/// The offset of the table's name in a message. The name follows the header, `nfgenmsg` and the first attribute's header.
 const NAME: usize = HEADER + 4 + 4;
-/// The name of firewalld's table. When firewalld has just started, it does not know Skep's interfaces.
+/// The name of firewalld's table. If this table is created, firewalld has just started and does not know Skep's interfaces.
 const FIREWALLD: &str = "firewalld";
 
-/// What the current transaction has removed so far.
+/// Records whether the current nftables transaction has removed Skep's table or rules.
 #[derive(Debug, Default)]
 pub struct Losses {
     table: bool,
@@ -65,8 +65,8 @@ fn is_of(message: &[u8], table: &str) -> bool {
     rest.is_some_and(|rest| rest.first() == Some(&0))
 }
 
-/// Whether the message is about a rule that names our interfaces in another program's table. Our own tables do not count, because each
-/// change replaces all their rules.
+/// Whether the message is about a rule that names Skep's interfaces and is in another program's table. Skep's own tables are ignored,
+/// because Skep replaces all their rules at each change.
 fn is_for_us(message: &[u8]) -> bool {
     let ours = NAME_PREFIX.as_bytes();
     !name(message).starts_with(ours) && name(message).windows(ours.len()).any(|part| part == ours)

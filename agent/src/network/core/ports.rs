@@ -1,5 +1,5 @@
 //! Finds the published ports on which every node answers: TCP and UDP ports in ingress mode that are not tied to one ingress address.
-//! `network/core/tables.rs` picks the tasks that get connections. `network/io/guard.rs` finds ports that another process has.
+//! `network/core/tables.rs` picks the tasks that get connections. `network/io/guard.rs` finds ports that another process has bound.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,7 +7,6 @@ use std::fmt;
 use skep_ebpf_loader::Protocol;
 use skep_swarm::model::{Items, Protocol as ModelProtocol, PublishMode};
 
-/// A port of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Port {
     pub protocol: Protocol,
@@ -28,7 +27,7 @@ pub const fn protocol_name(protocol: Protocol) -> &'static str {
     }
 }
 
-/// The protocol of a stored port; `None` if the data plane does not carry that protocol.
+/// Converts a stored protocol number. Returns `None` if the data plane does not support that protocol.
 pub fn protocol_of(number: i32) -> Option<Protocol> {
     match ModelProtocol::try_from(number) {
         Ok(ModelProtocol::Tcp) => Some(Protocol::Tcp),
@@ -57,7 +56,7 @@ pub fn published_ports(items: &Items) -> BTreeSet<Port> {
         .collect()
 }
 
-/// Joins port numbers into ranges, as nft and people write them: `80`, `5000-5099`.
+/// Joins consecutive port numbers into ranges such as `5000-5099`, for nft and for messages.
 pub fn ranges(numbers: impl IntoIterator<Item = u16>) -> Vec<String> {
     let numbers: BTreeSet<u16> = numbers.into_iter().collect();
     let numbers: Vec<u16> = numbers.into_iter().collect();
@@ -68,7 +67,7 @@ pub fn ranges(numbers: impl IntoIterator<Item = u16>) -> Vec<String> {
     numbers.chunk_by(|one, next| one + 1 == *next).map(text).collect()
 }
 
-/// Groups ports by what is wrong with them, so that thousands of ports make one short message for each cause.
+/// Groups failed ports by cause, so that even thousands of ports need only one short message for each cause.
 pub fn by_cause<C: Ord>(ports: impl IntoIterator<Item = (u16, C)>) -> impl Iterator<Item = (String, C)> {
     const NAMED: usize = 10;
     let mut causes: BTreeMap<C, Vec<u16>> = BTreeMap::new();

@@ -1,15 +1,15 @@
-//! Reads the keys that sign probes from the managers' items. `swarm/src/core/probe_key.rs` decides when a key is replaced.
+//! Reads the keys that sign probes from the state that the managers sent. `swarm/src/core/probe_key.rs` decides when to replace a key.
 
 use skep_swarm::model::Items;
 
 use skep_probe::Keys;
 
-/// The key to sign with, and the second key that is also accepted during a change of keys.
+/// Returns the key that signs probes. During a key rotation, also returns a second key that is accepted on received probes.
 pub fn probe_keys(items: &Items) -> Keys {
     let Some(swarm) = &items.swarm else {
         return Keys::default();
     };
     let keys = [&swarm.probe_key, &swarm.other_probe_key];
-    // A key that is absent has no bytes, and is skipped.
+    // An absent key is empty, so the conversion fails and the key is skipped.
     Keys::new(keys.into_iter().filter_map(|key| key.as_slice().try_into().ok()))
 }

@@ -1,4 +1,4 @@
-//! Faults of this node's network, and their remedies. `skep status` and `skep doctor` show them, most as `network-problem`.
+//! Faults of this node's network, and their remedies. `skep status` and `skep doctor` show most of them as `network-problem`.
 
 use crate::core::finding::{Finding, Severity};
 
@@ -6,7 +6,7 @@ use crate::core::finding::{Finding, Severity};
 const RETRY: &str = "the agent tries again by itself; see journalctl -u skep";
 
 pub const PORT: &str = "stop what has the port (ss -tulnp names it), or publish another one";
-/// Skep enables forwarding only if dockerd's rules keep strangers out. Without these rules, the host would become an open router.
+/// The remedy for disabled IP forwarding. Without dockerd's firewall rules, Skep does not enable it: the host would be an open router.
 pub const FORWARDING: &str = "sysctl -w net.ipv4.ip_forward=1, and write net.ipv4.ip_forward=1 into /etc/sysctl.d/99-skep.conf for the next boot";
 pub const ADDRESS: &str = "give an interface of this host that address again, or run docker swarm leave --force and join with the new one";
 
@@ -14,7 +14,7 @@ pub const ADDRESS: &str = "give an interface of this host that address again, or
 pub struct Problem {
     pub text: String,
     pub remedy: String,
-    /// See [`Finding`].
+    /// The id of this problem's [`Finding`].
     id: &'static str,
     severity: Severity,
 }
@@ -29,7 +29,7 @@ impl Problem {
         }
     }
 
-    /// A problem that breaks nothing yet.
+    /// Creates a warning, which is a problem that has not broken anything yet.
     pub fn warning(id: &'static str, text: String, remedy: &str) -> Problem {
         Problem {
             id,
@@ -52,7 +52,7 @@ impl From<String> for Problem {
     }
 }
 
-/// The problems found in one pass over the network.
+/// The problems that were found during one update of the node's network.
 #[derive(Debug, Default)]
 pub struct Problems(Vec<Problem>);
 
@@ -65,7 +65,6 @@ impl Problems {
         self.0.extend(problems.into_iter().map(Into::into));
     }
 
-    /// The problems in order, without duplicates.
     pub fn sorted(mut self) -> Vec<Problem> {
         self.0.sort();
         self.0.dedup();

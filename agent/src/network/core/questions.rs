@@ -1,22 +1,22 @@
-//! The firewall's rate limit for outside clients that query the swarm's DNS zones by UDP. The rules have a table of their own, which
-//! exists while there is a zone. Running `nft`: `network/io/nft.rs`. The DNS server limits TCP connections itself, because a firewall
-//! would count forged SYNs, too.
+//! Firewall rules that limit the rate of UDP queries from outside clients to the swarm's DNS zones. The rules have their own table,
+//! which exists only while there is a zone. `network/io/nft.rs` runs `nft`. The DNS server limits TCP connections itself, because a
+//! firewall would count forged SYNs, too.
 //!
-//! UDP queries are not tracked: a flood would fill the kernel's table of connections, which everything else on the node needs.
+//! UDP queries bypass connection tracking, because a flood would fill the conntrack table that the whole node depends on.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Name of the table, in family inet.
+/// The name of the nftables table, which is in the family `inet`.
 pub const TABLE: &str = "skep_dns";
 
 /// A rate limit that is shared by a group of senders.
 struct Limit {
     /// Part of the name of the nft set that counts the queries.
     name: &'static str,
-    /// The nft expression that reduces a sender's address to that of its group.
+    /// The nft expression that masks a sender's address, so that all senders in a group share one counter.
     mask: &'static str,
-    /// UDP queries per second. The server itself answers half as many.
+    /// How many UDP queries per second the firewall lets through. The DNS server answers only half as many.
     rate: u32,
 }
 
@@ -29,20 +29,20 @@ const SUBNET: Limit = Limit {
     mask: " and ffff:ffff:ffff:ffff::",
     ..ADDRESS
 };
-/// The limit for a whole /48, because the owner of a /48 has 65,536 subnets.
+/// The limit for a whole IPv6 /48. The limit per /64 is not enough, because the owner of a /48 has 65,536 such subnets.
 const SITE: Limit = Limit {
     name: "site",
     mask: " and ffff:ffff:ffff::",
     rate: 10_000,
 };
 
-/// Each address family's nft keyword, set type and limits. The narrow limit comes first, so one client cannot use up its site's limit.
+/// The nft keyword, set type and limits of each address family. The /64 limit is checked first, so one client cannot exhaust its /48.
 const FAMILIES: [(&str, &str, &[Limit]); 2] = [
     ("ip", "ipv4_addr", &[ADDRESS]),
     ("ip6", "ipv6_addr", &[SUBNET, SITE]),
 ];
 
-/// The script for `nft -f`: replaces the table, or removes it if the server answers on no address.
+/// Returns the script for `nft -f` that replaces the table. If `addresses` is empty, the script removes the table.
 pub fn script(addresses: &BTreeSet<IpAddr>) -> String {
     let gone = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
     if addresses.is_empty() {

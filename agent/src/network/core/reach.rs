@@ -1,6 +1,6 @@
-//! Keeps track of this node's tests of the network to other nodes. Decides how long a node may be silent before the network is blamed,
-//! and which faults are reported. A *way* is the path to one other node, plain or encrypted. `reach/check.rs` decides how often a way
-//! is tested, `reach/words.rs` has the texts, and `swarm/src/core/reach.rs` decides which nodes test each other.
+//! Tracks this node's connectivity tests to other nodes, and decides which network faults are reported and when. In the code, a *way*
+//! is the path to one other node, either plain or encrypted. `reach/check.rs` tests a single path, and `reach/words.rs` has the
+//! messages. `swarm/src/core/reach.rs` decides which nodes test each other.
 
 pub mod check;
 pub mod dials;
@@ -20,56 +20,57 @@ use self::frame::{Test, Way, Word};
 use self::words::{Fault, Kind};
 use crate::network::core::tunnel::encrypted_mtu;
 
-/// A node answers tests only if its version supports this level.
+/// A node answers connectivity tests only if its Skep version supports at least this feature level.
 const LEVEL: u32 = 2;
-/// The probes take 5 s to miss a node. A new node may stay silent this much longer before a fault is reported.
+/// How long a newly joined node may stay silent before a fault is reported. This time is added to the 5 s that the probes need.
 const SILENCE_OF_NEW: Duration = Duration::from_secs(2);
-/// The same delay for a node that is not new. Its agent may be restarting, and the managers notice a dead host after 15 s.
+/// How long to wait before reporting a fault when an established node is silent. Its agent may be restarting, or its host may be dead.
+/// The managers need 15 s to notice a dead host.
 const SILENCE: Duration = Duration::from_secs(15);
-/// How long two nodes may take to get each other's keys for encrypted networks.
+/// The first test of an encrypted path waits this long, so that the two nodes can learn each other's keys.
 const KEYS: Duration = Duration::from_secs(5);
-/// How long a node counts as new.
+/// A node counts as new for this long after its network first comes up.
 const NEW: Duration = Duration::from_secs(60);
-/// How often a working way is tested. The ways to this node's two neighbours use `OFTEN`, so that a newly closed port is noticed
-/// within a minute. All other ways use `SELDOM`. When one way seems broken, all ways are tested at once.
+/// The intervals between tests of a working path. Paths to this node's two neighbours use `OFTEN`, so that a newly closed port is
+/// noticed within a minute. All other paths use `SELDOM`. When one path seems broken, all paths are tested at once.
 const OFTEN: Duration = Duration::from_secs(15);
 const SELDOM: Duration = Duration::from_secs(600);
 
-/// The state of the ways to this node's *partners*, the nodes that it tests. All times count from one arbitrary moment.
+/// The state of this node's connectivity tests. A *partner* is a node that this node tests. All times share one arbitrary origin.
 #[derive(Debug)]
 pub struct Reach {
     own: u32,
     partners: BTreeMap<u32, Partner>,
-    /// Nodes whose network was up before, so they are not new when they return. Starts empty on a new node, and `None` otherwise.
+    /// The nodes that were already seen with a running network. They do not count as new when they come back.
     known: Option<BTreeSet<u32>>,
     numbers: u64,
-    /// Whether any way seems broken. When this becomes `true`, all ways are tested once.
+    /// Whether any path seems broken. When this becomes `true`, all paths are tested once.
     is_alarmed: bool,
 }
 
 #[derive(Debug)]
 struct Partner {
     address: Ipv4Addr,
-    /// Largest packet that a container may send between this node and the partner.
+    /// The size of the largest packet that a container may send between this node and the partner node.
     mtu: u32,
-    /// When the partner first came up; `None` if this node does not know.
+    /// The time at which the partner node first came up; `None` if this node did not see that happen.
     since: Option<Duration>,
     trouble: Trouble,
-    /// When the partner fell silent. `before` is the fault that the plain way had at that moment.
+    /// The time at which the partner node fell silent. The field `before` holds the unencrypted path's fault from that time.
     silent_since: Option<Duration>,
     before: Option<Broken>,
-    /// The check of the unencrypted way. `None` if the partner's version does not answer tests.
+    /// The test of the unencrypted path to the partner node. `None` if either node runs a version without these tests.
     plain: Option<Check>,
-    /// The partner's address inside the tunnel, and the check of that way. `None` without encrypted networks.
+    /// The partner node's address in the WireGuard tunnel, and the test of that encrypted path. `None` if no network is encrypted.
     tunnel: Option<(Ipv4Addr, Check)>,
 }
 
-/// A packet to send.
+/// A test packet that the caller must send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Packet {
     pub to: Ipv4Addr,
     pub test: Test,
-    /// Size of the inner packet in bytes; 0: as small as possible.
+    /// The size of the inner packet in bytes. 0 means that the packet is not padded.
     pub size: u32,
 }
 
@@ -77,7 +78,7 @@ pub struct Packet {
 pub type Ways = BTreeMap<u32, Vec<Ipv4Addr>>;
 
 impl Reach {
-    /// `is_new` says that this node has just joined. Tests are numbered from `numbers` on, which should differ at each start.
+    /// Set `is_new` if this node has just joined the swarm. `numbers` seeds the test numbers, and should differ at each agent start.
     pub fn new(own: u32, is_new: bool, numbers: u64) -> Self {
         Self {
             own,
@@ -88,9 +89,9 @@ impl Reach {
         }
     }
 
-    /// Updates the partners from the swarm's nodes. `mtu` is the size of the largest packet that a container on this node may send.
+    /// Chooses which of the swarm's nodes to test. `mtu` is the size of the largest packet that a container on this node may send.
     pub fn set(&mut self, items: &Items, ways: &Ways, mtu: u32, now: Duration) {
-        // A node reports its MTU only once its network runs.
+        // An MTU of 0 means that the peer's network is not running yet.
         let is_up = |peer: &&PeerItem| peer.index != self.own && peer.ready && peer.mtu != 0;
         let up: BTreeMap<u32, &PeerItem> = items
             .peers
@@ -141,7 +142,7 @@ impl Reach {
         }
     }
 
-    /// Records what the probes found.
+    /// Records which partner nodes the liveness probes report as silent or otherwise faulty.
     pub fn hear_probes(&mut self, troubles: &BTreeMap<u32, Trouble>, now: Duration) {
         for (index, partner) in &mut self.partners {
             partner.trouble = troubles.get(index).cloned().unwrap_or_default();
@@ -151,7 +152,7 @@ impl Reach {
                     partner.before = partner.plain.as_ref().and_then(Check::broken);
                 }
                 (None, Some(since)) => {
-                    // Faults found during a short silence are discarded: the partner's agent may only have been away.
+                    // Faults from a short silence are discarded, because the partner's agent may just have restarted.
                     if now < since + partner.patience(now) {
                         let before = partner.before;
                         partner.plain.iter_mut().for_each(|check| check.forget(before));
@@ -168,7 +169,7 @@ impl Reach {
         }
     }
 
-    /// Returns the packets to send now.
+    /// Returns the test packets that are due now.
     pub fn poll(&mut self, now: Duration) -> Vec<Packet> {
         self.alarm(now);
         let mut packets = Vec::new();
@@ -193,7 +194,7 @@ impl Reach {
         packets
     }
 
-    /// Tests all ways when the first one seems broken, because a closed port is usually closed to all nodes.
+    /// Tests all paths as soon as one path seems broken, because a closed port is usually closed to all nodes.
     fn alarm(&mut self, now: Duration) {
         let mut checks = self
             .partners
@@ -209,7 +210,7 @@ impl Reach {
         self.is_alarmed = is_alarmed;
     }
 
-    /// Records a test packet for this node, and returns the answers to send.
+    /// Handles a received test packet, and returns the answers to send.
     pub fn hear(&mut self, test: &Test, now: Duration) -> Vec<Packet> {
         let Some(partner) = self.partners.get_mut(&test.sender) else {
             return Vec::new();
@@ -249,7 +250,7 @@ impl Reach {
         due.min()
     }
 
-    /// The faults that are known now.
+    /// Returns the network faults that are currently known.
     pub fn faults(&self, now: Duration) -> BTreeSet<Fault> {
         let mut faults = BTreeSet::new();
         let mut plain = self
@@ -263,7 +264,7 @@ impl Reach {
         faults
     }
 
-    /// Whether the test of every plain way has a result.
+    /// Whether every unencrypted path has been tested at least once.
     pub fn is_complete(&self) -> bool {
         let mut plain = self
             .partners
@@ -272,7 +273,7 @@ impl Reach {
         plain.all(Check::is_done)
     }
 
-    /// The index of the partner with this address, unless that partner is silent.
+    /// Returns the index of the partner node with this address. Returns `None` if there is no such node or if it is silent.
     pub fn answering(&self, address: IpAddr) -> Option<u32> {
         let mut partners = self.partners.iter();
         let found = partners.find(|(_, partner)| IpAddr::V4(partner.address) == address);
@@ -310,8 +311,8 @@ impl Partner {
         if is_new { SILENCE_OF_NEW } else { SILENCE }
     }
 
-    /// `is_mute` says that some nodes do not hear this node. In that case, a partner that sends nothing probably does not hear this
-    /// node either, and so has not begun its own test yet.
+    /// Adds the faults between this node and the partner to `faults`. `is_mute` means that this node's packets fail to reach some
+    /// nodes. In that case, a partner that sends no tests has probably received nothing from this node either.
     fn faults(&self, own: u32, index: u32, is_mute: bool, now: Duration, faults: &mut BTreeSet<Fault>) {
         let fault = |kind, is_here| match is_here {
             true => Fault::Way {
@@ -335,7 +336,7 @@ impl Partner {
         let mut tunnel = self.tunnel.as_ref().and_then(|(_, check)| check.broken());
         if let (Some(silence), Some(since)) = (self.trouble.silence, self.silent_since) {
             if now < since + self.patience(now) {
-                // The partner's agent may only be restarting, and answers no test meanwhile.
+                // The silence is still short, so failed tests are ignored. The partner's agent may just be restarting.
                 (plain, tunnel) = (self.before, None);
             } else {
                 faults.insert(fault(Kind::Probes, silence == Silence::Unheard));

@@ -15,12 +15,12 @@ use skep_swarm::model::{Items, MTU_OPTION, NetworkAttachment, v4};
 use crate::network::core::links::NAME_PREFIX;
 use crate::network::core::wire;
 
-/// Driver option of a twin network: the overlay's id in the swarm.
+/// The driver option that holds an overlay's swarm id. Skep sets the option on the local Docker network for that overlay.
 pub const TWIN_NETWORK: &str = "com.docker.skep.network";
-/// Driver option of a twin network: its VNI.
+/// The driver option that holds the overlay's VNI.
 pub const TWIN_VNI: &str = "com.docker.skep.vni";
 
-/// Why the driver refuses a request of Docker. The user reads this as the error of `docker run` or of a task.
+/// The reason why the driver refuses a request from Docker. The user sees it as the error of `docker run` or of a task.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
@@ -48,28 +48,28 @@ pub enum Refusal {
 /// Everything that the driver must still know after a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DriverRecords {
-    /// By Engine network id.
+    /// The local Docker networks that stand for overlays, by the Engine's network id.
     pub twins: BTreeMap<String, TwinRecord>,
-    /// The swarm's networks that another driver has made on this node. Maps the Engine's network id to the swarm's network id.
+    /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has created on this node.
     #[serde(default)]
     pub parts: BTreeMap<String, String>,
-    /// By Engine endpoint id.
+    /// The container endpoints, by the Engine's endpoint id.
     pub endpoints: BTreeMap<String, EndpointRecord>,
-    /// The last number that was given to a container.
+    /// The number that was most recently assigned to a container.
     pub last_container: u32,
 }
 
-/// A local twin of an overlay network.
+/// The settings of a twin, which is the local Docker network that stands for an overlay on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinRecord {
     /// The network's id in the swarm.
     pub network_id: String,
     pub vni: u32,
-    /// CIDR text.
+    /// The network's first subnet, in CIDR notation.
     pub subnet: String,
     pub gateway: Ipv4Addr,
     pub internal: bool,
-    /// CIDR texts of the network's further subnets.
+    /// The network's other subnets, in CIDR notation.
     #[serde(default)]
     pub more_subnets: Vec<String>,
     /// The network's MTU option as the user wrote it.
@@ -82,18 +82,18 @@ pub struct TwinRecord {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointRecord {
-    /// Engine network id.
+    /// The Engine's id of the endpoint's network.
     pub twin: String,
     pub address: Ipv4Addr,
     #[serde(default)]
     pub address_v6: Option<Ipv6Addr>,
-    /// Whether the container answers IPv6 clients of published ports through this network.
+    /// Whether the container's replies to IPv6 clients of published ports leave through this network.
     #[serde(default)]
     pub outward_v6: bool,
     /// Whether the container's default route leads through another driver's network.
     #[serde(default)]
     pub leaves_elsewhere: bool,
-    /// Set between Join and Leave.
+    /// This is `Some` between Docker's Join and Leave calls for the endpoint.
     pub joined: Option<JoinRecord>,
     /// The ports that the container publishes with `docker run -p`.
     #[serde(default)]
@@ -105,30 +105,30 @@ pub struct JoinRecord {
     pub sandbox_key: String,
     /// The container's number, which all its endpoints share.
     pub container: u32,
-    /// Name of the veth's host side.
+    /// The name of the veth's host end.
     pub host_name: String,
-    /// Index of the veth's host side, once the veth exists.
+    /// The interface index of the veth's host end; `None` until the veth exists.
     pub ifindex: Option<u32>,
     /// The prefix length of this endpoint's route to the resolver.
     pub resolver_prefix: Option<u8>,
 }
 
-/// Prefix lengths for a container's routes to the resolver. Docker refuses two equal routes in one container, so each further endpoint
-/// gets a wider route. The kernel uses the narrowest route. When that route's endpoint is removed, the next route takes over. The
-/// resolver's address is the only address in use that these routes cover.
+/// Prefix lengths for a container's routes to the DNS resolver. Docker refuses duplicate routes in a container, so each additional
+/// endpoint gets a shorter prefix. The kernel uses the most specific route. When that route's endpoint is removed, the next route
+/// takes over. Apart from the resolver, no address within these prefixes is in use.
 const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
 
 /// A port of this node that is forwarded to one container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PortRecord {
-    /// IANA protocol number.
+    /// The IANA protocol number.
     pub protocol: u8,
     pub host_ip: Ipv4Addr,
     pub host_port: u16,
     pub container_port: u16,
 }
 
-/// A plugged-in endpoint, in the form that the data plane and DNS use.
+/// A connected container endpoint on this node, in the form that the data plane and DNS use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Local {
     /// The network's id in the swarm.
@@ -151,7 +151,7 @@ impl Local {
     }
 }
 
-/// The kernel changes that a Join needs, and the answer for Docker.
+/// The kernel changes that Docker's Join call requires, and the answer to that call.
 #[derive(Debug, PartialEq, Eq)]
 pub struct JoinPlan {
     /// The network's id in the swarm.
@@ -169,10 +169,10 @@ pub struct JoinPlan {
 }
 
 impl DriverRecords {
-    /// Notes a network that Docker has made.
+    /// Records a network that Docker has created.
     ///
     /// # Errors
-    /// When the network is no twin of an overlay.
+    /// When the network lacks the options with which Skep ties it to an overlay.
     pub fn create_network(&mut self, request: &wire::CreateNetwork) -> Result<(), Refusal> {
         let options = request.generic();
         let (Some(network_id), Some(vni)) = (options.get(TWIN_NETWORK), options.get(TWIN_VNI)) else {
@@ -218,7 +218,7 @@ impl DriverRecords {
     /// Creates an endpoint, if the swarm has assigned the endpoint's address to this node.
     ///
     /// # Errors
-    /// When the network is unknown, the address is not assigned to this node, or a plugged-in endpoint has the address.
+    /// When the network is unknown, the address is not assigned to this node, or a connected endpoint already has the address.
     pub fn create_endpoint(
         &mut self,
         items: &Items,
@@ -259,7 +259,7 @@ impl DriverRecords {
             let network = twin.network_id.clone();
             return Err(Refusal::InUse { address, network });
         }
-        // Removes a stale endpoint with this address, left by a container for which Docker never sent a Leave.
+        // Removes any stale endpoint with this address. Such an endpoint remains when Docker never sends a Leave for a container.
         self.endpoints
             .retain(|_, other| other.twin != request.network_id || other.address != address);
         let record = EndpointRecord {
@@ -291,7 +291,7 @@ impl DriverRecords {
         record.joined.map(|joined| joined.host_name)
     }
 
-    /// Chooses the names and numbers for a Join. The caller makes the veth and then calls [`Self::plugged`].
+    /// Chooses the interface names, container number and routes for a Join. The caller creates the veth, then calls [`Self::plugged`].
     ///
     /// # Errors
     /// When the network or the endpoint is unknown.
@@ -343,7 +343,7 @@ impl DriverRecords {
         })
     }
 
-    /// Records that the veth of a Join exists.
+    /// Records the interface index of the veth that was created for a Join.
     pub fn plugged(&mut self, endpoint_id: &str, ifindex: u32) {
         let record = self.endpoints.get_mut(endpoint_id);
         if let Some(joined) = record.and_then(|endpoint| endpoint.joined.as_mut()) {
@@ -351,7 +351,7 @@ impl DriverRecords {
         }
     }
 
-    /// Unplugs an endpoint. Returns the record of its Join, which names the veth to remove.
+    /// Marks an endpoint as disconnected. Returns its Join record, which names the veth that the caller must remove.
     pub fn leave(&mut self, endpoint_id: &str) -> Option<JoinRecord> {
         let record = self.endpoints.get_mut(endpoint_id)?;
         record.ports.clear();
@@ -367,12 +367,12 @@ impl DriverRecords {
         joined.any(|joined| joined.sandbox_key == sandbox_key)
     }
 
-    /// Unplugs endpoints whose veth is gone after a reboot or after a container died without a Leave. Returns whether there were any.
+    /// Disconnects endpoints whose veth is gone, as after a reboot or a missing Leave call. Returns whether anything changed.
     pub fn prune(&mut self, exists: impl Fn(&str, u32) -> bool) -> bool {
         let mut changed = false;
         for endpoint in self.endpoints.values_mut() {
             let gone = endpoint.joined.as_ref().is_some_and(|joined| {
-                // Without an index the Join is still under way.
+                // An endpoint without an interface index is kept, because its Join is still in progress.
                 joined
                     .ifindex
                     .is_some_and(|ifindex| !exists(&joined.host_name, ifindex))
@@ -386,7 +386,7 @@ impl DriverRecords {
         changed
     }
 
-    /// Plugged-in endpoints by Engine endpoint id.
+    /// Returns the connected endpoints, by the Engine's endpoint id.
     pub fn locals(&self) -> BTreeMap<String, Local> {
         let plugged = self.endpoints.iter().filter_map(|(id, endpoint)| {
             let joined = endpoint.joined.as_ref()?;
@@ -407,7 +407,7 @@ impl DriverRecords {
         plugged.collect()
     }
 
-    /// Engine network id -> swarm network id.
+    /// Maps the Engine's id of each local network to the swarm's id of that network.
     pub fn twin_ids(&self) -> BTreeMap<String, String> {
         let twins = self.twins.iter();
         let twins = twins.map(|(id, twin)| (id.clone(), twin.network_id.clone()));
@@ -438,9 +438,9 @@ impl DriverRecords {
     }
 }
 
-/// The answer to a Join. All subnets of a network are directly reachable, and all use the first subnet's gateway. We add the IPv6
-/// default route ourselves. Docker would put it on the network that has the IPv4 default route, but IPv6 clients may come in through
-/// another network.
+/// Builds the answer to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6
+/// default route is an explicit static route. Docker would put that route on the network with the IPv4 default route, but IPv6 clients
+/// may come in through another network.
 fn answer(
     container_name: &str,
     twin: &TwinRecord,
@@ -500,8 +500,8 @@ fn is_ingress(items: &Items, network_id: &str) -> bool {
         .is_some_and(|network| network.ingress)
 }
 
-/// Whether the task with this address is also on a network whose addresses the node's Engine assigns. If so, the task's default route
-/// uses that network's gateway, as in Swarm.
+/// Whether the task with this address is also on a network in which the local Engine assigns the addresses. If so, the task's default
+/// route uses that network's gateway, as in Swarm.
 fn leaves_elsewhere(items: &Items, network_id: &str, address: Ipv4Addr) -> bool {
     let is_here = |attachment: &NetworkAttachment| {
         attachment.network_id == network_id && v4(&attachment.addresses) == Some(address)
@@ -514,7 +514,7 @@ fn leaves_elsewhere(items: &Items, network_id: &str, address: Ipv4Addr) -> bool 
     tasks.any(|task| task.networks.iter().any(is_here) && task.networks.iter().any(is_way_out))
 }
 
-/// Addresses of this node's own tasks and attachments in a network.
+/// The addresses that the swarm has assigned in this network to this node's tasks and attached containers.
 fn assigned_addresses(items: &Items, network_id: &str) -> BTreeSet<IpAddr> {
     let of_tasks = items.tasks.values().flat_map(|task| &task.networks);
     let of_others = items.attachments.values().map(|attachment| &attachment.network);

@@ -1,9 +1,9 @@
 //! Shortens the error output of `nft` and `iptables`, because `nft` prints several lines for every unexpected word.
 
-/// The first reason in the output, and the line in which nft found the error.
+/// Extracts the first error message from the output, together with the script line that nft refused.
 pub fn reason(printed: &str) -> String {
     let lines: Vec<&str> = printed.lines().map(str::trim).collect();
-    // iptables first prints warnings if its other variant (such as iptables-legacy) has rules.
+    // Lines that start with `#` are warnings. iptables prints them if another variant (such as iptables-legacy) has rules.
     let mut told = lines
         .iter()
         .filter(|line| !line.is_empty() && !line.starts_with('#'));

@@ -19,10 +19,10 @@ const NODE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 const INGRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 50);
 /// The index of the loopback, which is the only interface that every host has.
 const LOOPBACK: u32 = 1;
-/// Used for every address that the rules translate to.
+/// The target address of all NAT rules in the samples.
 const STAND_IN: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 
-/// Scripts for `nft -f`.
+/// Returns the sample scripts for `nft -f`.
 pub fn scripts() -> [String; 4] {
     let outside = [IpAddr::V4(NODE), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
     [
@@ -53,7 +53,7 @@ fn host() -> String {
     })
 }
 
-/// A container with two ports of `docker run -p`: one on all addresses, and one on a single address.
+/// Returns a container with two `docker run -p` ports. One port is bound to all addresses, and the other to a single address.
 fn container() -> Local {
     let port = |protocol: Protocol, host_ip| PortRecord {
         protocol: protocol.number(),
@@ -77,7 +77,7 @@ fn container() -> Local {
     }
 }
 
-/// Ports with `skep.ingress.allow`.
+/// Returns sample tables whose ports are restricted with `skep.ingress.allow`.
 fn limited() -> Tables {
     let port = PortConfig {
         published_port: 8090,
@@ -124,7 +124,7 @@ fn limited() -> Tables {
 mod tests {
     use super::*;
 
-    /// Newer versions of nft have more keywords, such as `tunnel` since 1.1.7, and refuse keywords as names.
+    /// nft refuses keywords as names, and new versions add keywords. For example, `tunnel` became a keyword in 1.1.7.
     #[test]
     fn no_name_can_become_a_word_of_nft() {
         let scripts = scripts().concat();

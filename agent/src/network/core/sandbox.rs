@@ -7,15 +7,15 @@ use skep_dns::INSIDE_MARK;
 
 use crate::core::names::DOCKER_RESOLVER;
 
-/// Source ports of the queries that are redirected to the node's DNS. The answers can be recognised by these ports, because the kernel
-/// assigns them to no other socket unless asked to (net.ipv4.ip_local_port_range ends at 60999).
+/// The source ports of queries that are redirected to the node's DNS. These ports identify the answers, because the kernel never picks
+/// them for other sockets (net.ipv4.ip_local_port_range ends at 60999).
 const LED_PORTS: &str = "61000-65535";
 
-/// The script that redirects the container's queries to the node's DNS at `resolver`, because Docker's resolver does not know the
-/// swarm. The node's DNS marks its own packets, so it can still query Docker's resolver.
+/// Returns the script that redirects a container's DNS queries to the node's DNS at `resolver`. Docker's resolver does not know the
+/// swarm's names. The node's DNS sets a mark on its own packets, so that it can still query Docker's resolver.
 ///
-/// The queries come from the loopback, so the namespace has to route such packets (`route_localnet`). The first chain still keeps
-/// other hosts away from the container's loopback.
+/// The queries have a loopback source address, so the namespace needs `route_localnet`. The first chain keeps other hosts from using
+/// that setting to reach the container's loopback.
 pub fn names_table(resolver: Ipv4Addr) -> String {
     let ask = |protocol: &str| {
         format!(
@@ -51,9 +51,9 @@ pub fn no_names_table() -> &'static str {
     "table ip skep_names\ndelete table ip skep_names\n"
 }
 
-/// The script that exempts the container's connections from connection tracking. Tracking is one of the costliest steps on a packet's
-/// path, and a full table (nf_conntrack_max) would end connections. Queries to Docker's resolver stay tracked, because they are
-/// translated, either on the loopback or on their way to the node's DNS.
+/// Returns the script that turns off connection tracking in a container. Tracking is one of the costliest steps on a packet's path,
+/// and a full table (nf_conntrack_max) would end connections. Queries to Docker's resolver stay tracked, because they need NAT, either
+/// on the loopback or on their way to the node's DNS.
 pub fn untracked(resolver: Ipv4Addr) -> String {
     let led = |protocol: &str| format!("ip saddr {resolver} {protocol} dport {LED_PORTS} accept");
     format!(

@@ -1,4 +1,4 @@
-//! Firewall rules that keep outgoing connections from using a published port as their source port. The program on the uplinks cannot
+//! Firewall rules that keep outgoing connections from using a published port as their source port. The uplinks' eBPF program cannot
 //! query the kernel's connection tracking, so it would deliver the replies to the service that publishes the port.
 //!
 //! The kernel's masquerading keeps a container's source port if it can, even if the agent has a socket on that port
@@ -11,14 +11,14 @@ use skep_ebpf_loader::{Protocol, PublishedEntry, Tables, published};
 use crate::network::core::links::ENDPOINT_GROUP;
 use crate::network::core::ports::{protocol_name, ranges};
 
-/// Source ports that need no privileges begin here.
+/// The lowest port that a process can bind without privileges.
 const FIRST_PORT: u16 = 1024;
 
-/// The set and the chains for the node's table; empty if no port is published.
+/// Returns the nft set and chains that move outgoing connections off published ports; empty if no port is published.
 ///
-/// Connections from Docker's bridges and from overlay networks are known to be masqueraded. For any other interface, such as a VPN,
-/// the rules detect masquerading at the first packet that would leave with a published port. That packet is dropped, and the sender's
-/// next packet gets another port.
+/// Connections from Docker's bridges and from overlay networks are always masqueraded. For other interfaces, such as a VPN, the rules
+/// must detect masquerading. They drop the first packet that would leave with a published source port, and remember its interface. The
+/// sender's next packet gets another port.
 pub fn chains(tables: &Tables) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
@@ -70,7 +70,7 @@ pub fn chains(tables: &Tables) -> String {
     )
 }
 
-/// The chain for a connection whose source port is published. The node's own sockets can get such a port while the agent is down.
+/// Returns the chain that replaces a published source port. Even the node's own sockets can get such a port while the agent is down.
 fn other_port(name: &str, first: u16, last: u16) -> String {
     let masquerade = format!("meta l4proto {name} masquerade to :{first}-{last}");
     format!(
@@ -85,8 +85,8 @@ fn other_port(name: &str, first: u16, last: u16) -> String {
     )
 }
 
-/// The ports on the node's own addresses for which the uplink's program takes or checks packets. UDP ports in host mode are left out:
-/// a UDP server that sends first must keep its port, because its peers expect that port.
+/// Returns the ports that the uplink's eBPF program intercepts or checks on the node's own addresses. UDP ports in host mode are left
+/// out. A UDP server may send first, and its peers expect the packets to come from the server's own port.
 fn taken(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
     let is_taken = |entry: &&PublishedEntry| {
         let keeps_port = entry.flags & published::HOST != 0 && protocol == Protocol::Udp;
@@ -96,7 +96,7 @@ fn taken(entries: &[PublishedEntry], protocol: Protocol) -> BTreeSet<u16> {
     entries.map(|entry| entry.published_port).collect()
 }
 
-/// The first and last port of the longest range without a taken port. `None` if no port is taken, or all ports are.
+/// Returns the first and last port of the longest range of free ports. Returns `None` if `taken` is empty or leaves no port free.
 fn widest_gap(taken: &BTreeSet<u16>) -> Option<(u16, u16)> {
     if taken.is_empty() {
         return None;

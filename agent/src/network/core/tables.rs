@@ -1,9 +1,9 @@
 //! Decides which tasks get connections to a service's VIP or published port, taking `skep.ingress.mode` into account. Ended and
 //! unreachable tasks get none. Also reports networks and ports that this node cannot serve, with texts such as "has no subnet".
 //!
-//! Invariants: A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task
-//! that runs, is not draining, and is on a node that answers. If a service has no such task, tasks on nodes where only the kernel
-//! answers become backends. A backend on this node is always plugged in.
+//! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task that runs, is
+//! not draining, and is on a live node. If a service has no such task, it falls back on nodes whose agent is down but whose kernel
+//! still answers. A backend on this node always has a connected endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -34,19 +34,19 @@ pub struct Inputs<'a> {
     pub alive: &'a BTreeMap<u32, bool>,
     /// Nodes whose agent does not answer the probes, but whose kernel still answers.
     pub silent: &'a BTreeSet<u32>,
-    /// By Engine endpoint id.
+    /// The connected container endpoints on this node, by the Engine's endpoint id.
     pub locals: &'a BTreeMap<String, Local>,
     pub uplinks: &'a [UplinkEntry],
     /// Ports that another process on this node has bound. The data plane does not answer on these ports.
     pub held: &'a BTreeSet<Port>,
-    /// Hashes of the tasks that each node reports as ended, by node index. The items may still list these tasks.
+    /// The hashes of the tasks that each node reports as ended, by node index. `items` may still list these tasks.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
-    /// The interfaces of the ingress addresses on this node.
+    /// The interface on this node that each ingress address belongs to.
     pub homes: &'a Homes,
     /// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
     pub ways: &'a BTreeMap<u32, Vec<Ipv4Addr>>,
     pub self_index: u32,
-    /// Largest IP packet a container may send, in bytes.
+    /// The size in bytes of the largest IP packet that a container may send.
     pub mtu: u32,
 }
 
@@ -60,7 +60,7 @@ impl Inputs<'_> {
         theirs.is_some_and(|theirs| theirs.contains(&task_hash(task_id)))
     }
 
-    /// Whether a connection to the endpoint could be answered, as far as this node knows.
+    /// Whether the endpoint can currently accept connections, as far as this node knows.
     fn is_reachable(&self, endpoint: &EndpointItem) -> bool {
         if self.is_withdrawn(endpoint.node_index, &endpoint.id) {
             return false;
@@ -74,11 +74,11 @@ impl Inputs<'_> {
             .any(|local| local.network_id == endpoint.network_id && Some(local.address) == address)
     }
 
-    /// Returns a function that tells whether an endpoint gets new connections. Reachable endpoints do. If a service has no reachable
-    /// endpoint on a network, it falls back on endpoints on nodes whose agent is down.
+    /// Returns a predicate that tells whether an endpoint gets new connections. Normally only reachable endpoints qualify. If a
+    /// service has no reachable endpoint on a network, it falls back on nodes whose agent is down.
     fn chooser(&self) -> impl Fn(&EndpointItem) -> bool {
         let is_first = |endpoint: &EndpointItem| !endpoint.draining && self.is_reachable(endpoint);
-        // `served` is needed only while a node is silent, and stays empty otherwise.
+        // `served` lists the services that have a reachable endpoint. It is filled only while some node's agent is down.
         let endpoints = self.items.endpoints.values();
         let first = endpoints.filter(|endpoint| !self.silent.is_empty() && is_first(endpoint));
         let served: BTreeSet<(&str, &str)> = first
@@ -95,7 +95,7 @@ impl Inputs<'_> {
     }
 }
 
-/// The tables, and the problems of items that could not be put into them.
+/// The data plane's tables, and a message for each network or port that had to be left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Built {
     pub tables: Tables,
@@ -124,7 +124,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     let key = |entry: &PublishedEntry| (entry.protocol, entry.published_port, entry.ingress_address);
     let in_mesh: BTreeSet<_> = built.tables.published.iter().map(key).collect();
     for entry in limits::host_entries(inputs.items, &built.tables.ingress) {
-        // While a port changes between the modes host and ingress, the entry for the mesh wins.
+        // While a port changes between host mode and ingress mode, the ingress entry takes precedence.
         if in_mesh.contains(&key(&entry)) {
             continue;
         }
@@ -136,7 +136,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     built
 }
 
-/// The items as DNS and the gateway should see them. Endpoints that currently get no new connections are marked as draining.
+/// Returns a copy of the items for DNS and the gateway. In the copy, endpoints that get no new connections are marked as draining.
 pub fn visible(inputs: &Inputs<'_>) -> Items {
     let mut items = inputs.items.clone();
     let is_chosen = inputs.chooser();
@@ -156,8 +156,8 @@ pub fn visible(inputs: &Inputs<'_>) -> Items {
     items
 }
 
-/// The first 8 bytes, big-endian, of the SHA-256 (FIPS 180-4) of the task's id. All nodes of all versions must agree on this hash,
-/// because it decides the rows of published ports.
+/// Hashes a task's id to the first 8 bytes, big-endian, of its SHA-256 (FIPS 180-4). All nodes of all versions must compute the same
+/// hash, because it decides which task gets a connection to a published port.
 pub fn task_hash(task_id: &str) -> u64 {
     let digest = digest::digest(&digest::SHA256, task_id.as_bytes());
     digest
@@ -175,7 +175,7 @@ pub fn networks(items: &Items) -> BTreeMap<&str, &NetworkItem> {
         .collect()
 }
 
-/// One entry for each address family that the network has.
+/// Returns one data plane entry for each address family of the network.
 fn network_entries(network: &NetworkItem, mtu: u32) -> Result<Vec<NetworkEntry>, String> {
     let (v6, v4): (Vec<&IpamConfig>, _) = network.ipam.iter().partition(|ipam| ipam.is_ipv6());
     if v4.is_empty() {
@@ -187,7 +187,7 @@ fn network_entries(network: &NetworkItem, mtu: u32) -> Result<Vec<NetworkEntry>,
         .collect()
 }
 
-/// `subnets` are the network's subnets of one address family. All of them use the first subnet's gateway.
+/// Builds the entry for one address family. All `subnets` belong to that family and use the first subnet's gateway.
 fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Result<NetworkEntry, String> {
     let invalid = |what: &str, text: &str| format!("network {}: {what} {text:?} is not valid", network.name);
     let ipam = subnets.first().ok_or_else(|| invalid("subnet", ""))?;
@@ -208,7 +208,7 @@ fn network_entry(network: &NetworkItem, subnets: &[&IpamConfig], mtu: u32) -> Re
     })
 }
 
-/// The MTU of a container on this network. `mtu` is the MTU on an unencrypted network.
+/// Returns the MTU of containers on this network, given the `mtu` of unencrypted networks.
 pub fn mtu_of(network: &NetworkItem, mtu: u32) -> u32 {
     if network.encrypted {
         encrypted_mtu(mtu)
@@ -236,7 +236,7 @@ fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
 }
 
 fn endpoint_entries(inputs: &Inputs<'_>, networks: &BTreeMap<&str, &NetworkItem>) -> Vec<EndpointEntry> {
-    // Local endpoints come from the driver, not from the items. A task's network must work before the task's process starts, and
+    // Local endpoints come from the driver, not from the managers. A task's network must work before the task's process starts, and
     // before any manager knows that the task runs.
     let mut entries: BTreeMap<(u32, IpAddr), EndpointEntry> = BTreeMap::new();
     for local in inputs.locals.values() {
@@ -316,7 +316,7 @@ fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
         return;
     };
     let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
-    // A port that names an ingress address answers nowhere else.
+    // A port that is tied to an ingress address answers only on that address, so it gets no IPv6 entry.
     let tasks_v6 = (published.has_ipv6 && published.ingress_address.is_none())
         .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));
     let allowed = limits::networks(&published.allowed);
@@ -350,7 +350,7 @@ fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
     }
 }
 
-/// The published port and the target port.
+/// Validates a port's configuration, and returns the published port and the target port.
 fn numbers(port: &PortConfig) -> Result<(Port, u16), String> {
     let protocol = protocol_of(port.protocol).ok_or_else(|| {
         format!(
@@ -396,7 +396,7 @@ fn flags(item: &PublishedItem) -> u32 {
     of_mode | if item.by_client { published::BY_CLIENT } else { 0 }
 }
 
-/// The metrics port at the resolver's address. `None` if metrics are off or are served on another address.
+/// The metrics port that containers reach on the resolver's address. `None` if metrics are off or use another address.
 fn metrics_port(items: &Items) -> Option<u16> {
     let listen: SocketAddr = items.swarm.as_ref()?.metrics.as_ref()?.listen.parse().ok()?;
     (listen.ip().is_unspecified() || listen.ip() == RESOLVER).then_some(listen.port())

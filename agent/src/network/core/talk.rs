@@ -11,7 +11,7 @@ use skep_swarm::model::{Flow, FlowEnd, Items, NetworkItem, PublishMode, Timestam
 use crate::network::core::ports::protocol_of;
 use crate::network::core::records::Local;
 
-/// How many connections one batch reports. Packets of further connections are left out.
+/// The maximum number of connections in one batch for `skep flows`. Packets of further connections are not counted.
 const MOST: usize = 8192;
 
 /// The packets and bytes since the last batch, by connection.
@@ -20,7 +20,7 @@ pub struct Sums(BTreeMap<Seen, (u64, u64)>);
 
 impl Sums {
     pub fn add(&mut self, mut seen: Seen) {
-        // Skips the ARP requests that containers send before they talk.
+        // Skips the ARP requests that containers send before they open a connection.
         if seen.ends.is_none() && seen.dropped.is_none() {
             return;
         }
@@ -53,7 +53,7 @@ impl Sums {
     }
 }
 
-/// The owner of an address in a network.
+/// The service, task and node that an address belongs to.
 #[derive(Clone, Debug, Default)]
 struct Who {
     service: String,
@@ -62,16 +62,16 @@ struct Who {
 }
 
 struct Names<'a> {
-    /// By VNI.
+    /// The networks, by VNI.
     networks: BTreeMap<u32, &'a NetworkItem>,
-    /// By network id and address.
+    /// The owner of each address, by network id and address.
     known: BTreeMap<(&'a str, IpAddr), Who>,
-    /// By protocol and published port.
+    /// The service name of each published port, by protocol and port number.
     published: BTreeMap<(u8, u16), &'a str>,
-    /// By index.
+    /// The host names, by node index.
     nodes: BTreeMap<u32, &'a str>,
     node_addresses: BTreeMap<IpAddr, &'a str>,
-    /// Address and VNI by interface.
+    /// The address and VNI of each local container endpoint, by interface index.
     interfaces: BTreeMap<u32, (IpAddr, u32)>,
 }
 
@@ -118,7 +118,7 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Adds this node's tasks, because a task that is still starting has no endpoint item yet.
+    /// Adds the addresses of this node's own tasks. `items.endpoints` does not list a task that is still starting.
     fn add_own_tasks(&mut self, items: &'a Items) {
         let Some(swarm) = &items.swarm else { return };
         for task in items.tasks.values() {
@@ -171,7 +171,7 @@ impl<'a> Names<'a> {
             Some((source, destination)) => {
                 let from = self.sender(network, source, seen.entry);
                 let to = self.receiver(network, seen, destination, from.task.is_empty());
-                // A refusal is reported as the connection attempt that it answers.
+                // A refusal is shown as the connection attempt that was refused, so its source and destination are swapped.
                 if seen.refuses { (to, from) } else { (from, to) }
             }
             // The packet's headers were not read, but its interface shows who sent it.
@@ -197,14 +197,14 @@ impl<'a> Names<'a> {
 
     fn sender(&self, network: Option<&NetworkItem>, source: SocketAddr, entry: u32) -> FlowEnd {
         let mut from = self.end(network, source);
-        // A node's own processes reach published ports with a link-local address, which stands for the node itself.
+        // A link-local source address means that the node's own process connects to a published port, so the node is the sender.
         if from.node.is_empty() && matches!(source.ip(), IpAddr::V4(address) if address.is_link_local()) {
             from.node = self.node(entry);
         }
         from
     }
 
-    /// `is_client` says that the sender is not a container on the network.
+    /// Names the destination of a packet. `is_client` means that the sender is not a container on the network.
     fn receiver(
         &self,
         network: Option<&NetworkItem>,
@@ -240,8 +240,8 @@ impl<'a> Names<'a> {
         }
     }
 
-    /// Searches all networks for the owner of an address, and returns it if there is exactly one. A dropped packet may be addressed to
-    /// a container that shares no network with the sender.
+    /// Searches all networks for the owner of an address, and returns the owner if there is exactly one. This is needed because a
+    /// dropped packet may be addressed to a container that shares no network with the sender.
     fn elsewhere(&self, address: IpAddr) -> Option<&Who> {
         let networks = self.networks.values();
         let mut found = networks.filter_map(|one| self.known.get(&(one.network_id.as_str(), address)));

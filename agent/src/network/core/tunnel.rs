@@ -1,8 +1,8 @@
-//! The rules of encrypted networks. They say how long a WireGuard key pair is used and how long the old pair is kept, and define the
-//! UDP ports, the peers and the MTU. The task in `network/tunnel.rs` applies these rules.
+//! The rules of encrypted networks: the lifetime of WireGuard key pairs, the UDP ports, the peers and the MTU. The task in
+//! `network/tunnel.rs` applies these rules.
 //!
-//! Each key pair has its own device (its *slot*). So all nodes can learn a new key before it is used, and no packet is delayed or
-//! lost.
+//! Each key pair has its own WireGuard device, whose number is called its *slot*. All nodes can therefore learn a new key before it is
+//! used, so no packet is delayed or lost during a key rotation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,11 +13,11 @@ use skep_swarm::model::{Items, PeerItem, TunnelKey, ip_of};
 use skep_tunnel::device::Peer;
 use skep_tunnel::key::{Bytes, PrivateKey};
 
-/// UDP port of the first slot's device. The second slot uses the next port.
+/// The UDP port of the first WireGuard device (slot 0). The second device uses the next port.
 const FIRST_PORT: u16 = 7947;
-/// How many low bits of a tunnel address hold the node's index. The next bit is the slot.
+/// How many low bits of a tunnel address hold the node's index. The next bit selects one of the node's two WireGuard devices.
 const INDEX_BITS: u32 = 27;
-/// Seconds after which a key pair is replaced, as in Swarm.
+/// A key pair is replaced after this many seconds, as in Swarm.
 const LIFE_S: u64 = 12 * 3600;
 /// How many seconds the old key pair is kept for packets that are still in flight.
 const LAST_S: u64 = 10;
@@ -32,18 +32,18 @@ pub fn port(slot: u32) -> u16 {
     FIRST_PORT + (slot & 1) as u16
 }
 
-/// Largest packet of a WireGuard device: the underlay's MTU minus the headers (IPv4 20, UDP 8, WireGuard 32), rounded down to
-/// WireGuard's padding of 16 bytes. `overlay_mtu`: the MTU of containers on an unencrypted network.
+/// The MTU of a WireGuard device, given the containers' MTU on unencrypted networks. It is the underlay's MTU minus the headers (IPv4
+/// 20, UDP 8, WireGuard 32), rounded down to WireGuard's padding of 16 bytes.
 pub const fn device_mtu(overlay_mtu: u32) -> u32 {
     (overlay_mtu + VXLAN).saturating_sub(60) & !15
 }
 
-/// Largest packet of a container on an encrypted network.
+/// The MTU of containers on encrypted networks.
 pub const fn encrypted_mtu(overlay_mtu: u32) -> u32 {
     device_mtu(overlay_mtu).saturating_sub(VXLAN)
 }
 
-/// Headers of VXLAN over IPv4, the inner Ethernet header included.
+/// The bytes that VXLAN over IPv4 adds to a packet, including the inner Ethernet header.
 const VXLAN: u32 = 50;
 
 /// Whether this node has anything to encrypt.
@@ -103,7 +103,7 @@ pub fn ways(
     nodes(items).filter_map(of_node).collect()
 }
 
-/// Whether there is a session with every living node. A node without a session does not know this node's key yet.
+/// Whether this node has a WireGuard session with every live node. A node without a session has not learned this node's key yet.
 pub fn reached(items: &Items, sessions: &BTreeSet<Bytes>, is_alive: impl Fn(u32) -> bool) -> bool {
     nodes(items)
         .filter(|node| is_alive(node.index))
@@ -115,9 +115,9 @@ pub fn reached(items: &Items, sessions: &BTreeSet<Bytes>, is_alive: impl Fn(u32)
 pub struct Keys {
     /// The newest pair is last.
     pub pairs: Vec<Pair>,
-    /// The slot through which this node sends.
+    /// The slot (WireGuard device) through which this node sends.
     pub sending: u32,
-    /// Unix time in seconds at which the newest pair took over.
+    /// The Unix time in seconds at which this node began to send with the newest key pair.
     since_s: u64,
 }
 
@@ -125,7 +125,7 @@ pub struct Keys {
 pub struct Pair {
     pub slot: u32,
     private_key: Bytes,
-    /// Unix time in seconds.
+    /// The Unix time in seconds at which the pair was generated.
     made_s: u64,
 }
 
@@ -153,7 +153,7 @@ impl Keys {
         self.pairs.last()
     }
 
-    /// Whether it is time for a new key pair. A pair that was made while the clock was far ahead counts as old, too.
+    /// Whether the key pair should be replaced. A pair whose creation time is far in the future (a wrong clock) is replaced, too.
     pub fn is_old(&self, now_s: u64) -> bool {
         self.newest()
             .is_none_or(|pair| now_s.abs_diff(pair.made_s) >= LIFE_S)
@@ -173,7 +173,7 @@ impl Keys {
         true
     }
 
-    /// Takes the next step of a replacement if it is due, and returns whether anything changed. `reached` says that all other nodes
+    /// Takes the next step of a key rotation if it is due, and returns whether anything changed. `reached` means that all other nodes
     /// have a session with the newest key.
     pub fn advance(&mut self, reached: bool, now_s: u64) -> bool {
         let [_, new] = self.pairs.as_slice() else {
@@ -186,7 +186,7 @@ impl Keys {
             }
             return reached;
         }
-        // The other nodes send to the newest key once they have a session with it.
+        // The old pair can be removed soon, because other nodes switch to the newest key once they have a session with it.
         let is_over = reached && now_s.abs_diff(self.since_s) >= LAST_S;
         if is_over {
             self.pairs.remove(0);
@@ -194,7 +194,7 @@ impl Keys {
         is_over
     }
 
-    /// Keeps only the newest pair. Call this only while no device exists, because an older pair may be in use otherwise.
+    /// Drops all key pairs except the newest. Call this only while no device exists, because a device may still use an older pair.
     pub fn settle(&mut self) {
         if let Some(newest) = self.pairs.pop() {
             self.sending = newest.slot;
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn sizes_leave_room_for_both_headers() {
         assert_eq!((device_mtu(1450), encrypted_mtu(1450)), (1440, 1390));
-        // 1410 is no multiple of 16: padding would make the packet too big.
+        // 1410 is rounded down to a multiple of 16, because WireGuard's padding would otherwise make the packet too big.
         assert_eq!((device_mtu(1420), encrypted_mtu(1420)), (1408, 1358));
     }
 

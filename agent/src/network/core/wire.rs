@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 pub const GENERIC_OPTIONS: &str = "com.docker.network.generic";
 /// This option is true for networks that have no access to the outside.
 pub const INTERNAL_OPTION: &str = "com.docker.network.internal";
-/// Published ports of a container in [`ProgramConnectivity::options`].
+/// The key under which [`ProgramConnectivity::options`] lists a container's published ports.
 pub const PORT_MAP_OPTION: &str = "com.docker.network.portmap";
 
 /// `RouteType` of a route without a next hop.
@@ -59,10 +59,10 @@ impl CreateNetwork {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct IpamData {
-    /// CIDR text.
+    /// The subnet, in CIDR notation.
     #[serde(default)]
     pub pool: String,
-    /// CIDR text.
+    /// The gateway's address, in CIDR notation.
     #[serde(default)]
     pub gateway: String,
 }
@@ -92,11 +92,11 @@ pub struct CreateEndpoint {
     pub interface: Option<Interface>,
 }
 
-/// Docker sets some of these fields in its request, and the driver adds others in its answer. The answer must not repeat a field.
+/// An endpoint's addresses. Docker sets some in its request. The driver's answer may set only the fields that Docker left empty.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Interface {
-    /// CIDR text.
+    /// The IPv4 address, in CIDR notation.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
     #[serde(rename = "AddressIPv6", skip_serializing_if = "String::is_empty")]
@@ -118,7 +118,7 @@ pub struct Join {
     pub network_id: String,
     #[serde(rename = "EndpointID")]
     pub endpoint_id: String,
-    /// Path of the container's network namespace: the same for all networks of a container.
+    /// The path of the container's network namespace. The path is the same for all networks of a container.
     pub sandbox_key: String,
 }
 
@@ -126,7 +126,7 @@ pub struct Join {
 #[serde(rename_all = "PascalCase")]
 pub struct Joined {
     pub interface_name: InterfaceName,
-    /// Without a gateway, Docker adds docker_gwbridge. Replies to clients' own addresses would then leave through that bridge.
+    /// If this is empty, Docker attaches the container to docker_gwbridge, and replies to outside clients leave through that bridge.
     pub gateway: String,
     pub static_routes: Vec<StaticRoute>,
     /// Keeps Docker from adding docker_gwbridge even if there is no gateway.
@@ -159,15 +159,13 @@ pub struct ProgramConnectivity {
     pub options: Option<Map<String, Value>>,
 }
 
-/// One `docker run -p` of a container on an overlay.
+/// One port that a container on an overlay publishes with `docker run -p`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct PortBinding {
-    /// IANA protocol number.
     pub proto: u8,
-    /// Port in the container.
     pub port: u16,
-    /// Address of the node to listen on; empty or 0.0.0.0 for all addresses.
+    /// The node's address to listen on. An empty string or 0.0.0.0 means all addresses.
     #[serde(default, rename = "HostIP")]
     pub host_ip: String,
     /// The port on the node; 0 means any free port.

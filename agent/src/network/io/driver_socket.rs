@@ -1,6 +1,6 @@
 //! Makes, serves and removes the Unix socket `skep.sock`, on which Docker calls Skep's network driver (`network/driver.rs`).
 //!
-//! Every answer has status 200; an error is in `Err` of the body (moby pkg/plugins). Dockerd repeats a call that is not
+//! Every answer has status 200, and errors go in the body's `Err` field (moby pkg/plugins). Dockerd repeats a call that is not
 //! answered in time, so every call must be idempotent.
 
 use std::fs;
@@ -52,8 +52,8 @@ pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), SocketError> {
     Ok(())
 }
 
-/// Removes the socket's file. If the file exists and nobody serves it, the Engine waits 15 s whenever it lists drivers. Without the
-/// file, only calls that need this driver wait 15 s.
+/// Removes the socket file. If a stale file remains, the Engine waits 15 s whenever it lists drivers. Without the file, only calls
+/// that need this driver wait 15 s.
 ///
 /// # Errors
 /// When the file cannot be removed.

@@ -20,7 +20,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// Both paths exist on every host where firewalld runs.
 const NEEDS: [&str; 2] = ["/etc/firewalld", "/run/dbus/system_bus_socket"];
 const SERVICE: &str = "org.fedoraproject.FirewallD1";
-/// This zone lets all packets in and through, and always exists.
+/// The firewalld zone that accepts and forwards all packets. This zone always exists.
 const ZONE: &str = "trusted";
 
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +50,7 @@ pub async fn ensure() -> Result<(), FirewalldError> {
         return Ok(());
     }
     match trust().await {
-        // firewalld was stopped meanwhile.
+        // The error is ignored if firewalld has stopped in the meantime.
         Err(_) if !runs().await? => Ok(()),
         result => result,
     }
@@ -86,7 +86,7 @@ async fn runs() -> Result<bool, FirewalldError> {
     ask("say whether it runs", bus, &["NameHasOwner", "s", SERVICE]).await
 }
 
-/// The zone of our interfaces; empty if they have none.
+/// Returns the firewalld zone of Skep's interfaces; empty if they are in no zone.
 async fn zone() -> Result<String, FirewalldError> {
     let question = ["getZoneOfInterface", "s", &interfaces()];
     ask("name a zone", ZONES, &question).await
@@ -122,7 +122,7 @@ async fn ask<T: DeserializeOwned>(
 ) -> Result<T, FirewalldError> {
     let mut busctl = Command::new("busctl");
     busctl.args(["--json=short", "--auto-start=no", "call"]);
-    // Otherwise busctl would report its errors to systemd in the agent's name.
+    // The variable is removed, because systemd would otherwise treat busctl's error reports as messages from the agent.
     busctl.env_remove("NOTIFY_SOCKET");
     let output = busctl.args(object).args(question).kill_on_drop(true).output();
     let output = timeout(DEADLINE, output)

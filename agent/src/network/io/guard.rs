@@ -1,11 +1,11 @@
-//! Sockets that reserve the published ports on this node. They detect that another process has a published port, and keep outgoing
-//! connections from using such a port as their source port. The text that users see is in `network/keeper.rs`.
+//! Sockets that reserve the published ports on this node. They detect that another process has bound such a port; `network/keeper.rs`
+//! reports that. They also keep outgoing connections off these ports, because the replies would go to the service.
 //!
-//! Replies to such a connection would go to the service. The sockets do not listen, and no packet reaches them: the uplink's program
-//! takes packets from outside first, and the node's own connections are redirected before their first packet. The data plane denies
-//! other processes bind(2) on these ports, even while no agent runs. The agent's sockets may bind because they carry a mark.
+//! The sockets do not listen, and no packet reaches them. The uplink's eBPF program takes packets from outside first, and the node's
+//! own connections are redirected before their first packet. The data plane denies other processes bind(2) on these ports, even while
+//! no agent runs. The agent's sockets may bind because they carry a socket mark.
 //!
-//! The sockets use at most half of the agent's limit on open files. Any further port is bound once as a test, and keeps no socket.
+//! The sockets use at most half of the agent's limit on open files. Any further port is only bound briefly, to test that it is free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,7 +22,7 @@ const DNS_PORT: u16 = 53;
 #[derive(Debug)]
 pub struct Guards {
     sockets: BTreeMap<Port, Vec<Socket>>,
-    /// How many ports may have sockets.
+    /// The maximum number of ports that are reserved with open sockets.
     most: usize,
 }
 
@@ -35,7 +35,7 @@ impl Default for Guards {
     }
 }
 
-/// Raises the limit on open files as far as allowed, and returns it. Outside its systemd unit, the agent often starts with only 1024.
+/// Raises the limit on open files as far as allowed, and returns it. Without systemd, the agent often starts with a limit of 1024.
 fn raise_file_limit() -> u64 {
     const USUAL: u64 = 1024;
     getrlimit(Resource::RLIMIT_NOFILE).map_or(USUAL, |(soft, hard)| {
@@ -44,8 +44,8 @@ fn raise_file_limit() -> u64 {
 }
 
 impl Guards {
-    /// Holds exactly `ports` on this node. `own` are the node's addresses. Returns the ports that could not be bound, each with its
-    /// error (usually another process has the port). Each call tries these ports again.
+    /// Reserves `ports` and releases all others. `own` lists the node's addresses. Returns the error for each port that could not be
+    /// bound, usually because another process uses it. The next call tries these ports again.
     pub fn hold(&mut self, ports: &BTreeSet<Port>, own: &[IpAddr]) -> BTreeMap<Port, std::io::Error> {
         self.sockets.retain(|port, _| ports.contains(port));
         let mut failed = BTreeMap::new();
@@ -75,8 +75,8 @@ impl Guards {
     }
 }
 
-/// Binds one socket for all addresses. Port 53 gets one socket for each address in `own` instead, because the node's DNS uses port 53
-/// on the resolver's address, and a stub resolver often uses it on the loopback.
+/// Binds the port on all addresses with one socket. Port 53 is instead bound on each address in `own`. A wildcard would clash with the
+/// node's DNS on the resolver's address, and often with a stub resolver on the loopback.
 fn bind_all(port: Port, own: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);
@@ -116,7 +116,7 @@ mod tests {
             sockets: BTreeMap::new(),
             most: 1,
         };
-        // Another test may have got one of the ports meanwhile.
+        // Another test may have bound one of the ports in the meantime.
         let failed = guards.hold(&BTreeSet::from(wanted), &[]).len();
         assert_eq!(guards.sockets.len() + failed, 3);
         assert_eq!(guards.sockets.values().flatten().count(), 1);

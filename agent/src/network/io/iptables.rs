@@ -31,9 +31,9 @@ pub enum IptablesError {
     },
 }
 
-/// Inserts our rules at the top of the chain that needs them, and removes them from FORWARD if they are not needed there. Also lets
-/// containers' requests to their node pass INPUT, if INPUT may block them. Returns whether DOCKER-USER is in use. If it is, dockerd
-/// manages forwarding and sets a policy that keeps strangers out.
+/// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they are not needed there. If
+/// INPUT may block packets from containers to their node, adds a rule there, too. Returns whether DOCKER-USER is in use. In that case,
+/// dockerd manages forwarding and sets a policy that blocks unwanted traffic.
 ///
 /// # Errors
 /// When iptables refuses.
@@ -64,7 +64,7 @@ pub async fn ensure() -> Result<bool, IptablesError> {
     Ok(chain == Some(Chain::DockerUser))
 }
 
-/// Takes the rules out of all chains.
+/// Removes Skep's rules from all chains.
 ///
 /// # Errors
 /// When iptables refuses.
@@ -81,7 +81,7 @@ fn count(rules: &str) -> usize {
     rules.lines().filter(|line| is_own_rule(line)).count()
 }
 
-/// The rules of a chain. `None` if the chain does not exist or iptables is not installed (Docker's nftables backend does not need it).
+/// Lists a chain's rules. Returns `None` if the chain is missing, or if iptables is missing (possible with Docker's nftables backend).
 async fn list(chain: Chain) -> Result<Option<String>, IptablesError> {
     match run("list a chain", &["-S", chain.name()], &[]).await {
         Ok(output) if output.status.success() => {

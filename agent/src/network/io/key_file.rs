@@ -23,14 +23,14 @@ pub struct KeyFile {
 }
 
 impl KeyFile {
-    /// `network/tunnel.json` in the agent's directory.
+    /// The keys are stored in `network/tunnel.json` below `state_dir`.
     pub fn new(state_dir: &Path) -> Self {
         Self {
             path: state_dir.join("network").join("tunnel.json"),
         }
     }
 
-    /// Reads the keys. `None` if the file is missing or holds no valid keys: the node then makes new keys, and other nodes learn them.
+    /// Reads the keys. Returns `None` if the file is missing or invalid. The node then generates and announces new keys.
     ///
     /// # Errors
     /// When the file is there and cannot be read.

@@ -32,9 +32,9 @@ use crate::network::core::records::mac;
 use crate::network::io::namespace::{Namespace, NamespaceError};
 use crate::network::io::sysctl::{self, SysctlError};
 
-/// The pause before the stream of changes is opened again.
+/// The pause before subscribing to rtnetlink events again after their stream has ended.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-/// The VNI of the VXLAN device itself. It is unused: with `external`, each packet names its own VNI.
+/// A placeholder VNI for creating the VXLAN device. An `external` device ignores it, because each packet has its own VNI.
 const NO_VNI: u32 = 0;
 
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +65,7 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// Whether the error says that an interface of that name exists.
+    /// Whether the error means that the interface name is already in use.
     pub fn is_taken(&self) -> bool {
         let Self::Change { source, .. } = self else {
             return false;
@@ -74,11 +74,11 @@ impl LinkError {
     }
 }
 
-/// A connection to the kernel; cheap to clone.
+/// An rtnetlink connection to the kernel. Cloning it is cheap.
 #[derive(Debug, Clone)]
 pub struct Links {
     handle: Handle,
-    /// A netlink socket allows only one dump at a time; a second dump gets EBUSY (net/netlink/af_netlink.c, __netlink_dump_start).
+    /// Serialises dumps, because a second dump on the same socket gets EBUSY (net/netlink/af_netlink.c, __netlink_dump_start).
     listing: Arc<Mutex<()>>,
 }
 
@@ -93,7 +93,7 @@ pub struct NodeLinks {
 }
 
 impl Links {
-    /// Must be called within a tokio runtime.
+    /// Opens an rtnetlink connection. Must be called within a tokio runtime.
     ///
     /// # Errors
     /// When the kernel gives no socket.
@@ -106,7 +106,7 @@ impl Links {
         })
     }
 
-    /// Counts changes of links, addresses and IPv4 routes, until the receiver is dropped.
+    /// Returns a counter that grows whenever a link, address or IPv4 route changes. Counting stops when the receiver is dropped.
     ///
     /// # Errors
     /// When the kernel gives no socket.
@@ -117,7 +117,7 @@ impl Links {
             while !changes.is_closed() {
                 match messages.next().await {
                     Some(_) => changes.send_modify(|count| *count += 1),
-                    // The kernel ends the stream when too much happens at once.
+                    // The kernel ends the stream when there are too many events at once, so the task subscribes again.
                     None => {
                         sleep(REOPEN_PAUSE).await;
                         match subscribe() {
@@ -192,7 +192,7 @@ impl Links {
         Ok(subnets)
     }
 
-    /// Interface and router of each default route.
+    /// Returns the interface index and the router of each default route.
     async fn default_routes(&self) -> Result<Vec<(u32, Option<Ipv4Addr>)>, LinkError> {
         let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let _listing = self.listing.lock().await;
@@ -213,7 +213,7 @@ impl Links {
         Ok(defaults.flat_map(read_hops).collect())
     }
 
-    /// The interface by which the kernel sends to an address.
+    /// Returns the index of the interface through which the kernel routes packets to `address`.
     ///
     /// # Errors
     /// When the kernel has no route to the address.
@@ -294,8 +294,8 @@ impl Links {
     }
 
     async fn ensure_vxlan(&self, snapshot: &Snapshot, port: u16) -> Result<(), LinkError> {
-        // The kernel allows several VXLAN devices on one port if their VNIs differ. But a flow-based device that shares its port
-        // either steals or loses packets, depending on the order of the devices.
+        // The kernel allows several VXLAN devices on one port if their VNIs differ. Skep refuses to share the port, because its
+        // flow-based device would either steal or lose packets, depending on the order of the devices.
         let rival = snapshot
             .links
             .iter()
@@ -320,8 +320,8 @@ impl Links {
         self.add("make", VXLAN_NAME, device.build()).await
     }
 
-    /// Makes the veth of an endpoint, and returns the index of its host side. The host side is up, and has the gateway's MAC address,
-    /// a route and our interface group. The container side stays down, so that Docker can move it.
+    /// Creates an endpoint's veth pair, and returns the index of the host end. The host end is brought up with the gateway's MAC
+    /// address, a route and Skep's interface group. The container end stays down, so that Docker can move it.
     ///
     /// # Errors
     /// When the kernel refuses a change. A half-made pair is removed by the next attempt or by [`Links::remove`].
@@ -357,7 +357,7 @@ impl Links {
         Ok(index)
     }
 
-    /// Removes what [`Links::ensure_node_links`] made.
+    /// Removes the interfaces that [`Links::ensure_node_links`] created.
     ///
     /// # Errors
     /// The error of the first interface that could not be removed. The other interfaces are still removed.

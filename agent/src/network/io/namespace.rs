@@ -1,5 +1,5 @@
-//! Makes, enters and removes network namespaces, which bind mounts keep alive. The namespace of encrypted networks outlives the agent.
-//! The other namespaces belong to containers.
+//! Creates, enters and removes network namespaces. The namespace of encrypted networks has a bind mount, so it outlives the agent. The
+//! other namespaces that the agent enters belong to containers.
 
 use std::fs::{self, File};
 use std::io;
@@ -55,7 +55,7 @@ impl Namespace {
         })
     }
 
-    /// The descriptor that names the namespace to netlink. It is valid until `self` is dropped.
+    /// The file descriptor that identifies the namespace in netlink requests. It is valid until `self` is dropped.
     pub fn fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }
@@ -63,7 +63,7 @@ impl Namespace {
     /// Runs `work` on a thread inside the namespace. `work` may make tokio sockets.
     ///
     /// # Errors
-    /// When the thread cannot enter.
+    /// When the thread cannot enter the namespace.
     pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, NamespaceError> {
         run_in(&self.file, work).map_err(|source| NamespaceError {
             operation: "enter",
@@ -102,7 +102,7 @@ pub fn is_there(path: &Path) -> io::Result<bool> {
 /// Runs `work` on a thread inside a container's namespace.
 ///
 /// # Errors
-/// When the thread cannot enter.
+/// When the thread cannot enter the namespace.
 pub fn inside<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, NamespaceError> {
     let file = File::open(path);
     file.and_then(|file| run_in(&file, work))
@@ -116,7 +116,7 @@ pub fn inside<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T
 /// Runs `work` on a thread in a new namespace. The namespace ends when everything that was opened there is closed.
 ///
 /// # Errors
-/// When the kernel makes no namespace.
+/// When the kernel cannot create the namespace.
 pub fn in_new<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let runtime = Handle::current();
     on_thread(|| {
@@ -139,7 +139,7 @@ fn make(path: &Path) -> io::Result<()> {
     File::create(path)?;
     on_thread(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
-        // The reverse-path filter is off, because packets come in through any of the tunnel's devices, but leave through only one.
+        // The reverse-path filter must be off, because packets come in through either WireGuard device but leave through only one.
         for scope in ["all", "default"] {
             fs::write(format!("/proc/sys/net/ipv4/conf/{scope}/rp_filter"), "0")?;
         }

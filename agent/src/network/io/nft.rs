@@ -35,18 +35,18 @@ pub enum NftError {
     },
 }
 
-/// Replaces the table in one transaction.
+/// Replaces Skep's nftables table in one transaction.
 ///
 /// # Errors
-/// When nft is not there or refuses; the old table is then still in force.
+/// When nft is missing or refuses the script. The old table then stays in force.
 pub async fn apply(script: &str) -> Result<(), NftError> {
     run("replace table skep", &["-f", "-"], script).await
 }
 
-/// Whether the table is there.
+/// Whether Skep's nftables table exists.
 ///
 /// # Errors
-/// When nft is not there.
+/// When nft is not installed.
 pub async fn exists() -> Result<bool, NftError> {
     match run(
         "look for table skep",
@@ -61,28 +61,28 @@ pub async fn exists() -> Result<bool, NftError> {
     }
 }
 
-/// Replaces or removes the table with the limits for DNS questions from outside.
+/// Replaces or removes the table that limits the rate of DNS queries from outside.
 ///
 /// # Errors
-/// When nft is not there or refuses; the old table is then still in force.
+/// When nft is missing or refuses the script. The old table then stays in force.
 pub async fn apply_questions(script: &str) -> Result<(), NftError> {
     run("replace table skep_dns", &["-f", "-"], script).await
 }
 
-/// Removes our tables if they are there.
+/// Removes Skep's nftables tables if they exist.
 ///
 /// # Errors
-/// When nft is not there or refuses.
+/// When nft is missing or refuses the script.
 pub async fn remove() -> Result<(), NftError> {
     let questions = questions::script(&BTreeSet::new());
     let script = format!("{questions}table inet {TABLE}\ndelete table inet {TABLE}\n");
     run("remove table skep", &["-f", "-"], &script).await
 }
 
-/// Exempts a container's connections from connection tracking in its own network namespace. `namespace` is the namespace's path.
+/// Turns off connection tracking inside the container whose network namespace is at the path `namespace`.
 ///
 /// # Errors
-/// When the namespace is gone, or nft is not there or refuses.
+/// When the namespace is gone, nft is missing, or nft refuses the script.
 pub async fn untrack(namespace: &str) -> Result<(), NftError> {
     let script = untracked(RESOLVER);
     apply_inside(Path::new(namespace), "leave a container untracked", &script).await
@@ -91,7 +91,7 @@ pub async fn untrack(namespace: &str) -> Result<(), NftError> {
 /// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.
 ///
 /// # Errors
-/// When nft is not there or refuses a rule.
+/// When nft is missing or refuses a rule.
 pub async fn check() -> Result<(), NftError> {
     for script in samples::scripts() {
         run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
@@ -102,7 +102,7 @@ pub async fn check() -> Result<(), NftError> {
 /// Runs a script in the network namespace of a container.
 ///
 /// # Errors
-/// As [`untrack`].
+/// The same errors as for [`untrack`].
 pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &str) -> Result<(), NftError> {
     let mut nsenter = Command::new("nsenter");
     nsenter.arg(format!("--net={}", namespace.display()));
@@ -137,7 +137,7 @@ async fn finish(operation: &'static str, mut command: Command, input: &str) -> R
         .await
         .map_err(|_| NftError::TimedOut { operation })?;
     let output = output.map_err(run_error)?;
-    // When nft refuses a script, it may exit before it has read all input. Its error message says more than the broken pipe.
+    // The exit status is checked first. If nft refuses a script and exits early, its message is more useful than "broken pipe".
     if output.status.success() {
         return written.map_err(run_error);
     }

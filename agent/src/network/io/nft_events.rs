@@ -1,5 +1,5 @@
-//! Listens for kernel messages that report the removal of rules that Skep's packets need, for example by `nft flush ruleset` or a
-//! firewall restart. `network/lookout.rs` reacts to such a loss.
+//! Listens for nftables events to notice when Skep's rules are removed, for example by `nft flush ruleset` or a firewall restart.
+//! `network/lookout.rs` reacts to such a loss.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -14,7 +14,7 @@ use tokio::io::unix::AsyncFd;
 use crate::network::core::losses::Losses;
 use crate::network::io::readable::readable;
 
-/// NFNLGRP_NFTABLES, as a bit.
+/// The bit mask of the netlink multicast group NFNLGRP_NFTABLES.
 const GROUP: u32 = 1 << 6;
 /// Size of the receive buffer. The kernel's datagrams are smaller (NLMSG_GOODSIZE).
 const DATAGRAM: usize = 64 << 10;

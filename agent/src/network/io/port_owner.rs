@@ -1,14 +1,14 @@
-//! Finds the process that has a port of this node, by procfs.
+//! Searches procfs for the process that has bound a port on this node.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-/// The name and pid of the process that has the port, or `None` if it has ended or is in another pid namespace. `transport` is `tcp`
-/// or `udp`.
+/// Returns the name and pid of the process that has bound the port. Returns `None` if the process has exited or is in another pid
+/// namespace. `transport` is `tcp` or `udp`.
 pub fn find(address: IpAddr, port: u16, transport: &str) -> Option<(String, u32)> {
     let tables = [transport.to_string(), format!("{transport}6")];
-    // A kernel without IPv6 has no such table.
+    // Unreadable files are skipped, because a kernel without IPv6 has no `tcp6` or `udp6`.
     let tables = tables
         .iter()
         .filter_map(|table| fs::read_to_string(format!("/proc/self/net/{table}")).ok());
@@ -21,7 +21,7 @@ pub fn find(address: IpAddr, port: u16, transport: &str) -> Option<(String, u32)
     Some((name.trim().to_string(), owner))
 }
 
-/// The inodes of the sockets on that port that get packets for the address.
+/// Returns the inodes of the sockets in a procfs `table` that listen on this address and port.
 fn inodes(table: &str, address: IpAddr, port: u16) -> Vec<String> {
     let lines = table.lines().skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -36,7 +36,7 @@ fn inodes(table: &str, address: IpAddr, port: u16) -> Vec<String> {
     lines.collect()
 }
 
-/// Procfs writes addresses as words in the byte order of the machine.
+/// Parses an address from procfs, which prints 32-bit hex words in the machine's byte order.
 fn parse(text: &str) -> Option<IpAddr> {
     let words = text.as_bytes().chunks(8).map(|word| {
         let word = u32::from_str_radix(std::str::from_utf8(word).ok()?, 16).ok()?;

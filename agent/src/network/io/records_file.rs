@@ -1,5 +1,5 @@
 //! Stores the network driver's records (`network/core/records.rs`), so that the driver knows its networks and containers after a
-//! restart. There are two files `driver.json`, one on disk and one in memory. This module handles a full disk and damaged files.
+//! restart. There are two copies of `driver.json`, one on disk and one in memory. This module handles a full disk and damaged files.
 //!
 //! The file in memory can be written even when the disk is full or broken. So containers can still join and leave networks, and a
 //! restarted agent knows them. A reboot removes both that file and the containers. The file on disk still has the networks.
@@ -24,7 +24,7 @@ pub enum RecordsFileError {
     Format(#[source] serde_json::Error),
 }
 
-/// The paths of the two files.
+/// The two copies of the driver's records, one in memory and one on disk.
 #[derive(Debug)]
 pub struct RecordsFile {
     memory: PathBuf,
@@ -34,7 +34,7 @@ pub struct RecordsFile {
 }
 
 impl RecordsFile {
-    /// The files are `driver.json` in `run_dir`, which is in memory, and `network/driver.json` in `state_dir`.
+    /// Uses `driver.json` in `run_dir` (which is in memory) and `network/driver.json` in `state_dir`.
     ///
     /// # Errors
     /// When the directory in memory cannot be made.
@@ -52,16 +52,16 @@ impl RecordsFile {
         })
     }
 
-    /// Reads the newest undamaged records, or returns empty records. A damaged file is moved aside. The driver learns lost networks
-    /// from the Engine when it needs them.
+    /// Reads the newest undamaged records, or returns empty records. A damaged file is moved aside. If networks are lost that way, the
+    /// driver later reads them from the Engine.
     pub fn load(&mut self) -> DriverRecords {
         let (memory, disk) = (read(&self.memory), read(&self.disk));
         self.is_behind = memory.is_some() && memory != disk;
         memory.or(disk).unwrap_or_default()
     }
 
-    /// Replaces both files. With `durable`, the records are on the disk when this returns. Networks need `durable`; endpoints do not,
-    /// because they never outlive a reboot. A failed write to the disk is repeated later: see [`RecordsFile::is_behind`].
+    /// Writes the records to both files. With `durable`, they are synced to disk before this returns. Only networks need that, because
+    /// endpoints never outlive a reboot. A failed write to the disk is repeated later: see [`RecordsFile::is_behind`].
     ///
     /// # Errors
     /// When the file in memory cannot be written. Its old content then stays.
@@ -137,7 +137,7 @@ mod tests {
         damage();
         assert_eq!(file.load(), records(0));
         assert_eq!(checked::kept_aside(&disk.join("network")).len(), 1);
-        // The damaged file must be written again before the next boot.
+        // Only the file on disk is damaged. It must be marked for rewriting, because a reboot would remove the copy in memory.
         file.save(&records(3), true).unwrap();
         damage();
         assert_eq!(file.load(), records(3));

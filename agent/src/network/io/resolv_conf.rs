@@ -1,12 +1,12 @@
-//! Finds the name servers that the node asks for names outside the swarm: those in `/etc/resolv.conf`, or those behind
-//! systemd-resolved. `core/resolv.rs` handles the resolv.conf of containers.
+//! Finds the upstream name servers for names outside the swarm. They come from `/etc/resolv.conf` or from systemd-resolved.
+//! `core/resolv.rs` handles the resolv.conf of containers.
 
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 const PATH: &str = "/etc/resolv.conf";
-/// The stub of systemd-resolved. If it is the only server in [`PATH`], the servers in [`SYSTEMD_PATH`] are used, as Docker does.
+/// The address of systemd-resolved's stub. If [`PATH`] lists only this server, Skep reads [`SYSTEMD_PATH`] instead, as Docker does.
 const STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 

@@ -1,5 +1,5 @@
-//! Redirects a container's DNS queries to the node's DNS, and back to Docker's resolver when the container leaves the swarm's
-//! networks. Waits for the container's network namespace if necessary. The nftables rules are in `network/core/sandbox.rs`.
+//! Redirects a container's DNS queries to the node's DNS, and undoes that when the container leaves the swarm's networks. Waits for
+//! the container's network namespace if necessary. The nftables rules are in `network/core/sandbox.rs`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub enum SandboxError {
     Nft(#[from] NftError),
 }
 
-/// Whether the namespace exists. A namespace that cannot be looked at counts as missing.
+/// Whether the namespace exists. If the check fails, the namespace counts as missing.
 pub fn is_there(namespace: &Path) -> bool {
     match namespace::is_there(namespace) {
         Ok(there) => there,
@@ -54,7 +54,7 @@ pub async fn lead_names(namespace: PathBuf) -> Result<(), SandboxError> {
                 sleep(GLANCE).await;
             }
         };
-        // A container that never started needs nothing.
+        // A timeout is not an error, because it means that the container never started.
         if timeout(MADE_WITHIN, made).await.is_ok()
             && let Err(error) = lead(&namespace).await
         {
@@ -67,7 +67,7 @@ pub async fn lead_names(namespace: PathBuf) -> Result<(), SandboxError> {
 async fn lead(namespace: &Path) -> Result<(), SandboxError> {
     let script = names_table(RESOLVER);
     nft::apply_inside(namespace, "lead a container's names", &script).await?;
-    // This must come after the table, because the table keeps other hosts away from the loopback.
+    // `route_localnet` is enabled only after the nftables rules, because those rules keep other hosts away from the loopback.
     route_localnet(namespace, true)
 }
 

@@ -1,12 +1,12 @@
-//! The kernel settings that Skep changes under `/proc/sys/net`: `rp_filter`, `send_redirects`, `forwarding`, `disable_ipv6` and
-//! `route_localnet` of its interfaces, `ip_forward` of the node, and the size of the kernel's tables of neighbours.
+//! Changes kernel settings under `/proc/sys/net`. Skep's interfaces get `rp_filter`, `send_redirects`, `forwarding`, `disable_ipv6`
+//! and `route_localnet`. The node gets `ip_forward` and larger neighbour tables.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The minimum limits for a neighbour table. The kernel begins to evict entries at `gc_thresh2` (default 512), and refuses new entries
-/// at `gc_thresh3` (default 1,024).
+/// Skep raises the limits of each neighbour table to at least these values. The kernel begins to evict entries at `gc_thresh2`
+/// (default 512), and refuses new entries at `gc_thresh3` (default 1,024).
 const NEIGHBOURS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_thresh2", 16_384)];
 
 #[derive(Debug, thiserror::Error)]
@@ -26,8 +26,8 @@ pub enum SysctlError {
 /// # Errors
 /// When a setting cannot be written.
 pub fn container_facing(interface: &str) -> Result<(), SysctlError> {
-    // Loose mode is needed, because a container on two networks may send through either one. The kernel uses the larger of `all` and
-    // the interface's own value, and 2 (loose) is larger than 1 (strict).
+    // Loose reverse-path filtering (2) is needed, because a container on two networks may send through either one. This overrides a
+    // strict setting (1) in `all`, because the kernel uses the larger of the two values.
     write_ipv4(interface, "rp_filter", "2")?;
     write_ipv4(interface, "send_redirects", "0")?;
     write_ipv4(interface, "forwarding", "1")?;
@@ -40,8 +40,8 @@ pub fn container_facing(interface: &str) -> Result<(), SysctlError> {
     Ok(())
 }
 
-/// Sets whether packets from 127.0.0.0/8 may leave by the interface. Some connections to the loopback are redirected, and get another
-/// source address only after routing.
+/// Sets whether packets from 127.0.0.0/8 may leave by the interface. Redirected loopback connections need this, because their source
+/// address is replaced only after routing.
 ///
 /// # Errors
 /// When the setting cannot be written.
@@ -59,7 +59,7 @@ pub fn is_strict(interface: &str) -> Result<bool, SysctlError> {
         let value = fs::read_to_string(&path).map_err(|source| SysctlError::Read { path, source })?;
         Ok(value.trim().to_string())
     };
-    // The larger of the two values counts: 1 is strict, and 2 is loose.
+    // The kernel uses the larger of the `all` value and the interface's value. 1 means strict, and 2 means loose.
     Ok(read("all")?.max(read(interface)?) == "1")
 }
 
@@ -98,7 +98,7 @@ fn raise_limits(folder: &Path) -> Result<(), SysctlError> {
         match fs::read_to_string(&path) {
             Ok(limit) if limit.trim().parse().is_ok_and(|limit: u64| limit >= least) => {}
             Ok(_) => write(path, &least.to_string())?,
-            // Only the host's first network namespace has these files, and a kernel may have no IPv6.
+            // The file exists only in the host's initial network namespace. The IPv6 file also needs a kernel with IPv6.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(source) => return Err(SysctlError::Read { path, source }),
         }

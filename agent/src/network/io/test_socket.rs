@@ -61,7 +61,7 @@ impl TestSocket {
         socket.send_to(bytes, (to, self.port)).map(|_| ())
     }
 
-    /// Receives the next test into `buffer`, from its Ethernet header on, and returns its length.
+    /// Receives the next test frame into `buffer`, starting at the Ethernet header. Returns the frame's length.
     ///
     /// # Errors
     /// When the socket fails.

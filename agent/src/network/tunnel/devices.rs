@@ -1,5 +1,5 @@
-//! Makes and ends WireGuard devices. They are kernel devices if the kernel has WireGuard. Otherwise one `skep tunnel` process serves
-//! each device, and is replaced if it stays silent for too long.
+//! Creates and removes WireGuard devices. They are kernel devices if the kernel has WireGuard. Otherwise one `skep tunnel` process
+//! serves each device. A process that does not answer for too long is replaced.
 //!
 //! Both kinds of device are in an otherwise empty namespace. Their encrypted packets leave through the node's namespace.
 
@@ -21,10 +21,10 @@ use crate::network::io::key_file::KeyFileError;
 use crate::network::io::links::{LinkError, Links};
 use crate::network::io::namespace::{Namespace, NamespaceError};
 
-/// How long to wait until the name of a new device is free and the device answers.
+/// The time limit for creating a device. It covers the waits for the name to become free and for the first answer.
 const START: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
-/// A process that does not answer for this long is replaced.
+/// A `skep tunnel` process that does not answer for this long is replaced.
 const SILENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, thiserror::Error)]
@@ -45,28 +45,28 @@ pub enum TunnelError {
     Keys(#[from] KeyFileError),
 }
 
-/// Where the devices are.
+/// The namespace, folder and node address that the WireGuard devices use.
 pub struct Site {
     pub namespace: Arc<Namespace>,
-    /// Folder of the sockets.
+    /// The folder for the control sockets of `skep tunnel` processes.
     pub run_dir: PathBuf,
     /// This node's address for packets between nodes.
     pub address: IpAddr,
 }
 
 pub struct Devices {
-    /// The links of the devices' namespace.
+    /// The rtnetlink connection to the namespace of the WireGuard devices.
     inside: Links,
     way: Way,
 }
 
 enum Way {
     Kernel {
-        /// The links of the node's own namespace.
+        /// The rtnetlink connection to the node's own namespace.
         node: Links,
     },
     Processes {
-        /// When a process last answered.
+        /// The time of the last answer from any `skep tunnel` process.
         heard: Instant,
         died: Arc<Notify>,
     },
@@ -97,7 +97,7 @@ impl Devices {
         &self.inside
     }
 
-    /// Waits until a device's process has ended by itself.
+    /// Waits until a `skep tunnel` process exits. Never returns if the devices are in the kernel.
     pub async fn ended(&self) {
         match &self.way {
             Way::Kernel { .. } => std::future::pending().await,
@@ -105,7 +105,7 @@ impl Devices {
         }
     }
 
-    /// The state of the slot's device; `None` if there is no device.
+    /// Returns the state of the WireGuard device in this slot, or `None` if there is no device.
     ///
     /// # Errors
     /// When the device does not answer.
@@ -141,7 +141,7 @@ impl Devices {
         }
     }
 
-    /// Makes a slot's device, and first ends any process that served this slot.
+    /// Creates the WireGuard device for a slot. Any old process that served this slot is stopped first.
     ///
     /// # Errors
     /// When the kernel refuses, or the process does not start.
@@ -164,10 +164,10 @@ impl Devices {
         }
     }
 
-    /// Ends a slot's device, if there is one.
+    /// Removes the WireGuard device in this slot, if there is one.
     ///
     /// # Errors
-    /// When the device cannot be ended.
+    /// When the device cannot be removed.
     pub async fn end(&self, site: &Site, slot: u32) -> Result<(), TunnelError> {
         match &self.way {
             Way::Kernel { .. } => Ok(self.inside.remove(&name(slot)).await?),
@@ -209,7 +209,7 @@ async fn start(site: &Site, slot: u32, deadline: Instant, died: Arc<Notify>) -> 
         .stdout(Stdio::null())
         .process_group(0);
     let mut child = command.spawn().map_err(TunnelError::Start)?;
-    // `command` holds the device open, and the device must end with the process.
+    // `command` is dropped because it holds the TUN device open. The device must disappear when the child process exits.
     drop(command);
     tokio::spawn(async move {
         let ended = child.wait().await;
@@ -238,14 +238,14 @@ pub fn name(slot: u32) -> String {
     format!("skep-wg{slot}")
 }
 
-/// Ends a slot's process, if there is one.
+/// Stops the `skep tunnel` process of this slot, if there is one.
 async fn end(run_dir: &Path, slot: u32) -> Result<(), TunnelError> {
     control::end(&socket(run_dir, slot))
         .await
         .map_err(TunnelError::Ask)
 }
 
-/// Ends all processes, when the node leaves its swarm or has a new namespace. Kernel devices end with their namespace.
+/// Stops all `skep tunnel` processes when the node leaves its swarm or gets a new namespace. Kernel devices vanish with the namespace.
 ///
 /// # Errors
 /// When a process cannot be ended.

@@ -18,7 +18,7 @@ use skep_swarm::model::{CertificateItem, Items};
 use crate::certificates::core::certificate;
 use crate::certificates::core::names::{Names, covers};
 
-/// The ALPN name that clients of DNS over TLS may send (RFC 7858, 3.1).
+/// The ALPN protocol name that DNS-over-TLS clients may send (RFC 7858, 3.1).
 const PROTOCOL: &[u8] = b"dot";
 
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ struct Known {
     own: Option<(String, Arc<CertifiedKey>)>,
     items: Vec<CertificateItem>,
     gateway: Vec<(Names, Arc<CertifiedKey>)>,
-    /// The names to look for if the client sends no server name.
+    /// The names for which a certificate is looked up if the client sends no server name (SNI).
     usual: Vec<String>,
 }
 
@@ -70,7 +70,7 @@ impl Certificates {
         }
     }
 
-    /// One TLS configuration for all connections. Each handshake gets the best certificate at that moment.
+    /// Builds the TLS configuration that all connections share. The certificate is chosen anew for each handshake.
     pub fn config(self: &Arc<Self>) -> anyhow::Result<Arc<ServerConfig>> {
         let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder

@@ -1,29 +1,29 @@
-//! Tests one way between two nodes. Decides when the way counts as broken, in which direction, and when it is tested again.
+//! Tests the path between two nodes. Decides whether the path is broken, in which direction, and when to test it again.
 //!
-//! A test run first sends a small packet, which the other node answers. The run then sends a packet of the full container MTU.
+//! A test run first sends a small request, which the other node answers. The run then sends a request of the full container MTU.
 
 use std::time::Duration;
 
 use super::frame::Word;
 
-/// How many unanswered packets are sent before the network is blamed.
+/// How many requests must go unanswered before the path counts as broken.
 const ASKS: u32 = 5;
-/// The pause between two packets of a run.
+/// The pause between two requests of a test run.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A broken way is tested again after this time. A working way waits longer ([`Check::rest`]).
+/// A broken path is tested again after this time. A working path is tested less often ([`Check::rest`]).
 const AGAIN: Duration = Duration::from_secs(10);
-/// How many more packets are sent when a way that worked falls silent. Either direction may be broken. The extra packets give the
-/// other node time to test the way, too, which shows the direction.
+/// How many extra requests are sent when a working path stops answering. The delay gives the other node time to start its own test. If
+/// that node's requests arrive here, only the outgoing direction is broken.
 const DOUBT: u32 = 18;
-/// The other node tests a broken way at least once in this time. So if nothing arrives for this long, its packets are being lost.
+/// The other node retests a broken path at least this often. If nothing arrives for this long, the incoming direction is broken.
 const RECENT: Duration = Duration::from_secs(20);
-/// If the other node repeats a question this often, it does not receive our answers.
+/// If the other node sends the same request this many times, our answers are not reaching it.
 const REPEATS: u32 = 3;
 
-/// How a way is broken. `Here` is this node, and `There` is the other node.
+/// The direction in which a path is broken. `Here` means towards this node, and `There` means towards the other node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Broken {
-    /// Nothing comes from the other node. It is not known whether that node hears this one.
+    /// No packets arrive from the other node. The opposite direction may or may not work.
     NotHere,
     NotThere,
     /// Small packets pass, but large ones from the other node do not arrive.
@@ -34,28 +34,28 @@ pub enum Broken {
 #[derive(Debug)]
 pub struct Check {
     due: Duration,
-    /// The time between two tests of a working way.
+    /// The time between two tests while the path works.
     rest: Duration,
-    /// When this run began.
+    /// The time at which the current test run began.
     begun: Duration,
-    /// Whether the way was in use before this node began to test it.
+    /// Whether the path was already in use before this node began to test it.
     is_old: bool,
-    /// The number of this run. Only answers with this number count.
+    /// The number of the current test run. Answers with another number are ignored.
     number: u64,
     asked: u32,
-    /// Whether small packets have passed in this run.
+    /// Whether a small request was answered in the current test run.
     passes: bool,
-    /// Whether a large packet of this run has arrived at the other node.
+    /// Whether the other node has confirmed that it received a large request in the current test run.
     large_came: bool,
     heard: Option<Duration>,
-    /// The number of the other node's last run, and how often that node has asked in it.
+    /// The number of the other node's latest test run, and how many requests of that run have arrived here.
     theirs: (u64, u32),
     is_done: bool,
     broken: Option<Broken>,
 }
 
 impl Check {
-    /// `is_old` says that the other node has been up for a while, so it might not run its own test at the same time.
+    /// Set `is_old` if the other node has been up for a while. Such a node might not be testing the path at the same time.
     pub fn new(now: Duration, rest: Duration, is_old: bool) -> Self {
         Self {
             due: now,
@@ -73,24 +73,24 @@ impl Check {
         }
     }
 
-    /// Begins a new run at once.
+    /// Abandons the current test run, and starts a new one at once.
     pub fn begin(&mut self, now: Duration) {
         self.end(now);
     }
 
-    /// Begins a new run at once, unless a run is under way.
+    /// Starts a new test run at once, unless one is already in progress.
     pub fn hasten(&mut self, now: Duration) {
         if self.asked == 0 {
             self.due = self.due.min(now);
         }
     }
 
-    /// Replaces the last result with the earlier result `before`.
+    /// Discards the latest test result, and restores the earlier result `before`.
     pub fn forget(&mut self, before: Option<Broken>) {
         self.broken = before;
     }
 
-    /// Sets how often the way is tested while it works.
+    /// Sets the time between two tests of a working path.
     pub fn rests(&mut self, rest: Duration, now: Duration) {
         if rest < self.rest && self.asked == 0 {
             self.due = self.due.min(now + rest);
@@ -98,7 +98,7 @@ impl Check {
         self.rest = rest;
     }
 
-    /// Whether the way is broken, or many questions in a row got no answer.
+    /// Whether the path is broken, or at least `ASKS` requests in a row got no answer.
     pub fn is_suspect(&self) -> bool {
         self.broken.is_some() || self.asked >= ASKS
     }
@@ -112,7 +112,7 @@ impl Check {
         self.due
     }
 
-    /// Whether a run has come to a result.
+    /// Whether at least one test run has finished.
     pub fn is_done(&self) -> bool {
         self.is_done
     }
@@ -121,7 +121,7 @@ impl Check {
         self.broken
     }
 
-    /// Returns the question to send now, and its number. The caller must pass a `number` that was never used before.
+    /// Returns the request that is due now, with the number of its test run. A new run uses `number`, which must never repeat.
     pub fn poll(&mut self, now: Duration, number: u64) -> Option<(Word, u64)> {
         if now < self.due {
             return None;
@@ -145,7 +145,7 @@ impl Check {
         self.broken.is_none() && (self.is_done || self.is_old)
     }
 
-    /// Whether packets come from the other node. Packets from before the way broke do not count.
+    /// Whether packets arrive from the other node. Packets that arrived before the path broke are ignored.
     fn hears(&self, now: Duration) -> bool {
         let since = if self.has_worked() {
             self.begun

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many failures in a row make a fault. One is not enough: a manager that restarts refuses connections for a moment.
+/// A fault is reported after this many failed connections in a row. A single failure may just mean that the manager is restarting.
 const FAILURES: u32 = 2;
 const SOON: Duration = Duration::from_secs(3);
 const AGAIN: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ impl Dials {
         }
     }
 
-    /// The managers to dial now.
+    /// Returns the addresses of the managers whose connection test is due.
     pub fn poll(&mut self, now: Duration) -> Vec<String> {
         let due = self.0.iter_mut().filter(|(_, dial)| dial.due <= now);
         due.map(|(address, dial)| {
@@ -61,7 +61,7 @@ impl Dials {
         self.0.values().map(|dial| dial.due).min()
     }
 
-    /// The managers that could not be reached several times in a row, each with the last error.
+    /// Returns the address and last error of each manager that was unreachable several times in a row.
     pub fn failed(&self) -> impl Iterator<Item = (&str, &str)> {
         let failed = self.0.iter().filter(|(_, dial)| dial.failures >= FAILURES);
         failed.map(|(address, dial)| (address.as_str(), dial.error.as_str()))

@@ -1,8 +1,8 @@
 //! The format of the packets with which nodes test the path of overlay networks.
 //!
 //! A test looks like a container's packet in VXLAN: a VXLAN header, an Ethernet header, and the test in place of an IP packet. The
-//! test is signed with the probes' key. The eBPF programs take no shortcut for the test's EtherType, so the packet passes the
-//! receiver's firewall and VXLAN device before it reaches the agent.
+//! test is signed with the probes' key. The eBPF fast path ignores the test's EtherType, so the packet passes the receiver's firewall
+//! and VXLAN device before it reaches the agent.
 
 use ring::hmac;
 use skep_ebpf_loader::ETHERTYPE_TEST;
@@ -14,7 +14,7 @@ const ETHERNET: usize = 14;
 const MAGIC: [u8; 4] = *b"skpt";
 const SEALED: usize = 4 + 1 + 1 + 4 + 4 + 8;
 const TAG: usize = 32;
-/// Locally administered MAC addresses that no interface has. The receiver's agent gets the packet by its EtherType.
+/// The destination and source MAC addresses of test packets. No interface has these addresses; the agent filters by EtherType.
 const MACS: [u8; 12] = [2, b's', b'k', 0, 0, 2, 2, b's', b'k', 0, 0, 1];
 
 /// The kind of a test packet.
@@ -22,11 +22,11 @@ const MACS: [u8; 12] = [2, b's', b'k', 0, 0, 2, 2, b's', b'k', 0, 0, 1];
 pub enum Word {
     Ask,
     Answer,
-    /// A question as large as a container's packets can be.
+    /// A request that is padded to the containers' MTU.
     AskLarge,
-    /// The small answer to `AskLarge`.
+    /// A small answer, which confirms that an `AskLarge` has arrived.
     LargeCame,
-    /// The large answer to `AskLarge`.
+    /// An answer to `AskLarge` that is padded to the containers' MTU.
     AnswerLarge,
 }
 
@@ -44,11 +44,11 @@ impl Word {
     }
 }
 
-/// How a test packet travels.
+/// Whether a test packet travels unencrypted or through the tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     Plain,
-    /// Inside WireGuard, like the packets of encrypted networks.
+    /// The packet travels through WireGuard, like the packets of encrypted networks.
     Tunnel,
 }
 
@@ -59,12 +59,12 @@ pub struct Test {
     /// `sender` and `receiver` are node indexes.
     pub sender: u32,
     pub receiver: u32,
-    /// The node that asks chooses this number, and the answer repeats it.
+    /// Identifies the test run. The requesting node chooses the number, and the answer repeats it.
     pub number: u64,
 }
 
 impl Test {
-    /// The signed test as the payload of a UDP packet, padded to `size` bytes after the inner Ethernet header.
+    /// Signs the test and encodes it as a UDP payload. The part after the inner Ethernet header is padded to `size` bytes.
     pub fn seal(&self, key: &hmac::Key, size: u32) -> Vec<u8> {
         let mut bytes = vec![8, 0, 0, 0];
         bytes.extend((VNI << 8).to_be_bytes());

@@ -1,4 +1,4 @@
-//! Tests of whole nodes on a simulated network that drops chosen packets.
+//! Tests the detection of faults with several nodes on a simulated network that drops chosen packets.
 
 use skep_swarm::model::{ManagerId, SwarmItem};
 
@@ -37,7 +37,6 @@ fn items(count: u32) -> Items {
     peers.chain([Items::of(swarm)]).collect()
 }
 
-/// The nodes of a simulated network.
 struct Net {
     items: Items,
     nodes: Vec<Reach>,
@@ -113,7 +112,7 @@ fn while_all_is_well_nearly_nothing_is_sent() {
             .iter()
             .all(|node| node.is_complete() && node.faults(net.now).is_empty())
     );
-    // Three pairs are each tested from both ends. One test has two questions and three answers.
+    // Each of the three node pairs is tested from both ends. One test takes two requests and three answers.
     assert_eq!(net.sent, 3 * 2 * 5);
     // Neighbours are tested four times a minute.
     net.run(seconds(59), |_, _, _| false);
@@ -146,7 +145,7 @@ fn a_port_that_is_closed_later_is_named_within_a_minute_and_never_in_the_wrong_d
         }
         let of_seven = net.nodes[6].faults(net.now);
         assert_eq!(of_seven.len(), 11, "{of_seven:?}");
-        // A node that is no neighbour and receives nothing does not know yet that packets are missing.
+        // Node 7's neighbours must report the fault. Other nodes cannot know it yet, unless node 7's test packets reach them.
         let telling = if is_inward {
             vec![1, 2, 3, 6, 8, 12]
         } else {
@@ -193,7 +192,7 @@ fn a_port_that_is_closed_later_is_noticed_by_both_when_one_tests() {
     let mut net = Net::new(2);
     net.run(seconds(100), |_, _, _| false);
     let closed = |_, to, _| to == 2;
-    // The agent of the second node starts anew.
+    // This simulates a restart of the second node's agent.
     net.nodes[1] = Reach::new(2, false, 7);
     net.nodes[1].set(&net.items, &Ways::new(), 1450, net.now);
     net.run(seconds(30), closed);
@@ -236,7 +235,7 @@ fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
     assert!(net.findings(1).is_empty());
     net.run(seconds(2), |_, _, _| true);
     assert_eq!(net.texts(1), [said]);
-    // A node that is no longer new may be silent for longer. No other fault is reported for it meanwhile.
+    // An established node may be silent for longer than a new one. During that grace period, no fault at all is reported for it.
     net.nodes[0].hear_probes(&BTreeMap::new(), net.now);
     net.run(seconds(100), |_, _, _| false);
     net.nodes[0].hear_probes(&silent(2, Silence::Unheard), net.now);

@@ -1,8 +1,8 @@
-//! The texts of network faults between nodes, each with its remedy: `docker node inspect`, `docker info` and `skep status` show them.
-//! `docs/network.md` explains each.
+//! The messages and remedies for network faults between nodes. `docker node inspect`, `docker info` and `skep status` show them, and
+//! `docs/network.md` explains them.
 //!
-//! All faults of one kind make one sentence, however many nodes they concern. Both ends find a fault, but only the node that receives
-//! nothing reports it to the managers, because the fault can be fixed on that node.
+//! All faults of one kind share one message, however many nodes they concern. Both ends of a path detect a fault. Only the receiving
+//! end reports it to the managers, because the fault can be fixed on that node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,23 +13,22 @@ use skep_swarm::model::{Items, PeerItem, ip_of};
 use crate::core::finding::Finding;
 use crate::network::core::fixed::VXLAN_PORT;
 
-/// How many nodes a text names.
+/// The maximum number of nodes that one message lists by name.
 const NAMED: usize = 3;
 
 /// The kind of packets that are lost between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Packets of the probes.
+    /// The packets of the liveness probes are lost.
     Probes,
-    /// Packets of overlay networks.
     Overlay,
-    /// Only the largest packets of overlay networks.
+    /// Only full-size packets of overlay networks are lost. Small packets still arrive.
     Large,
-    /// Packets of encrypted networks.
+    /// The packets of encrypted networks are lost.
     Tunnel,
 }
 
-/// A fault of the network between nodes. Nodes are named by their index.
+/// A network fault between nodes. The variants identify nodes by their index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     Way {
@@ -54,7 +53,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The other node, if this fault keeps containers on the two nodes from reaching each other.
+    /// If this fault interrupts container traffic between this node and another node, returns the other node.
     pub fn cuts(&self, own: u32) -> Option<u32> {
         match self {
             Self::Way { kind, from, to } if *kind != Kind::Tunnel => {
@@ -64,7 +63,7 @@ impl Fault {
         }
     }
 
-    /// Returns the other node if it is the end that receives nothing. That node reports the fault itself.
+    /// Returns the destination node if the lost packets are sent by node `own`. The destination reports such a fault itself.
     pub fn receiver(&self, own: u32) -> Option<u32> {
         match self {
             Self::Way { kind, from, to } if *kind != Kind::Tunnel && *from == own => Some(*to),
@@ -73,7 +72,7 @@ impl Fault {
     }
 }
 
-/// Finds the names and addresses of nodes for the texts.
+/// Writes the fault messages, and looks up the host names and addresses for them.
 #[derive(Debug, Clone, Copy)]
 pub struct Hosts<'a> {
     pub items: &'a Items,
@@ -179,7 +178,7 @@ impl Hosts<'_> {
         Some(Finding::error(id, text, remedy))
     }
 
-    /// The remedy: how to open a port on the nodes `to` for the nodes `from`.
+    /// Returns the remedy text that tells the user to open a port on the nodes `to` for traffic from the nodes `from`.
     fn open(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
         let addresses: Vec<String> = from.iter().map(|node| self.address(*node)).collect();
         let hosts: Vec<&str> = to.iter().map(|node| self.host(*node)).collect();
@@ -216,7 +215,7 @@ impl Hosts<'_> {
     }
 }
 
-/// The first few names, and how many more there are.
+/// Joins the first few names into a phrase such as "a, b, c and 2 more".
 fn listed(names: &[impl AsRef<str>]) -> String {
     let named: Vec<&str> = names.iter().take(NAMED).map(AsRef::as_ref).collect();
     match (named.split_last(), names.len().saturating_sub(NAMED)) {

@@ -36,7 +36,7 @@ fn join(network: &str, endpoint: &str, sandbox: &str) -> wire::Join {
     }
 }
 
-/// A task with two addresses on two networks, and an attachment.
+/// Returns a task that has one address on each of two networks, and an attachment for a standalone container.
 fn items() -> Items {
     let on = |network: &str, address: &str| NetworkAttachment {
         network_id: network.to_string(),
@@ -135,7 +135,7 @@ fn endpoints_of_a_container_share_its_number_and_lead_to_the_resolver() {
     let second = records.join(&join("n2", "e2", "/s1"), RESOLVER).unwrap();
     records.join(&join("n1", "e3", "/s2"), RESOLVER).unwrap();
     let route = |plan: &JoinPlan| plan.answer.static_routes[0].destination.clone();
-    // The two routes differ, so the container keeps one when it leaves either network.
+    // The two routes to the resolver differ, so one remains when the container leaves either network.
     assert_eq!(
         (&*route(&first), &*route(&second)),
         ("169.254.1.53/32", "169.254.1.52/31")
@@ -245,7 +245,7 @@ fn names_of_interfaces_fit() {
         .create_endpoint(&items(), &create_endpoint("n1", &id, "10.0.1.3/24"))
         .unwrap();
     let plan = records.join(&join("n1", &id, "/s1"), RESOLVER).unwrap();
-    // IFNAMSIZ is 16 with the NUL.
+    // An interface name has at most 15 bytes, because IFNAMSIZ (16) includes the NUL.
     assert!(plan.host_name.len() < 16 && plan.container_name.len() < 16);
     assert_ne!(plan.host_name, plan.container_name);
 }

@@ -1,4 +1,4 @@
-//! Tests of the tables.
+//! Tests how the data plane's tables are built.
 
 use std::path::PathBuf;
 
@@ -103,7 +103,7 @@ fn address(host: u8) -> IpAddr {
     IpAddr::from([10, 0, 1, host])
 }
 
-/// Calls `then` with inputs that have only items, dead nodes, local endpoints and held ports.
+/// Builds `Inputs` from the given arguments, with defaults for all other fields, and passes them to `then`.
 fn with<T>(
     items: &Items,
     dead: &[u32],
@@ -131,7 +131,7 @@ fn with<T>(
     })
 }
 
-/// Builds the tables while nodes report the tasks in `withdrawn` as ended.
+/// Builds the tables as if the nodes had reported the tasks in `withdrawn` as ended.
 fn build_without(items: &Items, withdrawn: &[(u32, &str)], locals: &[Local]) -> (Built, Items) {
     let mut hashes: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
     for &(node, task) in withdrawn {
@@ -150,7 +150,7 @@ fn build_with(items: &Items, dead: &[u32], locals: &[Local]) -> Built {
     with(items, dead, locals, &BTreeSet::new(), build)
 }
 
-/// All nodes of a swarm must compute these same hashes. SHA-256 of "abc" is the first example of FIPS 180-4.
+/// The hashes are pinned, because all nodes of a swarm must agree on them. "abc" is the first SHA-256 example of FIPS 180-4.
 #[test]
 fn task_hash_is_golden() {
     assert_eq!(task_hash("abc"), 0xba78_16bf_8f01_cfea);
@@ -208,7 +208,7 @@ fn a_node_whose_agent_is_away_is_the_second_choice() {
         });
         let expected: Vec<IpAddr> = hosts.iter().copied().map(address).collect();
         assert_eq!(built.tables.services[0].backends, expected);
-        // DNS and the gateway use the same endpoints.
+        // DNS and the gateway see the same endpoints as the data plane.
         let named = visible.endpoints.values().filter(|endpoint| !endpoint.draining);
         let named: Vec<IpAddr> = named.map(|endpoint| endpoint.addresses[0].ip()).collect();
         assert_eq!(named, expected);
@@ -229,12 +229,12 @@ fn backends_run_and_answer() {
         endpoint(6, 2, true),
         endpoint(7, 3, false),
     ]);
-    // 10.0.1.4 is on this node but not plugged in, 10.0.1.6 is draining, and the probes miss node 3.
+    // 10.0.1.4 is on this node but not connected, 10.0.1.6 is draining, and node 3 is dead.
     let built = build_with(&all, &[3], &[local(3, 30)]);
     assert_eq!(built.tables.services[0].backends, [address(3), address(5)]);
     let nodes: Vec<u32> = built.tables.nodes.iter().map(|node| node.index).collect();
     assert_eq!(nodes, [1, 2, 3]);
-    // Endpoints that are no backends stay reachable for their existing flows.
+    // An endpoint that gets no new connections stays in the table, so that its existing connections keep working.
     let reachable: Vec<IpAddr> = built
         .tables
         .endpoints
@@ -328,7 +328,7 @@ fn what_cannot_be_done_is_said() {
 }
 
 proptest! {
-    /// No backend is draining, on a dead node, or local but not plugged in. No address appears twice in a network.
+    /// A backend is never draining, never on a dead node, and always connected if it is local. No address appears twice in a network.
     #[test]
     fn backends_can_answer(
         tasks in proptest::collection::vec((3u8..250, 1u32..6, any::<bool>()), 0..40),

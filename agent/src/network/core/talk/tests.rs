@@ -1,4 +1,4 @@
-//! Tests which names packets get in `skep flows`.
+//! Tests the service, task and node names that `skep flows` shows for packets.
 
 use skep_ebpf_loader::DropReason;
 use skep_swarm::model::{Address, EndpointItem, PeerItem, PortConfig, PublishedItem, ServiceItem, SwarmItem};
@@ -150,7 +150,7 @@ fn who_is_in_another_network_has_a_name_too() {
     };
     let named = |network: &str, task: &str| (network.to_string(), task.to_string());
     assert_eq!(to_db(Some(DropReason::OtherNetwork)), named("front", "db.1"));
-    // A packet that was not dropped leaves the swarm, so its destination gets no name.
+    // If the packet was not dropped, it went outside the swarm, so its destination gets no name.
     assert_eq!(to_db(None), named("front", ""));
 }
 

@@ -13,7 +13,7 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use crate::network::core::fixed::PROTOCOL;
 use crate::network::core::links::{Link, Vxlan};
 
-/// Reads the address and prefix. LOCAL is always our address, but IPv6 may omit it. ADDRESS names the peer on point-to-point links.
+/// Reads an address and its prefix. IFA_LOCAL is used if present (IPv6 may omit it), because IFA_ADDRESS may be a point-to-point peer.
 pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
     let local = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(address) => Some(*address),
@@ -26,7 +26,7 @@ pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
     IpNet::new(local.or(plain)?, message.header.prefix_len).ok()
 }
 
-/// Whether the address is an ingress address that Skep added because this node holds it.
+/// Whether Skep added this address to the interface as an ingress address.
 pub fn is_of_the_swarm(message: &AddressMessage) -> bool {
     let ours = AddressAttribute::Protocol(AddressProtocol::Other(PROTOCOL));
     message.attributes.contains(&ours)

@@ -47,7 +47,7 @@ impl Links {
         self.add("make", name, device.build()).await
     }
 
-    /// Gives a WireGuard device its address and MTU. Call this on the links of the tunnel's namespace.
+    /// Sets a WireGuard device's address and MTU. `self` must be connected to the tunnel's namespace.
     ///
     /// # Errors
     /// When the kernel refuses.
@@ -60,7 +60,7 @@ impl Links {
         self.set("set up", name, up).await
     }
 
-    /// Routes the packets to all nodes through this device. Call this on the links of the tunnel's namespace.
+    /// Routes all tunnel addresses through the named WireGuard device. `self` must be connected to the tunnel's namespace.
     ///
     /// # Errors
     /// When the kernel refuses.
