@@ -16,17 +16,17 @@ use super::ingress::scope_of;
 use super::state::*;
 use crate::model::*;
 
-/// The first VNI that is assigned automatically. The ingress network gets it.
+/// The first VNI (VXLAN network identifier) that is assigned automatically. The ingress network gets this VNI.
 pub const FIRST_VNI: u32 = 4096;
 /// VNIs have 24 bits (RFC 7348).
 const LAST_VNI: u32 = (1 << 24) - 1;
 /// The VNIs that a user can choose. Lower numbers are reserved for the routing mesh and for network tests between nodes.
 pub const VNIS: std::ops::RangeInclusive<u32> = 16..=LAST_VNI;
-/// From this level on, a user can choose a VNI below [`FIRST_VNI`].
+/// The swarm level from which a user can choose a VNI below [`FIRST_VNI`].
 pub const LOW_VNI_LEVEL: u32 = 4;
-/// The range for published ports whose number the user did not specify.
+/// A published port is taken from this range if the user did not specify a number.
 const DYNAMIC_PORTS: std::ops::RangeInclusive<u32> = 30000..=32767;
-/// The pool that subnets are taken from, unless `docker swarm init` named other pools.
+/// Subnets are taken from this pool, unless `docker swarm init` named other pools.
 pub const DEFAULT_POOL: &str = "10.0.0.0/8";
 /// The subnet of the ingress network, unless a node already uses these addresses.
 pub const DEFAULT_INGRESS_SUBNET: &str = "10.255.0.0/16";
@@ -72,7 +72,7 @@ fn numbered(family: Family, number: u128) -> Option<IpAddr> {
     }
 }
 
-/// The next free VNI after the last one that was assigned. The search wraps around.
+/// Finds the next free VNI after the most recently assigned VNI. The search wraps around.
 pub fn next_vni(state: &ClusterState) -> Option<u32> {
     let used: BTreeSet<u32> = state.networks.values().map(|n| n.vni).collect();
     let after = state.last_vni.max(FIRST_VNI - 1) + 1;
@@ -97,12 +97,11 @@ pub fn subnets(state: &ClusterState) -> Vec<(IpNet, &str)> {
         .collect()
 }
 
-/// Whether two prefixes have an address in common.
 pub fn overlap(a: &IpNet, b: &IpNet) -> bool {
     a.contains(b) || b.contains(a)
 }
 
-/// The swarm's ingress addresses. No subnet may contain one, or the address could not be reached.
+/// The swarm's ingress addresses. No subnet may contain an ingress address, because the address would become unreachable.
 pub fn ingress(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
     let addresses = state.ingress_addresses.values();
     addresses.filter_map(|a| ip_of(&a.spec.address))
@@ -118,16 +117,16 @@ pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
     })
 }
 
-/// The hosts' own networks, outside of the swarm. If a swarm subnet overlaps such a network, containers cannot reach that network, or
-/// the node cannot create the overlay.
+/// The networks that the hosts are on outside of the swarm. If a swarm subnet overlaps such a network, either containers cannot reach
+/// that network or the node cannot create the overlay.
 pub fn local(state: &ClusterState) -> BTreeSet<IpNet> {
     let descriptions = state.nodes.values().filter_map(|n| n.description.as_ref());
     let networks = descriptions.flat_map(|d| &d.local_networks);
     networks.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// A warning for each swarm network that overlaps one of the node's own networks. Very broad routes (10.0.0.0/8 through a VPN) are ignored,
-/// because they do not show which addresses are really in use.
+/// Returns a warning for each swarm network that overlaps a local network of the node. Ignores very broad routes (10.0.0.0/8 through a
+/// VPN), because they do not show which addresses are really in use.
 pub fn overlaps(state: &ClusterState, node: &Node) -> Vec<String> {
     let own = node.description.iter().flat_map(|d| &d.local_networks);
     let own: Vec<IpNet> = own
@@ -144,7 +143,7 @@ pub fn overlaps(state: &ClusterState, node: &Node) -> Vec<String> {
     pairs.collect()
 }
 
-/// Whether a node's route is narrow enough to show that its addresses are in use.
+/// Whether a node's route is so narrow that the addresses in the route are probably in use.
 pub fn is_exact(network: &IpNet) -> bool {
     network.prefix_len() > 8
 }
@@ -156,8 +155,8 @@ pub fn overlap_text(own: &IpNet, subnet: &IpNet, name: &str) -> String {
     )
 }
 
-/// Finds the first subnet in the pools that overlaps no network, node address or ingress address. Subnets of recently removed networks
-/// and subnets that a host itself uses are chosen only as a last resort.
+/// Finds the first subnet in the pools that overlaps no network, node address or ingress address. If possible, also avoids the hosts'
+/// local networks and the subnets of recently removed networks.
 pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
     let (pools, size) = pools(state, family);
     let mut avoid: Vec<IpNet> = subnets(state).into_iter().map(|(s, _)| s).collect();
@@ -180,7 +179,7 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
     })
 }
 
-/// The default subnet of the ingress network: the last /16 in the default pool that overlaps no node's address or own network.
+/// Chooses the default subnet of the ingress network: the last /16 in the default pool that avoids the nodes' addresses and networks.
 pub fn ingress_subnet(state: &ClusterState) -> String {
     let mut avoid = local(state);
     avoid.extend(underlay(state).map(|(address, _)| IpNet::from(address)));
@@ -197,11 +196,11 @@ pub fn ingress_subnet(state: &ClusterState) -> String {
         .unwrap_or_else(|| DEFAULT_INGRESS_SUBNET.to_string())
 }
 
-/// The pools that subnets are taken from, and the prefix length of a subnet.
+/// Returns the address pools for new subnets, and the prefix length that a new subnet gets.
 fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
     let cluster = state.cluster.as_ref();
     if family == Family::V6 {
-        // The swarm's own range of unique local addresses (RFC 4193, 3.2.2): 40 random bits after fd00::/8.
+        // Each swarm has its own range of unique local addresses: fd00::/8 followed by 40 random bits (RFC 4193, 3.2.2).
         let random = cluster.map_or(0, |c| c.mesh_seed) & ((1 << 40) - 1);
         let own = Ipv6Addr::from(0xfd_u128 << 120 | u128::from(random) << 80);
         return (Ipv6Net::new(own, 48).map(IpNet::V6).into_iter().collect(), 64);
@@ -236,8 +235,8 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
     None
 }
 
-/// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service publishes it on the same
-/// addresses or in host mode.
+/// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service publishes it in host mode,
+/// or on the same ingress addresses as `own`.
 pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(own);
     let others = state.services.values().filter(|s| s.id != own.id);
@@ -264,7 +263,7 @@ pub fn is_routable(subnet: &Ipv6Net) -> bool {
     first & 0xfe == 0xfc || first & 0xe0 == 0x20
 }
 
-/// The first usable address of a subnet. The network's gateway gets it, unless the user chose another address.
+/// The first usable address of a subnet. This is the default address of the network's gateway.
 pub fn first_host(subnet: &IpNet) -> Option<IpAddr> {
     numbered(Family::of(subnet.addr()), number(subnet.network()) + 1)
 }

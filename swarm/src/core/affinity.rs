@@ -1,5 +1,5 @@
 //! Reads the label `skep.ingress.affinity`, which sends all connections of one client to the same task. The gateway has affinity by
-//! default, because each gateway task counts rate limits separately. Behind a proxy, the gateway has no affinity by default. The data
+//! default, because each gateway task counts rate limits separately. That default is off if the gateway is behind a proxy. The data
 //! plane applies affinity in `ebpf/programs/src/bin/datapath/row.rs`.
 
 use super::gateway;
@@ -9,9 +9,9 @@ use crate::model::*;
 
 /// A service label whose value is `client` or `none`.
 pub const LABEL: &str = "skep.ingress.affinity";
-/// Label of the gateway that lists the proxies in front of the gateway.
+/// This label on the gateway service lists the proxies in front of the gateway.
 const PROXIES: &str = "skep.gateway.trusted-ips";
-/// The level that affinity needs: nodes of earlier versions would choose a different task.
+/// The swarm level that affinity needs. Nodes with an older version of Skep would choose a different task for the same client.
 const LEVEL: u32 = 4;
 
 fn parse(text: &str) -> Option<bool> {
@@ -28,20 +28,20 @@ fn is_behind_a_proxy(spec: &ServiceSpec) -> bool {
     labels.any(|(key, value)| key.eq_ignore_ascii_case(PROXIES) && !value.trim().is_empty())
 }
 
-/// Whether the task is chosen by the client's address alone. An invalid label that was set before [`LEVEL`] is ignored.
+/// Whether the client's address alone selects the task. Ignores an invalid label, which may have been set before [`LEVEL`].
 pub fn is_by_client(state: &ClusterState, spec: &ServiceSpec) -> bool {
     let asked = spec.labels.get(LABEL).and_then(|text| parse(text));
     state.level() >= LEVEL && asked.unwrap_or_else(|| gateway::is_gateway(spec) && !is_behind_a_proxy(spec))
 }
 
-/// The label's value, unless the `old` spec already had that value.
+/// Returns the value of the affinity label in `spec`, or `None` if `old` already had the same value.
 fn newly_asked<'a>(spec: &'a ServiceSpec, old: Option<&ServiceSpec>) -> Option<&'a str> {
     let had = old.and_then(|old| old.labels.get(LABEL));
     let asked = spec.labels.get(LABEL).filter(|text| Some(*text) != had);
     asked.map(String::as_str)
 }
 
-/// The level that a change needs. The value `none` works at any level, so users can set it before the gateway's default changes.
+/// The swarm level that a change needs. The value `none` needs no level, so users can opt out before the gateway's default changes.
 pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     let asked = match change {
         Change::CreateService(c) => newly_asked(&c.spec, None),
@@ -56,7 +56,7 @@ pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     }
 }
 
-/// Checks the label of a service. `old` is the spec that an update replaces.
+/// Checks the affinity label of a service. For an update, `old` is the previous spec.
 pub fn check(state: &ClusterState, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), Refused> {
     match newly_asked(spec, old) {
         Some(text) if state.level() >= LEVEL && parse(text).is_none() => Err(invalid(format!(

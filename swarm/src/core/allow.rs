@@ -1,6 +1,6 @@
-//! Decides who may connect to published ports from outside. Reads each service's label `skep.ingress.allow`. The same label on the
-//! swarm (`skep ingress allow`) sets the default. Refuses invalid networks and lists that are too long. The data plane enforces the
-//! lists in `ebpf/programs/src/bin/datapath/allowed.rs`.
+//! Decides who may connect to published ports from outside, based on each service's label `skep.ingress.allow`. `skep ingress allow`
+//! puts the same label on the swarm, where it sets the default. This module refuses invalid networks and lists that are too long. The
+//! data plane enforces the lists in `ebpf/programs/src/bin/datapath/allowed.rs`.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -15,14 +15,14 @@ use crate::model::*;
 pub const LABEL: &str = "skep.ingress.allow";
 /// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
-/// The level that [`LABEL`] needs: nodes of earlier versions would let everybody in.
+/// The swarm level that [`LABEL`] needs. Nodes with an older version of Skep would let everybody connect.
 const LEVEL: u32 = 2;
 /// The maximum number of networks in one label.
 const MAX_OF_ONE: usize = 1024;
 /// The maximum number of networks in all labels together. The data plane has room for twice as many.
 const MAX: usize = 65_536;
-/// Limits the product of two numbers: the networks in the default list, and the services that use that list. Nodes get one copy of the
-/// list per service. At this limit, the message to a node is 20 MB, and the maximum message size is 64 MB.
+/// Limits the number of networks in the default list, multiplied by the number of services that use the list. Nodes get one copy of
+/// the list per service. At this limit, the message to a node is 20 MB. The maximum message size is 64 MB.
 const MAX_OF_DEFAULTS: usize = 1_000_000;
 
 /// Parses the networks in a label. An empty list means that everybody may connect. The error names the invalid network.
@@ -68,8 +68,8 @@ fn is_mapped(address: Ipv6Addr) -> bool {
     address.to_ipv4_mapped().is_some()
 }
 
-/// The level that a change needs: [`LEVEL`] if it sets or changes the label. Keeping a label unchanged needs no level, because the label
-/// may date from a version that ignored it.
+/// The swarm level that a change needs. Setting or changing the label needs [`LEVEL`]. An unchanged label needs no level, because it
+/// may date from a version that ignored the label.
 pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     let (asked, had) = match change {
         Change::CreateService(c) => (&c.spec.labels, None),
@@ -90,7 +90,6 @@ pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     }
 }
 
-/// Checks the label of a service.
 pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
     let networks = check(state, &spec.labels, Some(&spec.name))?;
     let known = state.service_named(&spec.name);
@@ -110,7 +109,6 @@ pub fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Ref
     }
 }
 
-/// Checks the swarm's own label.
 pub fn check_swarm(state: &ClusterState, spec: &ClusterSpec) -> Result<(), Refused> {
     let networks = check(state, &spec.labels, None)?.len();
     if networks > default(state).len() {
@@ -124,7 +122,7 @@ fn uses_default(spec: &ServiceSpec) -> bool {
     publishes && !spec.labels.contains_key(LABEL)
 }
 
-/// Checks that a default list of this many `networks` fits into a node's message. `more` counts new services that use the list.
+/// Checks that the default list fits into a node's message. `networks` is the list's length. `more` is the number of new services.
 fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<(), Refused> {
     if networks == 0 || state.level() < ports::LEVEL {
         return Ok(());
@@ -139,7 +137,7 @@ fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<
     )))
 }
 
-/// Checks a label and returns its networks. `service` names the service that has the label; `None` means the swarm.
+/// Checks the allow label and returns its networks. `service` is the name of the labelled service, or `None` for the swarm's label.
 fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result<Vec<IpNet>, Refused> {
     let Some(text) = labels.get(LABEL).filter(|_| state.level() >= LEVEL) else {
         return Ok(Vec::new());
@@ -162,27 +160,27 @@ fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result
     Ok(networks)
 }
 
-/// Parses [`LABEL`], if it is among the labels.
+/// Parses the value of [`LABEL`]. Returns `None` if the label is absent.
 fn limit(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
     labels.get(LABEL).map(|text| parse(text))
 }
 
-/// The networks that may connect to services without the label. An empty list means that everybody may connect.
+/// The client networks that may connect to a service that has no allow label. An empty list means that everybody may connect.
 pub fn default(state: &ClusterState) -> Vec<IpNet> {
     let cluster = state.cluster.as_ref().filter(|cluster| cluster.level >= LEVEL);
     let limit = cluster.and_then(|cluster| limit(&cluster.spec.labels));
     limit.and_then(Result::ok).unwrap_or_default()
 }
 
-/// A service that has its own label instead of the swarm's default.
+/// A service whose own allow label overrides the swarm's default.
 pub struct Own<'a> {
     pub service: &'a str,
     pub text: &'a str,
-    /// An error means that an invalid label was set before the swarm checked such labels. In that case the default applies.
+    /// An error means that an invalid label was set before the swarm checked such labels. The swarm's default then applies.
     pub networks: Result<Vec<IpNet>, String>,
 }
 
-/// All services that have the label, sorted by name.
+/// Lists all services that have their own allow label, sorted by name.
 pub fn own(state: &ClusterState) -> Vec<Own<'_>> {
     if state.level() < LEVEL {
         return Vec::new();
@@ -200,7 +198,7 @@ pub fn own(state: &ClusterState) -> Vec<Own<'_>> {
     services
 }
 
-/// Finds out who may connect to each service, and parses the swarm's default only once.
+/// Looks up who may connect to each service. Caches the swarm's default list, so that the list is parsed only once.
 pub struct Limits {
     is_known: bool,
     default: Vec<Address>,

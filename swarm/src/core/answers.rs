@@ -1,7 +1,7 @@
 //! Makes sure that a change is applied only once, even if a manager sends it again after losing its leader. A repeated change gets the
 //! answer of the first attempt.
 //!
-//! See Ongaro's thesis, 6.3. Answers do not expire. Instead, each later command says which answers its proposer no longer needs.
+//! See Ongaro's thesis, 6.3. Answers do not expire. Instead, each command says which earlier answers its proposer no longer needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use prost::Message;
 use super::refusal::refuse;
 use crate::model::{Applied, Code, Ticket};
 
-/// The maximum number of remembered proposers. Each start of a manager creates a new proposer. Above the limit, the proposer that has
-/// been silent longest is forgotten.
+/// The maximum number of remembered proposers. A manager becomes a new proposer each time it starts. Above the limit, the proposer
+/// that has been silent longest is forgotten.
 const PROPOSERS: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -22,7 +22,7 @@ pub struct Answers(BTreeMap<u64, Proposer>);
 struct Proposer {
     /// The Raft index of the proposer's last command.
     index: u64,
-    /// The lowest command number that the proposer still waits for.
+    /// The number of the oldest command whose answer the proposer still needs.
     first_waiting: u64,
     answers: BTreeMap<u64, Arc<Applied>>,
 }
@@ -48,7 +48,7 @@ struct Answered {
 }
 
 impl Answers {
-    /// Returns an answer if the command was already applied or its proposer gave up on it. Returns `None` if it must be applied.
+    /// Returns an answer if the command was already applied or its proposer gave up waiting. Returns `None` if the command is new.
     pub fn find(&self, ticket: Ticket) -> Option<Applied> {
         let proposer = self.0.get(&ticket.proposer)?;
         if let Some(applied) = proposer.answers.get(&ticket.number) {

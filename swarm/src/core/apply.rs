@@ -24,7 +24,7 @@ use crate::model::*;
 use entry::{Answer, At};
 
 impl ClusterState {
-    /// Applies the entry at `index`. If the command was already applied, only returns its original answer.
+    /// Applies the log entry at `index`. A repeated command changes nothing and gets the same answer as the first time.
     pub fn apply(&mut self, index: u64, command: &Command) -> Applied {
         self.index = index;
         if let Some(known) = command.ticket.and_then(|ticket| self.answers.find(ticket)) {
@@ -44,7 +44,7 @@ impl ClusterState {
         };
         let answer = match &command.change {
             Some(change) => self.change(at, change),
-            // A manager halts at a command that it does not know (`control/src/raft/halt.rs`).
+            // An unknown command does not get here, because it makes the manager halt (`control/src/raft/halt.rs`).
             None => Err(refuse(Code::Unimplemented, "the command is empty")),
         };
         match answer {

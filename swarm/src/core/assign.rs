@@ -1,4 +1,4 @@
-//! Selects what each node is told: its own tasks with their networks and secrets, all nodes, and all published ports.
+//! Selects what each node is told: the node's own tasks with their networks and secrets, the list of nodes, and all published ports.
 //! `model/assignment.rs` defines the messages. `in_tables` in `core/state.rs` decides when a task receives connections.
 //!
 //! Nodes are told nothing else about the state.
@@ -11,8 +11,8 @@ use super::state::*;
 use super::{affinity, gateway, ingress, metrics, payload, rollout, root, trust, zones};
 use crate::model::*;
 
-/// Lists the tasks that were withdrawn from the nodes' tables but may still run, as (task id, node id, Raft index of the withdrawal).
-/// Such a task may be stopped once every reachable node has applied its assignments up to that index.
+/// Lists the tasks that were withdrawn from DNS and load balancing but may still run. Each entry is (task id, node id, Raft index of
+/// the withdrawal). Such a task may be stopped once every reachable node has applied its assignments up to that index.
 pub fn withdrawn(state: &ClusterState) -> Vec<(String, String, u64)> {
     state
         .tasks
@@ -22,14 +22,14 @@ pub fn withdrawn(state: &ClusterState) -> Vec<(String, String, u64)> {
         .collect()
 }
 
-/// Builds all items for a node. `released` holds the ids of withdrawn tasks that every node has removed from its tables.
+/// Builds everything that a node is told. `released` holds the ids of the stopping tasks that no node sends new connections to.
 ///
 /// - Every node is told about the swarm, all nodes, all published services with their serving tasks, and all ingress addresses.
 ///   A node gets another node's WireGuard keys only if the two share an encrypted network.
-/// - A node hosts the networks of its attachments and unfinished tasks, and is told the services and endpoints on these networks.
-///   The ingress network has neither, because no names are resolved on it and the published services already list its tasks.
+/// - A node is told about the networks of its plain containers and unfinished tasks, including their services and endpoints. The
+///   ingress network has no such entries: it has no DNS names, and the published services already list its tasks.
 /// - A node is told everything about its own tasks, including their secrets and configs. For an ended task, it gets only the id.
-/// - A node that runs a gateway task is told the routes, certificates, and answers for ACME servers.
+/// - A node that runs a gateway task is told the routes, the certificates, and the answers to ACME challenges.
 /// - If the swarm has DNS zones, every node is told how to answer queries for them.
 ///
 /// The result is empty if the node does not exist.
@@ -156,7 +156,7 @@ fn peer(node: &Node, keys_are_shown: bool) -> PeerItem {
     }
 }
 
-/// Whether the task is starting. Such a task is not yet in DNS or behind a VIP, but other nodes must know its address. Otherwise they would
+/// Whether the task is starting. Such a task is not yet in DNS or behind a VIP. Other nodes must still know its address, or they would
 /// drop its first packets as forged.
 fn starts(state: &ClusterState, task: &Task) -> bool {
     let on_its_way = (TaskState::Assigned as i32..TaskState::Running as i32).contains(&task.status.state);
@@ -310,11 +310,11 @@ fn endpoints(state: &ClusterState, hosted: &BTreeMap<&str, &Network>) -> Vec<End
     items
 }
 
-/// Builds a task's item. A task that was never in the nodes' tables is released as soon as it is unwanted: no node has to remove it.
+/// Describes a task for its node. An unwanted task that never received connections may be stopped at once (`released`).
 fn task(state: &ClusterState, task: &Task, node: &Node, released: &BTreeSet<String>) -> TaskItem {
     let service = state.services.get(&task.service_id);
     let has_host_port = task.ports.iter().any(|p| p.publish_mode() == PublishMode::Host);
-    // If the service was removed, use the task's copy of its labels.
+    // If the service was removed, use the copy of the service's labels that the task stores.
     let labels = service.map_or(&task.service.labels, |s| &s.spec.labels);
     TaskItem {
         id: task.id.clone(),

@@ -13,7 +13,7 @@ use crate::model::*;
 pub const MESSAGE: &str =
     "the host has not joined since the move from Docker Swarm: `skep migrate status` shows how";
 
-/// The join token of the awaited node `node_id`. The token has the form of every other join token.
+/// Derives the join token with which a host takes over the migrated node `node_id`. The token looks like any other join token.
 pub fn join_token(manager_token: &str, node_id: &str) -> String {
     let key = hmac::Key::new(hmac::HMAC_SHA256, manager_token.as_bytes());
     let mut secret = [0; 16];
@@ -22,9 +22,9 @@ pub fn join_token(manager_token: &str, node_id: &str) -> String {
     format!("{root}-{}", object_id(secret))
 }
 
-/// The role that a host gets by taking over the node. `None` if the node is not awaited, or a manager is already joining as it.
+/// The role that a host gets by taking over this migrated node. `None` if the node awaits no host, or a manager is joining as it.
 ///
-/// A node stays awaited until its first session, so that a host can repeat a join that failed.
+/// A node awaits its host until the first session opens, so the host can retry a failed join.
 pub fn open_role(node: &Node) -> Option<Role> {
     let is_joining = !node.manager_address.is_empty();
     let role = Role::try_from(node.awaited_as.filter(|_| !is_joining)?).ok()?;

@@ -1,7 +1,7 @@
-//! Defines the file that `skep backup` writes, and its key. Distinguishes a wrong key from a damaged file, and refuses a backup from a
-//! newer version of Skep. `restore.rs` adapts the state when a backup is restored.
+//! Defines the file format and the encryption key of `skep backup`. Distinguishes a wrong key from a damaged file, and refuses a
+//! backup from a newer version of Skep. `restore.rs` adapts the state when a backup is restored.
 //!
-//! A file consists of a first line, a nonce, the encrypted content, and the SHA-256 of these three. Later formats must keep
+//! A file consists of a header line, a nonce, the encrypted content, and the SHA-256 of these three parts. Later formats must keep
 //! `FIRST_WORDS` and the checksum. The key is stored as a swarm secret, so all managers use the same key, and autolock protects it.
 
 use base64::Engine as _;
@@ -57,7 +57,7 @@ impl BackupKey {
         BackupKey(Zeroizing::new(random))
     }
 
-    /// Ignores white space around the key.
+    /// Parses a key from its text form. Ignores white space around the key.
     pub fn parse(text: &str) -> Result<BackupKey, BackupError> {
         let encoded = text.trim().strip_prefix(KEY_PREFIX);
         let bytes = encoded.and_then(|encoded| STANDARD_NO_PAD.decode(encoded).ok());
@@ -65,7 +65,7 @@ impl BackupKey {
         key.map(BackupKey::new).ok_or(BackupError::NoKey)
     }
 
-    /// The swarm's key; `None` before the first backup. Fails if the secret holds something else.
+    /// Reads the backup key from the swarm's secret. Returns `None` before the first backup. Fails if the secret holds no valid key.
     pub fn of(state: &ClusterState) -> Result<Option<BackupKey>, BackupError> {
         let mut secrets = state.secrets.values();
         let secret = secrets.find(|secret| secret.spec.name == KEY_SECRET);
@@ -83,7 +83,7 @@ impl BackupKey {
     }
 }
 
-/// The content of a backup, decrypted.
+/// The decrypted content of a backup.
 pub struct Backup {
     pub made_at: Timestamp,
     /// The manager that made the backup. The host that restores the backup takes this manager's place.
@@ -91,7 +91,7 @@ pub struct Backup {
     pub state: ClusterState,
 }
 
-/// The protobuf tags are part of the file format.
+/// The stored form of a backup's content. The protobuf tags are part of the file format.
 #[derive(Clone, PartialEq, Message)]
 struct Content {
     #[prost(int64, tag = "1")]
@@ -119,7 +119,7 @@ impl Backup {
         Ok(with_checksum([FIRST_LINE, &nonce, &sealed].concat()))
     }
 
-    /// Reads a file. `newest` is the newest level that this version knows.
+    /// Decrypts and parses a backup file. `newest` is the highest swarm level that this version of Skep supports.
     pub fn open(file: &[u8], key: &BackupKey, newest: u32) -> Result<Backup, BackupError> {
         let (nonce, sealed) = check(file)?.split_first_chunk().ok_or(BackupError::Damaged)?;
         let plain = key.cipher().open(*nonce, FIRST_LINE, sealed);
@@ -137,7 +137,7 @@ impl Backup {
     }
 }
 
-/// Runs the checks that need no key. Returns the nonce and the encrypted content.
+/// Checks the header and checksum of a backup file, which needs no key. Returns the nonce followed by the encrypted content.
 pub fn check(file: &[u8]) -> Result<&[u8], BackupError> {
     if !file.starts_with(FIRST_WORDS) {
         return Err(BackupError::NoBackup);

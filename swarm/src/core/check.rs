@@ -1,8 +1,8 @@
 //! Refuses invalid requests before they are written to the Raft log. `core/validate.rs` checks services, `core/payload.rs` checks
 //! secrets and configs, and `core/check/` checks networks and ingress addresses.
 //!
-//! These checks need no state. They never run in `apply`: a later version may have stricter checks, but it must still compute the same
-//! state from an old log as the other managers do.
+//! These checks need no state. They never run in `apply`, because a later version may have stricter checks. That version must still
+//! compute the same state from an old log as the other managers.
 
 mod ingress;
 mod network;
@@ -19,7 +19,7 @@ pub fn change(change: &Change) -> Result<(), Refused> {
         Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), cluster),
         Change::CreateNode(c) if c.node.id.is_empty() => Err(invalid("node id must be provided")),
         Change::CreateService(c) => service(&c.spec),
-        // A rollback is not checked: its spec was accepted before.
+        // A rollback needs no check, because the previous spec was already accepted.
         Change::UpdateService(c) if !c.rollback => service(&c.spec),
         Change::CreateNetwork(c) => network::spec(&c.spec),
         Change::CreateIngressAddress(c) => ingress::spec(&c.spec),

@@ -1,5 +1,5 @@
-//! Encrypts the data that a manager stores, with XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha). `raft/seal.rs` uses this cipher for the
-//! Raft store, and `lock.rs` uses it with the unlock key.
+//! Encrypts the data that a manager stores, with XChaCha20-Poly1305 (draft-irtf-cfrg-xchacha). `control/src/raft/seal.rs` uses this
+//! cipher for the Raft store, and `control/src/ca/lock.rs` uses it with the unlock key.
 //!
 //! The crate `ring` does the slow part in assembly, so the cipher is fast even in a debug build. The nonces of `ring` are too short to
 //! be chosen at random, so this module takes long nonces and derives a key for each one.
@@ -16,7 +16,7 @@ impl Cipher {
         Cipher(key)
     }
 
-    /// Encrypts `plain` and binds it to `associated`. Returns `None` if `plain` is too long for the cipher.
+    /// Encrypts `plain`, and authenticates `associated` along with it. Returns `None` if `plain` is too long for the cipher.
     pub fn seal(&self, nonce: [u8; 24], associated: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
         let (key, nonce) = self.derive(nonce)?;
         let mut sealed = Vec::with_capacity(plain.len() + CHACHA20_POLY1305.tag_len());
@@ -38,7 +38,7 @@ impl Cipher {
         Some(opened)
     }
 
-    /// Derives a key from the first 16 bytes of `nonce` (section 2.3 of the draft). The new nonce is four zeros and the last 8 bytes.
+    /// Derives a key from the first 16 bytes of `nonce` (XChaCha draft, 2.3). The short nonce is 4 zero bytes plus the last 8 bytes.
     fn derive(&self, nonce: [u8; 24]) -> Option<(LessSafeKey, Nonce)> {
         let (of_key, rest) = nonce.split_at(16);
         let key = hchacha::<R20>(&(*self.0).into(), of_key.try_into().ok()?);
@@ -53,7 +53,7 @@ impl Cipher {
 mod tests {
     use super::*;
 
-    /// Checks the test vector in appendix A.3.1 of the draft.
+    /// Checks the test vector in appendix A.3.1 of draft-irtf-cfrg-xchacha.
     #[test]
     fn it_is_the_cipher_that_it_says() {
         let plain = b"Ladies and Gentlemen of the class of '99: If I could offer you only one tip for the future, sunscreen \

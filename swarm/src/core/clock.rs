@@ -5,20 +5,20 @@ use crate::model::{Nanos, SECOND, Timestamp};
 
 /// A node uses its own clock if that clock differs from the expected time by at most this much.
 const TOLERANCE: Nanos = 5 * SECOND;
-/// The smallest difference that is reported, in seconds.
+/// The smallest clock difference that is reported, in seconds.
 const WORTH_TELLING: i64 = 60;
-/// A reported difference is cleared only below this many seconds, so that the warning does not flap.
+/// The warning about a clock is cleared when the difference falls below this many seconds. The lower threshold prevents flapping.
 const GONE: i64 = 45;
 
-/// The median of the clocks. With an even number of clocks, the later time wins: a certificate that lasts too long does less harm than an
-/// expired one.
+/// The median of the clocks. With an even number of clocks, the later of the two middle times wins. A certificate that lasts too long
+/// does less harm than an expired certificate.
 pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.sort_unstable();
     times.get(times.len() / 2).copied()
 }
 
-/// Returns the node's `own` time, or `expected` if the two differ too much. `expected` is the last median of all clocks plus the time
-/// that has passed since that median was taken.
+/// Returns the node's `own` time if it is close to `expected`, and otherwise returns `expected`. `expected` is the last median of all
+/// clocks, plus the time that has passed since then.
 pub fn settled(own: Timestamp, expected: Timestamp) -> Timestamp {
     if own.abs_diff(expected) <= TOLERANCE.unsigned_abs() {
         own
@@ -27,8 +27,8 @@ pub fn settled(own: Timestamp, expected: Timestamp) -> Timestamp {
     }
 }
 
-/// How far `own` is ahead of the median of the other clocks; negative if it is behind. `clocks` is sorted and includes `own`. The result is
-/// 0 if `own` lies between the two middle values, or if there is no other clock.
+/// Returns how far `own` is ahead of the median of the other clocks. A negative result means that `own` is behind. `clocks` must be
+/// sorted and include `own`. The result is 0 if `own` lies between the two middle values, or if there is no other clock.
 pub fn ahead(clocks: &[i64], own: i64) -> i64 {
     let place = clocks.partition_point(|clock| *clock < own);
     let other = |n: usize| clocks.get(n + usize::from(n >= place)).copied();
@@ -39,8 +39,8 @@ pub fn ahead(clocks: &[i64], own: i64) -> i64 {
     }
 }
 
-/// Returns the difference to record for a clock that is `now` seconds ahead, or `None` if the `recorded` value can stay. A difference
-/// of 0 means that the clock is about right.
+/// Decides whether a node's stored clock difference needs an update. `recorded` is the stored value and `now` is the measured value,
+/// both in seconds. Returns the new value to store, or `None` to keep the old value. A value of 0 means that the clock is about right.
 pub fn news(recorded: i64, now: i64) -> Option<i64> {
     let now = if now.abs() < GONE || (recorded == 0 && now.abs() < WORTH_TELLING) {
         0
@@ -52,7 +52,7 @@ pub fn news(recorded: i64, now: i64) -> Option<i64> {
     is_news.then_some(now)
 }
 
-/// Formats a recorded difference to follow the words "the clock is". Returns `None` if the clock is about right.
+/// Formats a clock difference as the end of a sentence that begins with "the clock is". Returns `None` if the difference is 0.
 pub fn text(ahead_s: i64) -> Option<String> {
     let minutes = (ahead_s.unsigned_abs() + 30) / 60;
     let amount = match (minutes / 1440, minutes / 60 % 24, minutes % 60) {

@@ -53,7 +53,7 @@ pub fn parse_known(text: &str) -> Result<Constraint, String> {
     Err(format!("key '{key}' is not known: {KNOWN_KEYS} are"))
 }
 
-/// `^(?i)[a-z_][a-z0-9\-_.]+$`
+/// Whether the key matches the regular expression `^(?i)[a-z_][a-z0-9\-_.]+$`.
 fn is_key(key: &str) -> bool {
     let mut bytes = key.bytes();
     bytes.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_')
@@ -61,7 +61,7 @@ fn is_key(key: &str) -> bool {
         && bytes.all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
-/// `^(?i)[a-z0-9:\-_\s\.\*\(\)\?\+\[\]\\\^\$\|\/]+$`
+/// Whether the value matches the regular expression `^(?i)[a-z0-9:\-_\s\.\*\(\)\?\+\[\]\\\^\$\|\/]+$`.
 fn is_value(value: &str) -> bool {
     !value.is_empty()
         && value.bytes().all(|b| {
@@ -69,7 +69,7 @@ fn is_value(value: &str) -> bool {
         })
 }
 
-/// Parses all constraints; `None` if any is invalid. Invalid constraints cannot be stored, and no node meets them.
+/// Parses all constraints, or returns `None` if any is invalid. Invalid constraints cannot be stored, and no node meets them.
 pub fn parse_all(texts: &[String]) -> Option<Vec<Constraint>> {
     texts.iter().map(|t| parse(t).ok()).collect()
 }
@@ -79,7 +79,7 @@ pub fn all_met(constraints: &[Constraint], node: &Node) -> bool {
     constraints.iter().all(|c| c.is_met(node))
 }
 
-/// The first constraint that the node does not meet, and the node's value for its key.
+/// Returns the first constraint that the node does not meet, and the value that the node has for that constraint's key.
 pub fn unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a str)> {
     let mut texts = texts.iter().map(|text| (text, parse(text)));
     let (text, constraint) = texts.find(|(_, parsed)| !parsed.as_ref().is_ok_and(|c| c.is_met(node)))?;
@@ -119,7 +119,7 @@ impl Constraint {
     }
 }
 
-/// The node's value for a key of a constraint or placement preference: "" if the node has no value, `None` if the key is unknown.
+/// Returns the node's value for a constraint key or preference key. A missing value gives "", and an unknown key gives `None`.
 pub fn value<'a>(key: &str, node: &'a Node) -> Option<&'a str> {
     let description = node.description.as_ref();
     let platform = description.and_then(|d| d.platform.as_ref());

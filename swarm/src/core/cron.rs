@@ -12,33 +12,32 @@ use super::state::ClusterState;
 use crate::model::*;
 use schedule::Schedule;
 
-/// The level that schedules need.
+/// The swarm level that scheduled services need.
 pub const LEVEL: u32 = 3;
 pub const SCHEDULE: &str = "skep.cron.schedule";
-/// A service label. The same label on the swarm sets the default for all services.
+/// This label sets the time zone of a service's schedule. On the swarm, the same label sets the default for all services.
 pub const TIMEZONE: &str = "skep.cron.timezone";
 const CONCURRENCY: &str = "skep.cron.concurrency";
 const DEADLINE: &str = "skep.cron.deadline";
 const HISTORY: &str = "skep.cron.history";
-/// A swarm label that makes Skep obey the services' swarm-cronjob labels.
+/// If the swarm has this label, Skep obeys the swarm-cronjob labels of services.
 pub const ADOPTS: &str = "skep.cron.swarm-cronjob";
 
-/// How late a run may start by default. A nightly job must not run at noon because the swarm was down at night.
+/// By default, a run may start at most this late. Without a limit, a nightly job could run at noon after an outage at night.
 const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
 const DEFAULT_HISTORY: u32 = 20;
 const MAX_HISTORY: u32 = 200;
 
-/// The cron settings from a service's labels.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub schedule: Schedule,
     pub concurrency: Concurrency,
-    /// How late a run may start.
+    /// The maximum delay between the scheduled time and the start of a run.
     pub deadline: Nanos,
     pub history: u32,
 }
 
-/// The unparsed schedule and time zone of a service, or `None` if it has no schedule. `apply` reads no other cron label.
+/// Returns a service's unparsed schedule and time zone, or `None` if the service has no schedule. `apply` reads no other cron label.
 pub fn asked<'a>(swarm: &'a Labels, labels: &'a Labels) -> Option<[&'a str; 2]> {
     let text = |name: &str| labels.get(name).map(String::as_str);
     let zone = swarm.get(TIMEZONE).map_or("", String::as_str);
@@ -76,7 +75,7 @@ pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
     };
     let schedule = Schedule::parse(text, zone).map_err(|error| format!("label {name}={text}: {error}"))?;
     if !is_own {
-        // Without skip-running, swarm-cronjob updates the service, which stops the running tasks.
+        // Without `skip-running`, swarm-cronjob starts a run by updating the service. That update stops the tasks of the previous run.
         let skips = labels.get("swarm.cronjob.skip-running");
         let concurrency = match skips.is_some_and(|text| is_true(text)) {
             true => Concurrency::Forbid,
@@ -131,7 +130,7 @@ fn read<T>(
     }
 }
 
-/// The total and concurrent number of tasks in one run of a service. `None` means one task on each node.
+/// Returns how many tasks one run of the service has, in total and at the same time. `None` means one task on each node.
 pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
     let same = |count: u64| ReplicatedJob {
         max_concurrent: count,
@@ -150,8 +149,8 @@ pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
     Some(same(count.unwrap_or(1).max(1)))
 }
 
-/// Checks the cron labels of a new or changed service. Labels of swarm-cronjob are never refused: they have no effect before
-/// `skep cron on`, and afterwards `skep cron ls` shows their errors.
+/// Checks the cron labels of a new or changed service. Never refuses swarm-cronjob labels, because they have no effect before
+/// `skep cron on`. After that command, `skep cron ls` shows their errors.
 pub fn check(spec: &ServiceSpec) -> Result<(), Refused> {
     if !spec.labels.contains_key(SCHEDULE) {
         return Ok(());
@@ -167,7 +166,7 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     labels.map(|label| format!("label {label} has no effect without {SCHEDULE}"))
 }
 
-/// The level that a change needs. Below [`LEVEL`], a scheduled service would start at once. Existing labels are allowed at any level.
+/// The swarm level that a change needs. Only new cron labels need [`LEVEL`]: at a lower level, the service would start at once.
 pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     let is_new = |new: &Labels, old: Option<&Labels>| {
         let names = [SCHEDULE, ADOPTS, TIMEZONE];

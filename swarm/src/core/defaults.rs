@@ -11,7 +11,7 @@ const STOP_GRACE_PERIOD: Nanos = 10 * SECOND;
 /// The time from the end of a task until its replacement starts.
 pub const RESTART_DELAY: Nanos = 5 * SECOND;
 
-/// Writes the defaults into a spec, as `inspect?insertDefaults=true` shows them.
+/// Writes the default values into a spec. The API shows this result for `inspect?insertDefaults=true`.
 pub fn insert(spec: &mut ServiceSpec) {
     insert_into_task(&mut spec.task);
     for config in [&mut spec.update, &mut spec.rollback] {

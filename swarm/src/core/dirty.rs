@@ -1,4 +1,4 @@
-//! Decides which changes to a service require new tasks. For example, changing the replica count or the service labels does not.
+//! Decides which changes to a service require new tasks. For example, a new replica count or new service labels replace no task.
 //! `core/plan/update.rs` replaces the tasks.
 //!
 //! In Swarm: swarmkit manager/orchestrator/task.go `IsTaskDirty`.
@@ -8,10 +8,10 @@ use super::state::{is_vip_mode, networks_of, uses_ingress};
 use super::{constraint, defaults};
 use crate::model::*;
 
-/// False if the task must be replaced because its template or endpoint differs from the service's spec. These changes need no new task:
+/// Whether the task's template and endpoint match the service's spec. If not, the task must be replaced. These changes are ignored:
 /// - a new placement whose constraints the task's node still meets,
 /// - new registry credentials, once the image has been pulled,
-/// - defaults that are now written out, as happens when a client reads a spec with defaults and sends it back.
+/// - default values that are now explicit, because a client read the spec with defaults and sent it back.
 ///
 /// Replicas, service labels and similar settings are not compared.
 pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> bool {
@@ -23,14 +23,14 @@ pub fn is_up_to_date(service: &Service, task: &Task, node: Option<&Node>) -> boo
         && same_template(&service.spec.task, task, node)
 }
 
-/// Treats an absent endpoint like an empty one.
+/// Returns the comparable parts of an endpoint spec. An absent spec gives the same result as an empty spec.
 fn endpoint_of(endpoint: Option<&EndpointSpec>) -> (bool, &[PortConfig]) {
     let ports = endpoint.map_or(&[][..], |e| &e.ports);
     (is_vip_mode(endpoint), ports)
 }
 
-/// Compares the task's networks with those that the service's spec lists outside of the task template. Skips the ingress network,
-/// which `apply` puts first if there are published ports. The gateway always matches, because it joins networks while it runs.
+/// Whether the task is on the networks that the service's spec lists outside of the task template. Skips the ingress network, which
+/// comes first in a task with published ports. Gateway tasks always match, because they join networks while they run.
 fn same_networks(service: &Service, task: &Task) -> bool {
     if !service.spec.task.networks.is_empty() || is_gateway(&service.spec) {
         return true;

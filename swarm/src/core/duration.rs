@@ -1,5 +1,5 @@
-//! Parses durations in Go's format, such as `1m30s`. Users write them in the labels `skep.drain` and `skep.update.deadline`, for join
-//! tokens, and in the filter `until`. `api/core/time.rs` parses dates.
+//! Parses durations in Go's format, such as `1m30s`. Durations appear in the labels `skep.drain` and `skep.update.deadline`, in
+//! options of join tokens, and in the filter `until`. `control/src/api/core/time.rs` parses dates.
 
 use crate::model::Nanos;
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::state::*;
 use crate::model::*;
 
-/// Driver option of an encrypted overlay network. As in Swarm, any value switches encryption on (libnetwork drivers/overlay/ov_network.go).
+/// This driver option encrypts an overlay network. As in Swarm, its value is ignored (libnetwork drivers/overlay/ov_network.go).
 pub const OPTION: &str = "encrypted";
 /// A swarm label that encrypts every network and the routing mesh.
 pub const LABEL: &str = "skep.network.encrypt";
@@ -26,7 +26,7 @@ pub fn is_always(state: &ClusterState) -> bool {
     cluster.is_some_and(|c| c.spec.labels.contains_key(LABEL))
 }
 
-/// Whether the network's packets go through WireGuard between nodes. The routing mesh is encrypted if the ingress network is.
+/// Whether the network's packets go through WireGuard between nodes. Encrypting the ingress network encrypts the routing mesh.
 pub fn is_encrypted(state: &ClusterState, network: &Network) -> bool {
     if network.spec.is_node_local() {
         return false;
@@ -34,7 +34,6 @@ pub fn is_encrypted(state: &ClusterState, network: &Network) -> bool {
     is_always(state) || network.spec.options.contains_key(OPTION)
 }
 
-/// The names of all networks that are not encrypted.
 pub fn plain_networks(state: &ClusterState) -> Vec<&str> {
     let networks = state.networks.values().map(|network| &**network);
     let plain = networks.filter(|network| !is_encrypted(state, network));
@@ -49,15 +48,15 @@ pub fn is_mesh_encrypted(state: &ClusterState) -> bool {
         .is_some_and(|network| is_encrypted(state, network))
 }
 
-/// The other nodes that a node shares an encrypted network with.
+/// The nodes that share an encrypted network with a given node.
 pub enum Partners<'a> {
-    /// The mesh is encrypted, and every node is part of it.
+    /// The routing mesh is encrypted, and every node takes part in the mesh.
     All,
     These(BTreeSet<&'a str>),
 }
 
 impl<'a> Partners<'a> {
-    /// The partners of the node that hosts these networks.
+    /// Finds the nodes that share an encrypted network with a given node. `hosted` holds the networks of that node.
     pub fn of(state: &'a ClusterState, hosted: &BTreeMap<&str, &Network>) -> Self {
         if is_mesh_encrypted(state) {
             return Self::All;

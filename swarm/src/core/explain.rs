@@ -1,6 +1,6 @@
-//! Implements `skep explain`, which says why a task waits, failed or was stopped, what a service lacks, and what to do about it.
-//! `core/plan/schedule/why.rs` explains why a node cannot take a task. `core/plan/schedule/ask.rs` has the short reasons that
-//! `docker service ps` shows.
+//! Implements `skep explain`. The command says why a task waits, failed or was stopped, and what is wrong with a service. It also
+//! suggests remedies. `core/plan/schedule/why.rs` explains why a node cannot take a task. `core/plan/schedule/ask.rs` has the short
+//! reasons that `docker service ps` shows.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub struct Explained {
     pub text: String,
     /// A command or advice that fixes the problem. Empty if nothing is wrong.
     pub remedy: String,
-    /// The reasons why each node cannot take the task, if the task is waiting for a node.
+    /// For each node, the reasons why it cannot take the task. Set only if the task is waiting for a node.
     pub nodes: Vec<Answer>,
 }
 
@@ -85,7 +85,7 @@ fn summary(counted: &Counted) -> String {
     }
 }
 
-/// Lists the nodes that have no task of a global service because they do not meet the service's constraints.
+/// For a global service, lists the nodes that get no task because they do not meet the service's constraints.
 fn left_out(state: &ClusterState, service: &Service, places: &BTreeMap<Place, &Task>) -> Option<Explained> {
     let is_global = matches!(
         service.spec.mode,
@@ -231,7 +231,7 @@ fn ended(state: &ClusterState, task: &Task, title: &str, host: &str) -> Explaine
     }
 }
 
-/// The usual cause of an error, and a remedy.
+/// Returns the usual cause of a task's error, and a remedy.
 fn meaning(err: &str, code: Option<i64>, service: &str) -> (&'static str, String) {
     let is = |part: &str| err.to_ascii_lowercase().contains(part);
     let update = |option: &str| format!("docker service update {option} {service}");

@@ -1,5 +1,5 @@
-//! Counts failed tasks, so that the scheduler prefers other nodes when a service keeps failing on one node. Defines the number of
-//! failures at which a node is avoided, and how long a failure counts.
+//! Counts failed tasks, so that the scheduler prefers other nodes when a service keeps failing on one node. Defines how many failures
+//! make the scheduler avoid a node, and how long a failure is remembered.
 //!
 //! The counts are not in the Raft log, so a new leader starts without them (swarmkit manager/scheduler/nodeinfo.go).
 
@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// How long a failure counts.
+/// The scheduler remembers a task's failure for this long.
 const WINDOW: Nanos = 5 * 60 * 1_000_000_000;
-/// A node is avoided only after this many failures of one service.
+/// The scheduler avoids a node after this many tasks of one service have failed there.
 const THRESHOLD: usize = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FailureMemory {
-    /// Keyed by task id, so that each task counts once.
+    /// The failures are keyed by task id, so that each task counts once.
     failures: BTreeMap<String, Failure>,
 }
 

@@ -32,23 +32,23 @@ enum Rule {
     Swarm(fn(&ClusterState, &Facts) -> Option<Fault>),
 }
 
-/// A disk is nearly full when its free space is below `size / DISK_PART` and also below [`DISK_BYTES`].
+/// A disk counts as nearly full when its free space is below both `size / DISK_PART` and [`DISK_BYTES`].
 pub const DISK_PART: u64 = 10;
 pub const DISK_BYTES: u64 = 5 << 30;
-/// A certificate is a fault when less than `lifetime / CERTIFICATE_PART` remains. Renewal is due earlier, when a third remains.
+/// A certificate is reported when less than `1 / CERTIFICATE_PART` of its lifetime remains. Renewal starts when a third remains.
 pub const CERTIFICATE_PART: i64 = 6;
-/// A certificate with more seconds left than this never counts as a fault.
+/// A certificate is never reported while it is valid for more than this many seconds.
 pub const CERTIFICATE_S: i64 = 14 * DAY;
-/// Users are warned this many seconds before the level rises automatically.
+/// Users get a warning this many seconds before the swarm's level rises automatically.
 const LEVEL_NOTICE_S: i64 = 2 * DAY;
 const DAY: i64 = 24 * 3600;
 
 /// The input that the rules need in addition to the swarm's state.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// Unix seconds.
+    /// The current time in Unix seconds.
     pub now: i64,
-    /// Raft ids of the managers that answer.
+    /// The Raft ids of the managers that respond.
     pub answering: BTreeSet<u64>,
     /// The disks of each node, keyed by node id. Nodes that were not measured are absent.
     pub disks: BTreeMap<String, Disks>,
@@ -56,7 +56,7 @@ pub struct Facts {
     pub certificates: BTreeMap<String, Certificate>,
 }
 
-/// A node's disks. The key is a folder on the disk.
+/// A node's disks, each keyed by the path of a folder on that disk.
 pub type Disks = BTreeMap<String, DiskMeasure>;
 
 /// A certificate of the gateway. Times are Unix seconds.
@@ -66,7 +66,7 @@ pub struct Certificate {
     pub title: String,
     pub begin: i64,
     pub end: i64,
-    /// Whether Skep orders the replacement certificate itself. Otherwise the user must provide it.
+    /// True if Skep orders the next certificate itself. False if the user must provide the next certificate.
     pub is_ordered: bool,
     /// The error from ordering the replacement certificate.
     pub order_error: Option<String>,
@@ -76,7 +76,7 @@ pub struct Certificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     pub finding: Finding,
-    /// The name of a service or certificate, or the id of a node. Together with the finding's id, it identifies the fault.
+    /// The name of a service or certificate, or the id of a node. This value and the finding's id together identify the fault.
     pub object: String,
     /// A number that changes whenever the swarm makes progress in fixing the fault.
     pub step: u64,
@@ -99,7 +99,6 @@ impl Fault {
     }
 }
 
-/// Applies all rules to all objects.
 pub fn find(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
     let (services, mut found) = (services(state), Vec::new());
     for rule in RULES {
@@ -116,7 +115,7 @@ pub fn find(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
     found
 }
 
-/// Applies the rules for services to one service.
+/// Applies all service rules to one service.
 pub fn of_service(state: &ClusterState, counted: &Counted) -> Vec<Fault> {
     let found = RULES.iter().filter_map(|rule| match rule {
         Rule::Service(rule) => rule(state, counted),
@@ -147,7 +146,7 @@ fn lacks_tasks(_: &ClusterState, counted: &Counted) -> Option<Fault> {
 fn update_failed(_: &ClusterState, counted: &Counted) -> Option<Fault> {
     let service = counted.service;
     let (name, status) = (&service.spec.name, service.update_status.as_ref()?);
-    // Only a manual rollback keeps the previous spec. Such a rollback is not a fault, because the user asked for it.
+    // Only an automatic rollback drops the previous spec. A manual rollback is not a fault, because the user asked for it.
     let by_itself = service.previous_spec.is_none();
     let (what, said) = match status.state.as_str() {
         _ if !counted.runs_always() => return None,
@@ -172,7 +171,7 @@ fn failure<'a>(counted: &Counted<'a>) -> Option<&'a str> {
     let tasks = counted.tasks.iter().copied();
     let failed =
         tasks.filter(|task| !task.status.err.is_empty() && task.status.state() != TaskState::Running);
-    // The error of a task that is still wanted is the most relevant.
+    // Prefer the error of a task that is still wanted, because that error is the most relevant.
     let newest = failed.max_by_key(|task| (is_wanted(task), task.status.timestamp));
     newest.map(|task| task.status.err.as_str())
 }
@@ -180,7 +179,7 @@ fn failure<'a>(counted: &Counted<'a>) -> Option<&'a str> {
 /// Reports a service whose schedule is invalid, or whose last run failed or was missed.
 fn run_failed(state: &ClusterState, counted: &Counted) -> Option<Fault> {
     let (spec, cron) = (&counted.service.spec, counted.service.cron.as_ref()?);
-    // Running and skipped runs have no result, so the run before them counts.
+    // Find the latest run that has a result. Running and skipped runs have no result.
     let has_result = |run: &&Run| ![RunState::Running, RunState::Skipped].contains(&run.state());
     let (name, last) = (&spec.name, cron.runs.iter().rfind(has_result));
     let text = match (settings(&swarm_labels(state), &spec.labels), last) {

@@ -23,14 +23,14 @@ impl Severity {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The name of the check, such as `peer-vxlan`. Ids never change, because users look up and silence findings by id.
+    /// The name of the check, such as `peer-vxlan`. Ids never change, because users refer to them to look up or silence findings.
     pub id: String,
     pub severity: Severity,
     /// Says what is wrong and where, in one sentence without a full stop.
     pub text: String,
     /// A command or advice that fixes the fault. Empty if nothing can be done.
     pub remedy: String,
-    /// The blocked ports of this node, if the finding is about blocked ports.
+    /// The ports of this node that are blocked. Empty unless the finding is about blocked ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
 }
@@ -45,7 +45,6 @@ pub fn health(findings: &[Finding]) -> &'static str {
 }
 
 impl Finding {
-    /// Formats the problem and its remedy as one line.
     pub fn line(&self) -> String {
         match self.remedy.as_str() {
             "" => self.text.clone(),

@@ -1,5 +1,5 @@
-//! To the managers, the gateway is a service with the image `skep-own:gateway` and one task on each node. This module decides which
-//! services get a route, and which networks the gateway joins to reach them. `gateway/hosts.rs` resolves host names in labels.
+//! Decides which services get an HTTP route, and which networks the gateway joins to reach them. Managers treat the gateway as a
+//! service with the image `skep-own:gateway` and one task on each node. `gateway/hosts.rs` resolves host names in labels.
 //! `gateway/on_host.rs` handles services on the network `host`. The crate `ingress/` interprets everything else in the labels.
 //!
 //! The gateway's tasks join networks while they run, so a new route restarts no task.
@@ -16,21 +16,21 @@ use hosts::{Directory, stack_of};
 
 /// The service with this image is the gateway. Nodes build the image themselves.
 pub const IMAGE: &str = "skep-own:gateway";
-/// The level that the gateway needs: nodes of earlier versions do not know [`IMAGE`].
+/// The swarm level that the gateway needs. Nodes with an older version of Skep do not know [`IMAGE`].
 pub const LEVEL: u32 = 3;
-/// A label of the gateway. If it is false, the gateway serves any service with router labels, even without `traefik.enable=true`.
-/// Gateways created by earlier versions lack this label and stay strict, so an upgrade exposes no additional service.
+/// If this gateway label is false, the gateway serves any service with router labels, even without `traefik.enable=true`. Gateways
+/// created by earlier versions lack this label and stay strict, so an upgrade exposes no additional service.
 pub const STRICT: &str = "skep.gateway.strict";
-/// The level from which [`STRICT`] has an effect. Gateways of earlier versions always require `traefik.enable=true`.
+/// The swarm level from which [`STRICT`] has an effect. Gateways of earlier versions always require `traefik.enable=true`.
 pub const STRICT_LEVEL: u32 = 4;
-/// Label of a secret that holds a gateway certificate and its key.
+/// This label marks a secret that holds a gateway certificate and its private key.
 pub const CERTIFICATE: &str = "skep.gateway.certificate";
-/// Label of a config that holds the key authorization for an ACME challenge (RFC 8555, 8.1). The label's value is the domain.
+/// This label marks a config that holds the key authorization for an ACME challenge (RFC 8555, 8.1). The label's value is the domain.
 pub const CHALLENGE: &str = "skep.gateway.challenge";
-/// Label of a secret that holds the swarm's account with an ACME server. The value is the server's address. The secret never leaves the
-/// managers.
+/// This label marks a secret that holds the swarm's ACME account. The label's value is the address of the ACME server. The secret
+/// never leaves the managers.
 pub const ACCOUNT: &str = "skep.gateway.account";
-/// Label of a secret that holds the key of a certificate being ordered. The value lists the certificate's names.
+/// This label marks a secret that holds the private key for a pending certificate order. The label's value lists the ordered names.
 pub const ORDER: &str = "skep.gateway.order";
 
 /// Labels that name the network on which the gateway reaches a service, in order of precedence. The `traefik.*` names come from
@@ -54,13 +54,13 @@ pub fn is_gateway_task(task: &Task) -> bool {
     task.spec.container.image == IMAGE
 }
 
-/// The swarm's gateway, if it is on.
+/// Returns the gateway service, or `None` if the gateway is off.
 pub fn gateway(state: &ClusterState) -> Option<&Service> {
     let mut services = state.services.values();
     services.find(|s| is_gateway(&s.spec)).map(|s| &**s)
 }
 
-/// The level that a change needs.
+/// The swarm level that a change needs. Only changes that involve the gateway need [`LEVEL`].
 pub fn needed(change: &Change) -> u32 {
     let has_gateway = match change {
         Change::CreateService(c) => is_gateway(&c.spec),
@@ -74,33 +74,32 @@ pub fn needed(change: &Change) -> u32 {
     if has_gateway { LEVEL } else { 1 }
 }
 
-/// The gateway's labels that are in effect at the swarm's level.
+/// Returns the gateway's labels. Leaves out [`STRICT`] if the swarm's level is too low for that label.
 pub fn settings(state: &ClusterState, gateway: &ServiceSpec) -> Labels {
     let mut labels = gateway.labels.clone();
     labels.retain(|key, _| state.level() >= STRICT_LEVEL || !key.eq_ignore_ascii_case(STRICT));
     labels
 }
 
-/// Whether the gateway is strict (see [`STRICT`]). Also true if the gateway is off.
+/// Whether Traefik labels need `traefik.enable=true` to take effect (see [`STRICT`]). Also true if the gateway is off.
 pub fn is_strict(state: &ClusterState) -> bool {
     let value = gateway(state).and_then(|gateway| label(&gateway.spec.labels, STRICT));
     state.level() < STRICT_LEVEL || !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
 }
 
-/// Whether a service asks for a route. The gateway decides by the same rules: `ingress/src/core/labels.rs`.
+/// Whether a service's labels ask for a route. The gateway applies the same rules in `ingress/src/core/labels.rs`.
 pub fn is_exposed(labels: &Labels, is_strict: bool) -> bool {
     let has_own = labels.keys().any(|key| begins(key, OWN) && !begins(key, SHARED));
     has_own
         || is_enabled(labels).unwrap_or_else(|| !is_strict && labels.keys().any(|key| begins(key, ROUTERS)))
 }
 
-/// Whether routers may refer to the middlewares that a service's labels define.
+/// Whether routers may use the middlewares that are defined in this service's labels.
 fn lends_middlewares(labels: &Labels, is_strict: bool) -> bool {
     let has_own = labels.keys().any(|key| begins(key, OWN));
     has_own || is_enabled(labels).unwrap_or(!is_strict)
 }
 
-/// The value of `traefik.enable`, or `None` if the label is absent.
 fn is_enabled(labels: &Labels) -> Option<bool> {
     label(labels, "traefik.enable").map(|value| matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True"))
 }
@@ -118,8 +117,8 @@ fn label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
     found.map(|(_, value)| value.trim())
 }
 
-/// The overlay network on which the gateway reaches a service. A label can name the network, with or without the stack's prefix. Otherwise
-/// the service's first overlay network is used.
+/// Chooses the overlay network on which the gateway reaches a service. A label can name the network, with or without the stack's
+/// prefix. The default is the service's first overlay network.
 pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a Network> {
     let networks = networks_of(spec).iter();
     let networks = networks.filter_map(|asked| state.networks.get(&asked.target));
@@ -136,12 +135,12 @@ pub fn network_of<'a>(state: &'a ClusterState, spec: &ServiceSpec) -> Option<&'a
     networks.iter().find(is_meant).or(networks.first()).copied()
 }
 
-/// The error for a service that has a route but no overlay network.
+/// The error text for a service that has a route but is on no overlay network.
 pub fn no_network(service: &str) -> String {
     format!("service {service} is on no overlay network: add one with 'docker service update --network-add'")
 }
 
-/// The networks that the gateway's tasks join to reach services with routes, and authentication services named in labels.
+/// The networks that gateway tasks must join to reach their backends. Backends include authentication services that labels refer to.
 pub fn routed(state: &ClusterState) -> BTreeSet<&str> {
     let is_strict = is_strict(state);
     let mut networks = of_routes(state, is_strict);
@@ -168,7 +167,8 @@ fn of_routes(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Builds the directory for `networks` and any others that gateway tasks are still on, because their resolver sees those too.
+/// Builds the index of host names for `networks`. Adds the networks that gateway tasks are still on, because the gateway's resolver
+/// sees those networks too.
 fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Directory<'a> {
     let tasks = state
         .tasks
@@ -182,8 +182,8 @@ fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Di
     Directory::new(state, networks)
 }
 
-/// The networks that have a service or container other than the gateway. The gateway leaves a network only when nothing else is on it, so
-/// that open connections survive the removal of a route.
+/// The networks that are used by a service or container other than the gateway. The gateway leaves only networks that nothing else
+/// uses, so open connections survive the removal of a route.
 pub fn inhabited(state: &ClusterState) -> BTreeSet<&str> {
     let services = state.services.values().filter(|s| !is_gateway(&s.spec));
     let asked = services.flat_map(|s| networks_of(&s.spec)).map(|n| &n.target);
@@ -237,7 +237,7 @@ pub fn routes(state: &ClusterState) -> Items {
     items
 }
 
-/// The items for a node that runs a task of the gateway: routes, certificates, and answers to ACME challenges.
+/// Builds the data for a node that runs a gateway task: routes, certificates, and answers to ACME challenges.
 pub fn items(state: &ClusterState) -> Items {
     let mut items = routes(state);
     for secret in state.secrets.values() {
@@ -261,7 +261,7 @@ pub fn items(state: &ClusterState) -> Items {
     items
 }
 
-/// Finds a secret in the spec that holds the key of an ACME account or order, and returns its name. No task may get such a secret.
+/// Returns the name of a secret that the spec refers to but no task may get. Such a secret holds the key of an ACME account or order.
 pub fn kept_back<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
     let asked = spec.secrets.iter();
     let mut asked = asked.filter_map(|reference| state.secrets.get(&reference.id));

@@ -1,4 +1,4 @@
-//! Tracks the generic resources, such as GPUs (`--generic-resource`), that each node has left, and chooses which ones a task gets.
+//! Tracks which generic resources, such as GPUs (`--generic-resource`), are still free on each node. Chooses the resources for a task.
 //! `model/spec/resource.rs` defines their JSON form.
 //!
 //! In Swarm: swarmkit api/genericresource.
@@ -19,7 +19,7 @@ enum Left {
 }
 
 impl Stock {
-    /// The stock of a node that runs no task.
+    /// Creates a stock in which all of the node's resources are free.
     pub fn new(resources: &[GenericResource]) -> Stock {
         let mut stock = BTreeMap::new();
         for resource in resources {
@@ -37,7 +37,7 @@ impl Stock {
         Stock(stock)
     }
 
-    /// Whether the stock has what a task asks for. Each request is for an amount of one kind, or for a resource by name.
+    /// Whether the free resources cover a task's requests. Each request is either for an amount of one kind, or for a named resource.
     pub fn has_enough(&self, asked: &[GenericResource]) -> bool {
         asked
             .iter()
@@ -52,7 +52,7 @@ impl Stock {
             })
     }
 
-    /// Whether the stock still has exactly the resources that a task was given.
+    /// Whether the specific resources that were assigned to a task are all still free.
     pub fn has(&self, given: &[GenericResource]) -> bool {
         given
             .iter()
@@ -63,8 +63,8 @@ impl Stock {
             })
     }
 
-    /// Chooses a task's resources. A request by name gets that resource. A request for an amount gets that amount, or that many named
-    /// resources if the node's resources of this kind have names.
+    /// Chooses a task's resources. A request for a name gets the resource with that name. A request for an amount gets that amount. If
+    /// the node lists this kind by name, the request gets that many named resources instead.
     pub fn choose(&self, asked: &[GenericResource]) -> Vec<GenericResource> {
         let mut given: Vec<GenericResource> = asked.iter().filter(|a| a.name.is_some()).cloned().collect();
         let named = given.clone();
@@ -91,7 +91,7 @@ impl Stock {
         given
     }
 
-    /// Subtracts the resources that a task was given. Skips those that the node no longer has, or now lists in another form.
+    /// Subtracts a task's resources. Skips a resource if the node has lost it, or has switched between listing an amount and names.
     pub fn take(&mut self, given: &[GenericResource]) {
         for resource in given {
             match (self.0.get_mut(&resource.kind), &resource.name) {

@@ -1,5 +1,6 @@
-//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Limits the owners
-//! per address, and reads the labels `skep.ingress.mode` and `skep.ingress.address`. `core/plan/ingress.rs` ranks the owners.
+//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Limits the number
+//! of owners, which are the nodes in an address's failover order. Reads the labels `skep.ingress.mode` and `skep.ingress.address`.
+//! `core/plan/ingress.rs` ranks the owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,11 +11,11 @@ use crate::model::*;
 
 /// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local`.
 pub const MODE_LABEL: &str = "skep.ingress.mode";
-/// A service label that names the ingress address on which the published ports answer. Without the label, the ports answer on every
+/// This service label restricts the service's published ports to one ingress address. Without the label, the ports answer on every
 /// node's own addresses and on all ingress addresses that no service names.
 pub const ADDRESS_LABEL: &str = "skep.ingress.address";
 
-/// The maximum number of owners per address. More would not make failover more reliable, and every claim is sent to every owner.
+/// The maximum number of failover nodes (owners) per address. More would not help failover, and each owner gets every lease request.
 pub const MAX_OWNERS: usize = 8;
 
 /// Parses the service's mode label. If the label is invalid, the error is the label's value.
@@ -33,12 +34,12 @@ pub fn address_of(spec: &ServiceSpec) -> Result<Option<IpAddr>, &str> {
     ip_of(text).map(Some).ok_or(text)
 }
 
-/// The address of the record, without prefix length.
+/// Formats the ingress address without its prefix length.
 pub fn bare_text(address: &IngressAddress) -> String {
     ip_of(&address.spec.address).map_or_else(|| address.spec.address.clone(), |a| a.to_string())
 }
 
-/// A service's scope is the ingress address of its ports, or `None` for the shared addresses. Ports conflict only within one scope.
+/// Returns the ingress address in the service's label, or `None` for the shared addresses. Ports conflict only on the same address.
 pub fn scope_of(service: &Service) -> Option<IpAddr> {
     address_of(&service.spec).unwrap_or(None)
 }
@@ -81,7 +82,7 @@ impl<'a> Behind<'a> {
         behind
     }
 
-    /// The services that name this address in their label. No other service answers on such an address.
+    /// The services whose label names this ingress address. If there are any, no other service answers on the address.
     pub fn named(&self, address: &IngressAddress) -> &[&'a Service] {
         let services = ip_of(&address.spec.address).and_then(|a| self.by_address.get(&a));
         services.map_or(&[], Vec::as_slice)
@@ -98,13 +99,13 @@ impl<'a> Behind<'a> {
         }
     }
 
-    /// The services in mode `local` on this address. In that mode, only tasks on the node that receives a connection can serve it.
+    /// The services that answer on this address in mode `local`. In that mode, the node that receives a connection must also serve it.
     fn local(&self, address: &IngressAddress) -> impl Iterator<Item = &'a Service> {
         let services = self.of(address).iter().copied();
         services.filter(|s| uses_ingress(&s.ports) && mode_of(&s.spec) == Ok(IngressMode::Local))
     }
 
-    /// Whether moving the address breaks connections. It does for services in mode `local`, which only the address's holder serves.
+    /// Whether moving the address to another node breaks connections. This is the case if a service uses the address in mode `local`.
     pub fn ends_with_a_move(&self, address: &IngressAddress) -> bool {
         self.local(address).next().is_some()
     }
@@ -123,17 +124,17 @@ impl<'a> Behind<'a> {
 
 /// The nodes that may hold an address.
 pub struct Candidates<'a> {
-    /// The nodes that may be the first owner.
+    /// The nodes that may be the first choice for holding the address.
     pub first: Vec<&'a Node>,
-    /// The nodes that may be an owner at any rank, including those of `first`.
+    /// The nodes that may appear anywhere in the address's failover order. Includes the nodes in `first`.
     pub all: Vec<&'a Node>,
 }
 
-/// Finds the nodes that are ready, active and meet the address's constraints. The nodes that run the most of the address's
-/// `local`-mode services may be first owner. If the address has only `local`-mode services, these nodes are the only candidates.
-/// If no node runs such a service, all nodes rank equally.
+/// Finds the nodes that may hold the address. They must be ready and active, and must meet the address's constraints. The first choice
+/// goes to the nodes that run the highest number of the address's `local`-mode services. If the address has only `local`-mode
+/// services, no other node is a candidate. If no node runs such a service, all nodes rank equally.
 ///
-/// If no node qualifies because the managers cannot reach any, the current owners remain candidates: they may still be working.
+/// If the managers cannot reach any suitable node, the address's current owners remain candidates, because they may still be working.
 pub fn candidates<'a>(state: &'a ClusterState, behind: &Behind, address: &IngressAddress) -> Candidates<'a> {
     let known = |n: &&Node| address.owners.contains(&n.index);
     let nodes = || state.nodes.values().map(|n| &**n);
@@ -151,7 +152,7 @@ pub fn candidates<'a>(state: &'a ClusterState, behind: &Behind, address: &Ingres
     Candidates { first, all }
 }
 
-/// Explains why the node may not be the first owner of the address. Returns `None` if it may.
+/// Explains why the node may not be the first choice for holding the address. Returns `None` if the node is eligible.
 pub fn refusal(state: &ClusterState, address: &IngressAddress, node: &Node) -> Option<String> {
     let behind = Behind::read(state);
     let unfit = unfit(address, node);
@@ -185,7 +186,7 @@ fn unfit(address: &IngressAddress, node: &Node) -> Option<String> {
     unwilling(address, node)
 }
 
-/// Explains why the node's availability or the address's constraints rule the node out, even if the node is ready.
+/// Explains why the node is ruled out by its availability or by the address's constraints. Does not check whether the node is ready.
 fn unwilling(address: &IngressAddress, node: &Node) -> Option<String> {
     match node.spec.availability() {
         Availability::Active => {}

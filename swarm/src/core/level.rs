@@ -1,11 +1,11 @@
 //! The swarm's level is the version of the rules by which managers apply changes. This module decides which changes need a newer
 //! level, which nodes are too old to join, and when the level rises without `skep upgrade finish`.
 //!
-//! All managers must apply the log by the same rules, whichever Skep version they run. So a version that changes what `apply` refuses,
-//! allocates or stores introduces a new level. That version keeps using the old rules while the swarm is at an earlier level.
+//! All managers must apply the log by the same rules, whichever Skep version they run. So a new level is needed whenever `apply`
+//! refuses, allocates or stores something differently. A new version follows the old rules until the swarm's level rises.
 //!
-//! [`RaiseLevel`] raises the level once every node supports the next level, either at the operator's command or after a week. Until
-//! the level rises, every node can go back to the previous version.
+//! Once every node supports the next level, [`RaiseLevel`] raises the level. This happens at the operator's command, or else after a
+//! week. Until the level rises, every node can go back to the previous version.
 
 use super::refusal::blocked;
 use super::state::{ClusterState, node_name};
@@ -17,8 +17,7 @@ pub const NEWEST: u32 = 4;
 /// The level rises automatically once all nodes have supported the next level for this long.
 pub const PATIENCE: Nanos = 7 * 24 * 3600 * 1_000_000_000;
 
-/// The level that a command needs, which is the level that introduced the command or a field it sets. List new commands and fields
-/// here.
+/// The swarm level that a command needs. A command or field needs the level that introduced it. List new commands and fields here.
 pub fn needed(change: &Change) -> u32 {
     match change {
         Change::ReportNode(report) if report.is_cut_off.is_some() => 2,
@@ -62,7 +61,7 @@ fn has_low_vni(spec: &NetworkSpec) -> bool {
 }
 
 /// # Errors
-/// The command needs a later level than the swarm has.
+/// The command needs a higher level than the swarm has.
 pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
     let needed = needed(change).max(allow::needed(state, change));
     let needed = needed
@@ -79,7 +78,7 @@ pub fn check(state: &ClusterState, change: &Change) -> Result<(), Refused> {
     )))
 }
 
-/// Checks that a node may be in the swarm. `newest` is the newest level that the node's version supports.
+/// Checks that a node's version is new enough for the swarm. `newest` is the highest level that the node supports.
 ///
 /// # Errors
 /// The node's version is too old. The error says what to do.
@@ -93,7 +92,6 @@ pub fn admits(state: &ClusterState, newest: u32) -> Result<(), Refused> {
     )))
 }
 
-/// The names of the nodes that do not support `level`.
 pub fn behind(state: &ClusterState, level: u32) -> Vec<&str> {
     let behind = state.nodes.values().filter(|node| node.newest_level < level);
     behind.map(|node| node_name(node)).collect()

@@ -7,17 +7,17 @@ use super::allow;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// Labels of the swarm.
+/// These labels are set on the swarm, not on a service.
 pub const LISTEN: &str = "skep.metrics.listen";
 pub const ALLOW: &str = "skep.metrics.allow";
 
-/// Docker Swarm uses TCP 7946 between its nodes, but Skep uses only UDP 7946. So the TCP port is free, and the firewalls of former
-/// Swarm hosts already allow it between the hosts.
+/// Docker Swarm uses TCP port 7946 between its nodes, but Skep uses only UDP port 7946. So the TCP port is free for metrics, and
+/// former Swarm hosts already have it open in their firewalls.
 pub const DEFAULT_PORT: u16 = 7946;
 /// By default, only private networks (RFC 1918, 6598, 4193) may read the metrics.
 pub const PRIVATE: &str = "10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,100.64.0.0/10,fc00::/7";
 
-/// `None` means that no node serves metrics. Invalid labels also give `None`, so that nobody gets access by mistake.
+/// Reads the metrics settings. `None` means that metrics are off. Invalid labels also give `None`, so nobody gets access by mistake.
 pub fn settings(swarm: &Labels) -> Option<MetricsItem> {
     let listen = listen(swarm.get(LISTEN)?).ok()?;
     let allow = swarm.get(ALLOW).map_or(PRIVATE, String::as_str);
@@ -69,7 +69,7 @@ pub fn allowed(text: &str) -> Result<Vec<Address>, String> {
     Ok(networks.into_iter().map(Address::from).collect())
 }
 
-/// The service that publishes this TCP port, if any. Clients would reach that service instead of the metrics.
+/// Finds a service that publishes this TCP port. Clients would reach that service instead of the metrics.
 pub fn publisher(state: &ClusterState, port: u16) -> Option<&str> {
     let mut services = state.services.values();
     let publishes = |service: &&std::sync::Arc<Service>| {

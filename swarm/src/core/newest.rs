@@ -1,5 +1,5 @@
-//! Builds the warning "this swarm was made anew from the data of one manager", which follows `docker swarm init --force-new-cluster`
-//! and gives the age of that data. `api/swarm.rs` decides how long `docker info` shows the warning.
+//! Builds the warning that users see after `docker swarm init --force-new-cluster`: "this swarm was made anew from the data of one
+//! manager". The warning gives the age of that data. `control/src/api/swarm.rs` decides how long `docker info` shows the warning.
 
 use super::state::ClusterState;
 use crate::model::{Meta, Restored, Timestamp};

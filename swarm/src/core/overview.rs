@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::state::{ClusterState, is_completed, is_job, is_wanted, takes_place};
 use crate::model::{Node, NodeState, Service, ServiceMode, Task, TaskState};
 
-/// The column REPLICAS of `docker service ls`.
+/// The task counts that `docker service ls` shows in the column REPLICAS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ServiceStatus {
@@ -17,7 +17,7 @@ pub struct ServiceStatus {
     pub completed_tasks: u64,
 }
 
-/// A service with its tasks.
+/// A service with its tasks and their counts.
 pub struct Counted<'a> {
     pub service: &'a Service,
     pub tasks: Vec<&'a Task>,
@@ -34,8 +34,8 @@ impl<'a> Counted<'a> {
         )
     }
 
-    /// Counts as swarmkit does (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the current iteration counts. A
-    /// task counts as running only while it is wanted, because a task on a dead node keeps the state RUNNING forever.
+    /// Counts tasks like swarmkit (manager/controlapi/service.go `ListServiceStatuses`). For a job, only the current iteration counts.
+    /// A task counts as running only while it is wanted, because a task on a dead node keeps the state RUNNING forever.
     fn new(service: &'a Service, tasks: Vec<&'a Task>) -> Counted<'a> {
         let iteration = service.job.map(|job| job.iteration);
         let present = tasks.iter().filter(|task| task.job_iteration == iteration);
@@ -45,7 +45,7 @@ impl<'a> Counted<'a> {
             desired_tasks: match &service.spec.mode {
                 Some(ServiceMode::Replicated(mode)) if service.cron.is_none() => mode.replicas.unwrap_or(1),
                 Some(ServiceMode::ReplicatedJob(job)) => job.max_concurrent,
-                // Global and scheduled services count their wanted tasks. A scheduled service wants tasks only during a run.
+                // For global and scheduled services, count the wanted tasks. A scheduled service wants tasks only during a run.
                 Some(_) => count(takes_place),
                 None => 1,
             },
@@ -58,7 +58,7 @@ impl<'a> Counted<'a> {
         }
     }
 
-    /// Whether the service's tasks should always run. False for jobs and schedules.
+    /// Whether the service's tasks should run all the time. False for jobs and scheduled services.
     pub fn runs_always(&self) -> bool {
         !is_job(&self.service.spec) && self.service.cron.is_none()
     }
@@ -72,7 +72,7 @@ impl<'a> Counted<'a> {
     }
 }
 
-/// Counts all services in one pass over the tasks.
+/// Counts the tasks of all services in one pass.
 pub fn services(state: &ClusterState) -> Vec<Counted<'_>> {
     let mut tasks: BTreeMap<&str, Vec<&Task>> = BTreeMap::new();
     for task in state.tasks.values() {
@@ -93,7 +93,7 @@ pub fn managers(state: &ClusterState) -> impl Iterator<Item = &Node> {
     members(state).filter(|node| node.raft_id != 0 && !node.manager_address.is_empty())
 }
 
-/// A total, and how many of that total are healthy.
+/// The number of healthy objects, and the total number of objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Count {
     pub good: u64,
@@ -109,7 +109,7 @@ impl Count {
     }
 }
 
-/// Counts the managers, and returns the number needed for a quorum. `answering` holds the Raft ids of the managers that answer.
+/// Counts the managers, and also returns the size of a quorum. `answering` holds the Raft ids of the managers that respond.
 pub fn quorum(state: &ClusterState, answering: &BTreeSet<u64>) -> (Count, u64) {
     let count = Count::of(managers(state), |node| answering.contains(&node.raft_id));
     (count, count.all / 2 + 1)
@@ -117,17 +117,17 @@ pub fn quorum(state: &ClusterState, answering: &BTreeSet<u64>) -> (Count, u64) {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overview {
-    /// Nodes are healthy if they are ready.
+    /// A node counts as good if it is ready.
     pub nodes: Count,
-    /// Managers are healthy if they answer.
+    /// A manager counts as good if it responds.
     pub managers: Count,
-    /// Services are healthy if all their tasks run.
+    /// A service counts as good if all of its tasks are running.
     pub services: Count,
-    /// Tasks are healthy if they run.
+    /// A task counts as good if it is running.
     pub tasks: Count,
 }
 
-/// `answering` holds the Raft ids of the managers that answer.
+/// Counts nodes, managers, services and tasks. `answering` holds the Raft ids of the managers that respond.
 pub fn overview(state: &ClusterState, answering: &BTreeSet<u64>) -> Overview {
     let steady = services(state).into_iter().filter(Counted::runs_always);
     let counts: Vec<ServiceStatus> = steady.map(|counted| counted.status).collect();

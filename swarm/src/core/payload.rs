@@ -1,5 +1,5 @@
-//! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets and configs, with
-//! different targets. Selects the secrets and configs that a node needs. Their records are defined in `model/payload.rs`.
+//! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets and configs, and gives
+//! each its own target file. Selects the secrets and configs that a node needs. `model/payload.rs` defines their records.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::model::*;
 
 const MAX_NAME: usize = 64;
 
-/// The data must be smaller than this many bytes (swarmkit api/validation/secrets.go, manager/controlapi/config.go).
+/// A secret or config must be smaller than this many bytes (swarmkit api/validation/secrets.go, manager/controlapi/config.go).
 fn size_limit(kind: PayloadKind) -> usize {
     match kind {
         PayloadKind::Secret => 500 * 1024,
@@ -17,7 +17,7 @@ fn size_limit(kind: PayloadKind) -> usize {
     }
 }
 
-/// Checks the name and size of a secret or config. Errors in a template are reported later, by the tasks that use it.
+/// Checks the name and size of a secret or config. Does not check templates: a task reports template errors when it uses the data.
 pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Refused> {
     let name = spec.name.as_bytes();
     let (Some(first), Some(last)) = (name.first(), name.last()) else {
@@ -40,7 +40,7 @@ pub fn check_spec(kind: PayloadKind, spec: &PayloadSpec) -> Result<(), Refused> 
     Ok(())
 }
 
-/// Checks that each reference is complete, and that no two references have the same target file (swarmkit manager/controlapi/service.go
+/// Checks that each reference to a secret or config is complete and has its own target file (swarmkit manager/controlapi/service.go
 /// `validateSecretRefsSpec`).
 pub fn check_targets(spec: &ContainerSpec) -> Result<(), Refused> {
     let mut targets: BTreeMap<(PayloadKind, &str), &str> = BTreeMap::new();
@@ -73,7 +73,7 @@ pub fn references(spec: &ContainerSpec) -> impl Iterator<Item = (PayloadKind, &P
     secrets.chain(spec.configs.iter().map(|r| (PayloadKind::Config, r)))
 }
 
-/// Checks that each referenced secret and config exists under the name in its reference (swarmkit manager/controlapi/service.go
+/// Checks that each referenced secret and config exists and has the expected name (swarmkit manager/controlapi/service.go
 /// `checkSecretExistence`).
 pub fn check_references(state: &ClusterState, spec: &ContainerSpec) -> Result<(), Refused> {
     for kind in [PayloadKind::Secret, PayloadKind::Config] {

@@ -1,28 +1,28 @@
-//! Reads and checks the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`, and decides
-//! which services they apply to. Also decides which volumes have their data on only one node.
+//! Reads and checks the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`. Decides
+//! which services these labels apply to, and which volumes keep their data on a single node.
 
 use crate::model::*;
 
-/// `binpack` fills one node after another, based on the tasks' reservations. `spread` is the default, as in Swarm.
+/// The value `binpack` fills one node after another, based on the tasks' reservations. The default is `spread`, as in Swarm.
 pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
-/// `true`: move running tasks when they are spread unevenly and another node has room.
+/// If this label is `true`, running tasks are moved when they are spread unevenly and another node has room.
 pub const REBALANCE_LABEL: &str = "skep.rebalance";
-/// `true`: a task stays on the node that has the data of its local volumes.
+/// If this label is `true`, a task stays on the node that holds the data of the task's local volumes.
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
 
-/// Whether nodes are filled up one after the other.
+/// Whether the service's tasks fill up one node after another.
 pub fn is_packed(spec: &ServiceSpec) -> bool {
     label(spec, STRATEGY_LABEL) == "binpack"
 }
 
-/// Whether running tasks may be moved to even out the spread. This excludes `binpack` services, which are uneven on purpose, and
+/// Whether running tasks may be moved to spread them evenly. False for `binpack` services, which are uneven on purpose. Also false for
 /// services whose tasks must stay with their data.
 pub fn is_rebalanced(service: &Service) -> bool {
     let spec = &service.spec;
     label(spec, REBALANCE_LABEL) == "true" && !is_packed(spec) && !stays_with_data(service)
 }
 
-/// Whether a task must stay where its local volumes are.
+/// Whether the service's tasks must stay on the nodes that hold their local volumes.
 pub fn stays_with_data(service: &Service) -> bool {
     let is_asked = match label(&service.spec, AFFINITY_LABEL) {
         "" => service.has_volume_affinity,
@@ -31,7 +31,7 @@ pub fn stays_with_data(service: &Service) -> bool {
     is_asked && has_local_data(&service.spec.task)
 }
 
-/// Checks the labels; the error is for the user.
+/// Checks the placement labels. The error is a message for the user.
 pub fn check_labels(spec: &ServiceSpec) -> Result<(), String> {
     let known: [(&str, [&str; 2]); 3] = [
         (STRATEGY_LABEL, ["spread", "binpack"]),
@@ -54,8 +54,8 @@ fn label<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
     spec.labels.get(name).map_or("", String::as_str)
 }
 
-/// Whether the task has data that exists only on its node: a named volume of the local driver. A volume with driver options (an NFS export,
-/// a device) keeps its data elsewhere, and an anonymous volume is new for each task.
+/// Whether the task mounts a named volume of the local driver, whose data exists on only one node. A volume with driver options (an
+/// NFS export, a device) does not count, because its data is elsewhere. Neither does an anonymous volume, which is new for each task.
 pub fn has_local_data(task: &TaskSpec) -> bool {
     task.container.mounts.iter().any(is_local_volume)
 }

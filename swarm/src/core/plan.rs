@@ -1,10 +1,9 @@
-//! One round of planning by the leader. In `plan/`, `orchestrate.rs` decides how many tasks a service has, `schedule.rs` which node gets
-//! a task, `restart.rs` and `update.rs` when a task is replaced, and `reap.rs` when a task is deleted.
+//! Runs one round of planning on the leader. In `plan/`, `orchestrate.rs` decides how many tasks a service has, and `schedule.rs`
+//! chooses their nodes. `restart.rs` and `update.rs` replace tasks, and `reap.rs` deletes them.
 //!
 //! A plan is only data. The leader proposes its steps, and plans again until no step is left.
 //!
-//! A round is level-triggered: it looks at the state, not at what has changed. [`Rest`] only lets it skip services that have
-//! nothing to do.
+//! A round is level-triggered: it looks at the state, not at what has changed. [`Rest`] only lets a round skip idle services.
 
 mod enforce;
 mod gateway;
@@ -30,8 +29,8 @@ pub use rest::Rest;
 pub use round::Plan;
 use round::{MAX_ROUND, Round, Services, Slots};
 
-/// Plans one round: creates, updates, schedules and deletes tasks, and ranks the owners of ingress addresses. `new_id` makes object
-/// ids. `rest` says which services can be skipped. `Rest::default()` skips no service.
+/// Plans one round. The plan creates, updates, schedules and deletes tasks, and ranks the nodes for each ingress address. `new_id`
+/// makes object ids. `rest` says which services can be skipped. `Rest::default()` skips no service.
 ///
 /// `state` must hold everything that was committed before this leader's term. Otherwise the plan could repeat an earlier leader's
 /// decisions. (Even then, `apply` never lets a slot have two wanted tasks.)
@@ -87,7 +86,7 @@ pub fn plan(
     round.plan
 }
 
-/// Returns the tasks of the services in `news`. Also returns every task that waits for an address or a node, whatever its service.
+/// Returns the tasks of the services that need planning (`news`). Also returns every task that is waiting for an address or a node.
 fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a Task>) {
     let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
     let mut waiting = Vec::new();
@@ -106,7 +105,7 @@ fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a 
     (Services(services), waiting)
 }
 
-/// Allocates addresses for tasks that had to wait, as soon as their networks have room.
+/// Allocates addresses for waiting tasks as soon as the tasks' networks have free addresses.
 fn allocate(round: &mut Round, waiting: &[&Task]) {
     let is_new = |task: &&Task| task.status.state == TaskState::New as i32;
     let waiting = waiting.iter().copied().filter(is_new);

@@ -1,5 +1,5 @@
-//! Allocates IP addresses for containers and services: the requested address, or else the next free one. A freed address "rests" for a
-//! while, and is reused during that time only if no other address is left. `core/state.rs` defines the waiting time.
+//! Allocates IP addresses for containers and services. Each gets the requested address, or else the next free address. A freed address
+//! "rests" for a while: it is reused only if no other address is left. `core/state.rs` defines how long an address rests.
 //!
 //! The address book is rebuilt from the state for each command.
 
@@ -15,7 +15,7 @@ use crate::model::*;
 /// Why a requested address cannot be given out.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Unavailable {
-    /// The address is in no subnet of the network, or is a subnet's network or broadcast address.
+    /// The address is outside of the network's subnets, or is the network or broadcast address of a subnet.
     Outside,
     /// The address is in use, or a container on a lost node may still use it.
     InUse,
@@ -24,24 +24,23 @@ pub enum Unavailable {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Usage {
     pub subnet: String,
-    /// Addresses that cannot be given out: those in use, and the subnet's network and broadcast addresses.
+    /// The number of addresses that cannot be allocated. Includes the subnet's network and broadcast addresses.
     pub used: u64,
-    /// Free addresses in the subnet's IP range.
+    /// The number of free addresses in the subnet's IP range.
     pub free: u64,
 }
 
-/// The addresses of one network.
 #[derive(Default)]
 struct Places {
     used: BTreeSet<IpAddr>,
-    /// Recently freed addresses, each with the time at which its rest ends.
+    /// Recently freed addresses. Until the given time, each is reused only as a last resort.
     rested: BTreeMap<IpAddr, Timestamp>,
-    /// The addresses in `rested` that are still free, sorted by the end of their rest.
+    /// The addresses in `rested` that are still free, sorted by the time when their waiting period ends.
     queue: BTreeSet<(Timestamp, IpAddr)>,
 }
 
 impl Places {
-    /// Returns `false` if the address is in use.
+    /// Marks the address as used. Returns `false` if it was already in use.
     fn take(&mut self, address: IpAddr) -> bool {
         if let Some(until) = self.rested.get(&address) {
             self.queue.remove(&(*until, address));
@@ -63,7 +62,6 @@ impl Places {
         }
     }
 
-    /// Whether the address is neither in use nor recently freed.
     fn is_fresh(&self, address: &IpAddr) -> bool {
         !self.used.contains(address) && !self.rested.contains_key(address)
     }
@@ -72,8 +70,8 @@ impl Places {
 /// Tracks the addresses in use while one command is applied.
 pub struct AddressBook {
     places: BTreeMap<String, Places>,
-    /// The position in each subnet where the search for a fresh address resumes. No lower address is fresh, because nothing is freed
-    /// while the book exists.
+    /// For each subnet, the address at which the search for a fresh address resumes. Fresh means neither in use nor recently freed. No
+    /// lower address can be fresh, because nothing is freed while the book exists.
     cursor: BTreeMap<(String, IpNet), u128>,
 }
 
@@ -107,7 +105,7 @@ impl AddressBook {
                 book.mark(&attachment.network.network_id, address.ip());
             }
         }
-        // Resting addresses are added last, because an address that was reused during its rest must count as in use.
+        // Recently freed addresses are added last, because an address that has already been reused must count as in use.
         for ((network, address), rested) in &state.resting {
             if rested.until <= now || network.is_empty() {
                 continue;
@@ -147,8 +145,8 @@ impl AddressBook {
         (!taken.is_empty()).then_some(taken)
     }
 
-    /// Takes the lowest fresh address of a subnet, trying the subnets in round-robin order. If no subnet has a fresh address, takes
-    /// the address that has rested longest.
+    /// Takes the lowest address of a subnet that is neither in use nor recently freed. Tries the subnets in round-robin order. If only
+    /// recently freed addresses are left, takes the address that has been free longest.
     pub fn take_one(&mut self, network: &Network, family: Family) -> Option<Address> {
         let subnets: Vec<(IpNet, IpNet)> = subnets_of(network, family)
             .map(|(config, subnet)| (subnet, config.range.parse().unwrap_or(subnet)))
@@ -191,7 +189,6 @@ impl AddressBook {
         }
     }
 
-    /// Counts the used and free addresses in each subnet of the network.
     pub fn usage(&self, network: &Network) -> Vec<Usage> {
         let none = BTreeSet::new();
         let used = self.places.get(&network.id).map_or(&none, |places| &places.used);
@@ -230,7 +227,7 @@ impl AddressBook {
         }
     }
 
-    /// Whether each of the networks has a free address. Takes no address.
+    /// Whether each of the networks has a free address. This check allocates nothing.
     pub fn has_room<'a>(&mut self, mut networks: impl Iterator<Item = &'a Network>) -> bool {
         networks.all(|network| {
             let Some(taken) = self.take(network) else {

@@ -1,4 +1,4 @@
-//! Allocates an address on an attachable network to a plain container (`docker run --network`, optionally with `--ip`), and frees it
+//! Gives a plain container (`docker run --network`, optionally with `--ip`) an address on an attachable network. Frees the address
 //! when the container is removed. Returns the errors "not manually attachable" and "Address already in use".
 
 use std::net::IpAddr;
@@ -107,7 +107,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer 
     Ok(Applied::default())
 }
 
-/// Removes the attachment, and lets its addresses rest.
+/// Removes the attachment and frees its addresses. `rested` says how long their reuse is delayed.
 pub fn free(state: &mut ClusterState, attachment: &Attachment, rested: &Rested) {
     state.attachments.remove(&attachment.id);
     for address in &attachment.network.addresses {

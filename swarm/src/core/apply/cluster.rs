@@ -1,5 +1,5 @@
 //! Stores a new swarm with its ingress network, and updates the swarm's settings, join tokens and unlock key. Decides when a new root
-//! certificate replaces the old one (`docker swarm ca --rotate`). `api/swarm.rs` validates the settings.
+//! certificate replaces the old one (`docker swarm ca --rotate`). `control/src/api/swarm.rs` validates the settings.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use crate::core::state::ClusterState;
 use crate::core::{allow, root};
 use crate::model::*;
 
-/// The ingress network's name in every answer of the API.
+/// The name that the API shows for the ingress network.
 const INGRESS: &str = "ingress";
 
-/// Stores the swarm, its first node (index 1, and Raft id 1 if it is a manager) and the ingress network.
+/// Stores the swarm, its first node and the ingress network. The node gets index 1, and also Raft id 1 if it is a manager.
 pub fn init(state: &mut ClusterState, at: At, c: &InitCluster) -> Answer {
     if state.cluster.is_some() {
         return Err(blocked("the swarm is initialized already"));
@@ -112,7 +112,7 @@ pub fn finish_rotation(state: &mut ClusterState, at: At, c: &FinishRootRotation)
     cluster.root_ca_cert = rotation.ca_cert;
     cluster.root_ca_key = rotation.ca_key;
     cluster.root_rotation = None;
-    // These tokens name the old root.
+    // The stored join tokens refer to the old root certificate.
     cluster.join_tokens.clear();
     cluster.worker_token = c.worker_token.clone();
     cluster.manager_token = c.manager_token.clone();

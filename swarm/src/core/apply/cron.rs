@@ -1,7 +1,7 @@
 //! Starts and ends the runs of a scheduled service, keeps their history, and updates the schedule when labels change. Returns the
 //! errors "it has no schedule" and "runs already". `core/plan/orchestrate/cron.rs` decides when a run is due.
 //!
-//! Each scheduled time is handled only once, because a command is refused unless its time is later than the last handled time.
+//! Each scheduled time is handled only once: a command is refused unless its scheduled time is later than the last handled time.
 
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ fn begin(cron: &mut CronStatus, job: &mut JobStatus, at: At, c: &RunService) -> 
     Ok(())
 }
 
-/// Ends the run of the iteration that the planner saw, if that run is still running.
+/// Ends the run with the iteration number in the command. Does nothing if that run has already ended.
 fn end(cron: &mut CronStatus, at: At, c: &RunService) {
     let mut runs = cron.runs.iter_mut();
     let run = runs.find(|run| run.state() == RunState::Running && run.iteration == c.iteration);
@@ -80,7 +80,7 @@ fn end(cron: &mut CronStatus, at: At, c: &RunService) {
     }
 }
 
-/// Records a skipped or missed time. Consecutive times with the same reason share one entry.
+/// Records that a scheduled run was skipped or missed. Consecutive runs with the same outcome share one history entry.
 fn leave_out(cron: &mut CronStatus, c: &RunService) {
     let first_tick = if c.first_tick == 0 { c.tick } else { c.first_tick };
     match cron.runs.last_mut() {
@@ -94,7 +94,7 @@ fn leave_out(cron: &mut CronStatus, c: &RunService) {
     }
 }
 
-/// Forgets the oldest runs, except those that are still running.
+/// Shortens the history to `kept` entries by dropping the oldest runs. Never drops a run that is still running.
 fn trim(cron: &mut CronStatus, kept: u32) {
     let kept = usize::try_from(kept).unwrap_or(usize::MAX);
     let mut surplus = cron.runs.len().saturating_sub(kept);
@@ -108,7 +108,7 @@ fn trim(cron: &mut CronStatus, kept: u32) {
     });
 }
 
-/// Sets, changes or removes the service's schedule to match the labels of the service and swarm. `before` is the old schedule.
+/// Updates the service's cron status to match the service's labels and the swarm's labels. `before` is the previous schedule.
 pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, service: &mut Service) {
     let swarm = swarm_labels(state);
     let now = asked(&swarm, &service.spec.labels).filter(|_| state.level() >= LEVEL);
@@ -118,7 +118,7 @@ pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, se
             service.job = service.job.filter(|_| is_job(&service.spec));
         }
         Some(_) if before == now => {}
-        // Past times of the new schedule do not count as missed.
+        // The schedule has changed. Times of the new schedule that are already in the past must not count as missed.
         Some(cron) => cron.decided = cron.decided.max(at.now),
         None => {
             service.cron = Some(CronStatus {
@@ -130,7 +130,7 @@ pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, se
     }
 }
 
-/// Calls [`settle`] for all services, after the swarm's labels or level have changed.
+/// Updates the cron status of all services. Call this after the swarm's labels or level have changed.
 pub(super) fn settle_all(state: &mut ClusterState, at: At, before: &Labels) {
     for id in state.services.keys().cloned().collect::<Vec<_>>() {
         let Some(known) = state.services.get(&id).cloned() else {

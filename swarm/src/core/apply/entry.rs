@@ -1,4 +1,4 @@
-//! Gives every handler the index and time of the log entry that it applies, and derives object versions from them.
+//! Gives each command handler the index and time of the log entry being applied. Derives object versions from these values.
 
 use crate::core::refusal::refuse;
 use crate::model::*;
@@ -30,8 +30,8 @@ impl At {
     }
 }
 
-/// Checks the `version` that the author of an update saw. `asked` is the version of the last change by a user. Later writes by the swarm
-/// itself (a node's state, an update's progress) cause no conflict.
+/// Refuses an update if a user has changed the object since the client read `version`. `asked` is the version of the last change by a
+/// user. Later writes by the swarm itself, such as a node's state or an update's progress, cause no conflict.
 pub fn in_sequence(meta: &Meta, asked: u64, version: u64) -> Result<(), Refused> {
     if (asked..=meta.version).contains(&version) {
         Ok(())

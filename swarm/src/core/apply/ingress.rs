@@ -1,8 +1,8 @@
-//! Adds, removes and moves ingress addresses, and limits their number. Refuses to add an address that a node has or that is in a
-//! network's subnet, and to remove an address that a service still uses. Also refuses `skep.ingress.mode=dsr` where the network
-//! drops such packets, and wrong values of `skep.ingress.allow` and `skep.ingress.affinity`.
+//! Adds, removes and moves ingress addresses, and limits their number. A new address must not belong to a node or to a network's
+//! subnet. An address cannot be removed while a service uses it. This module also refuses invalid values of `skep.ingress.allow` and
+//! `skep.ingress.affinity`, and refuses `skep.ingress.mode=dsr` if the network drops DSR packets.
 //!
-//! The planner's ranking of an address's owners is stored only if the address has not changed since the plan was made.
+//! The planner ranks the nodes for each address. A ranking is dropped if the address has changed since the plan was made.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::core::state::{ClusterState, node_name};
 use crate::core::{address, affinity, allow};
 use crate::model::*;
 
-/// The number is limited because every node has a table of all ingress addresses, and a node sends claims for each one it holds.
+/// The limit exists because every node keeps a table of all ingress addresses, and must renew a lease for each address it holds.
 const MAX_ADDRESSES: usize = 256;
 
-/// The new address has no owners until the leader's next plan.
+/// Adds an ingress address. No node may hold the address until the leader's next plan ranks the nodes.
 pub fn create(state: &mut ClusterState, at: At, c: &CreateIngressAddress) -> Answer {
     let address = checked(state, &c.spec)?;
     if c.id.is_empty() || state.ingress_addresses.contains_key(&c.id) {
@@ -156,7 +156,7 @@ pub fn move_to(state: &mut ClusterState, at: At, c: &MoveIngressAddress) -> Answ
     Ok(Applied::default())
 }
 
-/// Refuses labels that the swarm cannot honour. Settings that are already in `old`, the spec before an update, are not refused.
+/// Refuses ingress labels that the swarm cannot honour. Settings that the previous spec (`old`) already had are accepted.
 pub fn check_labels(
     state: &ClusterState,
     spec: &ServiceSpec,

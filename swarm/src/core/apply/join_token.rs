@@ -1,7 +1,7 @@
 //! Stores the join tokens of `skep swarm token`, limits their number, and counts their uses. Returns the error
 //! "the join token has expired or was used up".
 //!
-//! A use is counted when the node is created, so two nodes cannot share a token's last use.
+//! A use is counted when the joining node is stored. So if a token has one use left, only one node can join with it.
 
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveJoinToken) -> Answer {
     Ok(Applied::default())
 }
 
-/// Counts one use of the token with this id. Refuses if the token has expired or is used up. Call this last, when nothing else can
-/// refuse the joining node.
+/// Counts one use of the token with this id. Fails if the token has expired or is used up. Call this after all other checks of the
+/// joining node have passed.
 pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
     if id.is_empty() {
         return Ok(());
@@ -55,8 +55,8 @@ pub fn take(state: &mut ClusterState, at: At, id: &str) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Drops expired and used-up tokens, and returns the rest. Does not change the version of the swarm's record, so token changes never
-/// conflict with a user's update.
+/// Drops expired and used-up tokens, and returns the remaining tokens. The version of the swarm's record stays the same, so token
+/// changes never conflict with a user's update.
 fn valid_tokens(state: &mut ClusterState, at: At) -> Result<&mut Vec<JoinToken>, Refused> {
     let cluster = state.cluster.as_mut();
     let cluster = cluster.ok_or_else(|| blocked("the swarm is not initialized"))?;

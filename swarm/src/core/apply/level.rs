@@ -34,7 +34,7 @@ pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
     Ok(Applied::default())
 }
 
-/// Records when all nodes first supported a higher level than the swarm has. Call this when a node joins, leaves or changes version.
+/// Records the time since which all nodes support the next level. Call this when a node joins, leaves or changes its version.
 pub fn note(state: &mut ClusterState, at: At) {
     let is_known = level::common(state) > state.level();
     let Some(cluster) = &mut state.cluster else { return };

@@ -56,7 +56,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
     Ok(Applied::default())
 }
 
-/// The VNI that the spec asks for, or else the next free VNI.
+/// Returns the VNI that the spec asks for, or else allocates the next free VNI.
 fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
     if let Some(vni) = asked_vni(spec)? {
         return match state.networks.values().find(|network| network.vni == vni) {
@@ -73,7 +73,7 @@ fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
     Ok(vni)
 }
 
-/// The first VNI in the option's list. Swarm has one VNI for each subnet, but Skep has one for the whole network.
+/// Returns the first VNI listed in the driver option [`VNI_OPTION`]. Swarm uses one VNI per subnet, but Skep uses one per network.
 ///
 /// # Errors
 /// An entry of the list is not a valid VNI.
@@ -93,12 +93,12 @@ pub fn asked_vni(spec: &NetworkSpec) -> Result<Option<u32>, Refused> {
     Ok(all.first().copied())
 }
 
-/// Whether the network has IPv6. Unlike in Docker, an IPv6 subnet alone enables IPv6, because stack files have no other way to do so.
+/// Whether the network has IPv6. Unlike in Docker, an IPv6 subnet is enough, because stack files have no other way to enable IPv6.
 pub fn has_ipv6(spec: &NetworkSpec) -> bool {
     spec.ipv6 || spec.subnets().iter().any(IpamConfig::is_ipv6)
 }
 
-/// Checks the requested subnets and gives them gateways. If no subnet is requested for an address family, takes the next free one.
+/// Checks the requested subnets and gives them gateways. An address family without a requested subnet gets the next free subnet.
 fn subnets(state: &ClusterState, at: At, spec: &NetworkSpec) -> Result<Vec<IpamConfig>, Refused> {
     let mut taken: Vec<IpamConfig> = Vec::new();
     for family in Family::ALL {
@@ -217,8 +217,8 @@ fn reserved(config: &IpamConfig, subnet: &IpNet) -> Result<BTreeMap<String, Stri
     Ok(config.reserved.clone())
 }
 
-/// Removes a network. Tasks that are about to stop do not block this, because `stack rm` removes the network while they still run
-/// (swarmkit manager/controlapi/network.go). The gateway does not block it either, because the gateway joins networks automatically.
+/// Removes a network. Tasks that are shutting down do not block the removal, because `stack rm` does not wait for them (swarmkit
+/// manager/controlapi/network.go). The gateway does not block the removal either, because it joins networks automatically.
 pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNetwork) -> Answer {
     let network = state
         .networks

@@ -1,5 +1,5 @@
-//! Stores joining nodes, changes of role and availability, and the nodes' reports. Applies `--force-new-cluster`. Returns the errors
-//! "attempting to demote the last manager" and "is not down and can't be removed". `leader/liveness.rs` decides when a node is down.
+//! Stores new nodes, changes of role and availability, and node reports. Applies `--force-new-cluster`. Returns the errors "attempting
+//! to demote the last manager" and "is not down and can't be removed". `control/src/leader/liveness.rs` decides when a node is down.
 //!
 //! Node indexes and Raft ids come from counters that only rise.
 
@@ -14,7 +14,7 @@ use crate::core::state::{ClusterState, REST, Rested};
 use crate::core::{awaited, level};
 use crate::model::*;
 
-/// Adds a node. A host with the token of an awaited node replaces that node and inherits its index, labels and availability.
+/// Adds a node. After a migration from Docker Swarm, a joining host can take over an old node's index, labels and availability.
 pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
     let former = state.nodes.get(&c.node.id).cloned();
     let may_take = |former: &Node| c.node.awaited_as.is_some() && awaited::open_role(former).is_some();
@@ -46,7 +46,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
         (node.index, node.meta.created_at) = (former.index, former.meta.created_at);
         node.spec = NodeSpec {
             role: node.spec.role,
-            // `docker swarm join --availability` can make the node less available.
+            // The stricter availability wins, so `docker swarm join --availability` can only restrict the node.
             availability: former.spec.availability.max(node.spec.availability),
             ..former.spec.clone()
         };
@@ -66,7 +66,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
 }
 
 /// Updates a node's spec. A demoted manager keeps its `raft_id` until the leader has removed it from the Raft group. A promoted worker
-/// gets a Raft id immediately, and a manager address once it runs as a manager.
+/// gets a Raft id immediately. It gets a manager address later, when it runs as a manager.
 pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
     let managers: BTreeSet<String> = state
         .nodes
@@ -102,7 +102,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
 }
 
 /// Makes the named node the only manager. The other managers become workers, and renew their certificates if they come back. The state
-/// may be old and lack some managers, so a new generation number invalidates their certificates too.
+/// may be too old to list every manager. A new generation number invalidates the certificates of unlisted managers too.
 pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) -> Answer {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));
@@ -132,7 +132,7 @@ pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) 
         at.touch(&mut node.meta);
     }
     if let Some(cluster) = &mut state.cluster {
-        // Using the current time makes the generation higher than the generation of any newer state that was lost.
+        // The new generation is based on the current time, so it also exceeds the generation of any newer state that was lost.
         let second = u64::try_from(at.now / 1_000_000_000).unwrap_or(0);
         let cluster = Arc::make_mut(cluster);
         cluster.generation = second.max(cluster.generation.max(c.after) + 1);
@@ -145,7 +145,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
         .nodes
         .get_mut(&c.id)
         .ok_or_else(|| not_found("node", &c.id))?;
-    // A report that the node sent before it left may arrive after it has left.
+    // Ignore a report that arrives after the node has left the swarm.
     if record.has_left && !c.leaves && !c.demoted {
         return Ok(Applied::default());
     }
@@ -156,7 +156,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
             node.down_since = if known == NodeState::Down { at.now } else { 0 };
         }
         node.state = known as i32;
-        // Only a session makes a node ready.
+        // A node becomes ready only by opening a session with a manager.
         node.had_session |= known == NodeState::Ready;
         node.awaited_as = node.awaited_as.filter(|_| !node.had_session);
     }
@@ -204,7 +204,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
         super::level::note(state, at);
     }
     if is_back {
-        // The node's first assignments make it stop all unknown containers, so the addresses held for them will soon be free.
+        // A returning node stops all containers that are no longer assigned to it, so their addresses will soon be free.
         let held = state.resting.values_mut().filter(|rested| rested.held_on == c.id);
         held.for_each(|rested| rested.until = rested.until.min(at.now + REST));
     }
@@ -217,7 +217,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportNode) -> Answer {
 /// Removes the node and its attachments, and marks its tasks as orphaned (swarmkit manager/controlapi/node.go `orphanNodeTasks`).
 pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNode) -> Answer {
     let node = state.nodes.get(&c.id).ok_or_else(|| not_found("node", &c.id))?;
-    // A manager that has left the swarm, or never finished joining, has no manager address and is not a Raft member.
+    // A node without a manager address is not a Raft member: it has left the swarm or never finished joining.
     if node.raft_id != 0 && !node.manager_address.is_empty() {
         return Err(blocked(format!(
             "node {} is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal",

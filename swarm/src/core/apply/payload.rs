@@ -48,7 +48,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdatePayload) -> Answer {
     Ok(Applied::default())
 }
 
-/// Removes a secret or config unless a service uses it. Tasks of removed services do not count, so `docker stack rm` succeeds at once.
+/// Removes a secret or config unless a service uses it. Ignores tasks of removed services, so that `docker stack rm` succeeds at once.
 pub fn remove(state: &mut ClusterState, c: &RemovePayload) -> Answer {
     let kind = c.kind();
     let payload = state.payloads(kind).get(&c.id);

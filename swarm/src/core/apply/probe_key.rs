@@ -1,4 +1,4 @@
-//! Replaces the key that signs the nodes' probes after a node leaves or is removed. `core/probe_key.rs` decides when each step is due.
+//! Replaces the key that signs liveness probes after a node leaves or is removed. `core/probe_key.rs` decides when each step is due.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use crate::core::refusal::blocked;
 use crate::core::state::ClusterState;
 use crate::model::*;
 
-/// Records that a node which knows the keys has left. The leader generates the new key, because `apply` cannot use random numbers.
+/// Records that a departed node knows the probe keys. The leader generates the new key, because `apply` cannot use random numbers.
 pub fn expose(state: &mut ClusterState) {
     if let Some(cluster) = &mut state.cluster {
         Arc::make_mut(cluster).is_probe_key_exposed = true;
@@ -24,7 +24,7 @@ pub fn turn(state: &mut ClusterState, at: At, c: &TurnProbeKey) -> Answer {
     cluster.probe_key_change = match change {
         // No node signs with the old key any more.
         Some(_) if is_taken_over => None,
-        // No node signs with the new key yet. If another node has left meanwhile, it may know that key, so the key is replaced.
+        // No node signs with the new key yet. A node that has left in the meantime may know the new key, so that key is replaced too.
         _ if cluster.is_probe_key_exposed => {
             cluster.is_probe_key_exposed = false;
             Some(ProbeKeyChange {

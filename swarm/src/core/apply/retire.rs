@@ -1,5 +1,5 @@
-//! Ends tasks: marks them as unwanted, evicted or orphaned, deletes them, and lets their addresses rest. Returns the error "assigned node
-//! no longer meets constraints".
+//! Marks tasks as unwanted, evicted or orphaned, deletes tasks, and frees their addresses for later reuse. Returns the error "assigned
+//! node no longer meets constraints".
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use super::entry::At;
 use crate::core::state::*;
 use crate::model::*;
 
-/// Raises the task's desired state. A running task that becomes unwanted is withdrawn from the nodes' tables at this Raft index.
+/// Raises the task's desired state. If this stops a running task, also withdraws the task from DNS and load balancing.
 pub fn desire(state: &mut ClusterState, at: At, id: &str, desired: TaskState) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.desired_state >= desired as i32 {
@@ -30,8 +30,8 @@ pub fn desire(state: &mut ClusterState, at: At, id: &str, desired: TaskState) {
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. A node that is down may keep running
-/// the container until it reaches a manager again, so the task's addresses are not reused for a long time.
+/// Deletes an unwanted task if it has ended, was never assigned, or is on a node that is down. Such a node may keep running the
+/// container until it reaches a manager again. In that case, the task's addresses are held back for a long time.
 pub fn delete(state: &mut ClusterState, at: At, id: &str) {
     let Some(task) = state.tasks.get(id).cloned() else {
         return;
@@ -58,8 +58,8 @@ pub fn give_up(state: &mut ClusterState, at: At, id: &str) {
     }
 }
 
-/// Evicts a task, like Swarm's constraint enforcer (swarmkit manager/orchestrator/constraintenforcer). The task is withdrawn from the
-/// nodes' tables. Its node stops the task once the orchestrator marks it as unwanted.
+/// Evicts a task, like Swarm's constraint enforcer (swarmkit manager/orchestrator/constraintenforcer). This withdraws the task from
+/// DNS and load balancing. The node stops the task after the orchestrator has marked the task as unwanted.
 pub fn evict(state: &mut ClusterState, at: At, id: &str) {
     let Some(task) = state.tasks.get_mut(id) else {
         return;
@@ -80,7 +80,7 @@ pub fn evict(state: &mut ClusterState, at: At, id: &str) {
     at.touch(&mut task.meta);
 }
 
-/// Records that the node of an evicted task has stopped the task.
+/// Records that an evicted task has stopped on its node.
 pub fn stopped(state: &mut ClusterState, at: At, id: &str) {
     let Some(task) = state.tasks.get(id) else { return };
     let mut task = Task::clone(task);
@@ -93,7 +93,7 @@ pub fn stopped(state: &mut ClusterState, at: At, id: &str) {
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Marks a task as orphaned, which means that no node will report its state any more. Its addresses are not reused before `until`.
+/// Marks a task as orphaned: no node will report on the task any more. The task's addresses are not reused before `until`.
 pub fn orphan(state: &mut ClusterState, at: At, id: &str, text: &str, until: Timestamp) {
     let Some(task) = state.tasks.get(id) else { return };
     if task.status.state >= TaskState::Orphaned as i32 {

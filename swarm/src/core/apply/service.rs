@@ -18,13 +18,13 @@ use crate::core::refusal::{blocked, exists, invalid, not_found, refuse};
 use crate::core::state::*;
 use crate::model::*;
 
-/// A published service has 2^12 load-balancing rows, whatever its number of tasks. Nodes store the rows only while they have room.
+/// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if it has room.
 const ROWS_LOG2: u32 = 12;
 /// Selects 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;
 
-/// From this level on, an automatic rollback counts as a change of the spec. A client that read the service before the rollback must
-/// read it again, and so cannot save the failed spec by accident.
+/// From this swarm level on, an automatic rollback counts as a change of the spec. A client that read the service before the rollback
+/// must read it again. This keeps the client from saving the failed spec by accident.
 const ROLLBACK_IN_SEQUENCE: u32 = 4;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
@@ -72,7 +72,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
     Ok(Applied::default())
 }
 
-/// The checks run in the same order as in swarmkit (manager/controlapi/service.go UpdateService).
+/// Updates or rolls back a service. The checks run in the same order as in swarmkit (manager/controlapi/service.go UpdateService).
 pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     let old = state
         .services
@@ -120,7 +120,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     Ok(Applied::default())
 }
 
-/// The service with a new spec, and with the ports and virtual IPs that the spec needs.
+/// Checks a new spec, and returns a copy of the service with that spec. Allocates the ports and virtual IPs that the spec needs.
 fn with_spec(state: &ClusterState, at: At, old: &Service, spec: ServiceSpec) -> Result<Service, Refused> {
     cron::check_service(state, &spec)?;
     check_networks(state, &spec)?;
@@ -146,8 +146,8 @@ fn rest_vips(state: &mut ClusterState, at: At, old: &Service, new: &Service) {
     }
 }
 
-/// Returns the service rolled back to its previous spec, with the update status of `next`. The failed spec is dropped, so that nobody
-/// can roll back to it. If the rollback is impossible, for example because a network was removed, the update is paused.
+/// Rolls the service back to its previous spec. The result has the update status of `next`. The failed spec is dropped, so nobody can
+/// roll back to it. If the rollback is impossible, for example because a network was removed, the update is paused.
 pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next: Service) -> Service {
     let spec = old.previous_spec.clone().ok_or_else(|| {
         let message = "no previous spec is available";
@@ -177,7 +177,7 @@ pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next:
     }
 }
 
-/// Marks the service's tasks for removal. The planner deletes each task when it has ended.
+/// Removes the service and marks its tasks for removal. The planner deletes each task after the task has ended.
 pub fn remove(state: &mut ClusterState, at: At, c: &RemoveService) -> Answer {
     let service = state
         .services
@@ -221,8 +221,9 @@ fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refuse
     Ok(())
 }
 
-/// Two services may publish the same mesh port only on different ingress addresses. All services that name no address count as being
-/// on one address. Services may share a host port, on different nodes (swarmkit manager/controlapi/service.go `checkPortConflicts`).
+/// Refuses ports that another service publishes. Two services may share a mesh port if their ingress addresses differ. Services
+/// without an ingress address count as having the same address. Services may always share a host-mode port, because their tasks can
+/// run on different nodes (swarmkit manager/controlapi/service.go `checkPortConflicts`).
 fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) -> Result<(), Refused> {
     let asked: &[PortConfig] = spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     let asked = asked.iter().filter(|p| p.published_port != 0);
@@ -255,7 +256,7 @@ fn check_port_conflicts(state: &ClusterState, spec: &ServiceSpec, own_id: &str) 
     Ok(())
 }
 
-/// Returns the spec's ports, and chooses a published port for each mesh port that lacks one. Earlier choices are kept.
+/// Returns the spec's ports. A mesh port without a published number keeps its earlier number or gets a free dynamic port.
 fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Refused> {
     let asked: &[PortConfig] = service.spec.endpoint.as_ref().map_or(&[], |e| &e.ports);
     if asked.iter().all(|p| p.published_port != 0) {
@@ -291,7 +292,7 @@ fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Ref
     Ok(ports)
 }
 
-/// Returns one virtual IP per address family and network for a service in VIP mode. Existing virtual IPs on these networks are kept.
+/// Returns one virtual IP per address family and network, if the service is in VIP mode. Keeps the virtual IPs that it already has.
 fn vips(state: &ClusterState, at: At, service: &Service) -> Result<Vec<VirtualIp>, Refused> {
     if !is_vip_mode(service.spec.endpoint.as_ref()) {
         return Ok(Vec::new());
@@ -310,7 +311,7 @@ fn vips(state: &ClusterState, at: At, service: &Service) -> Result<Vec<VirtualIp
         }
         let book = book.get_or_insert_with(|| AddressBook::new(state, at.now));
         let network = state.networks.get(id);
-        // Skep does not use the virtual IP on the ingress network. It exists only for tools that expect it.
+        // Skep does not use the virtual IP on the ingress network. The address exists only because some tools expect it.
         let addresses = network.and_then(|n| match n.spec.ingress {
             true => Some(vec![book.take_one(n, Family::V4)?]),
             false => book.take(n),

@@ -11,24 +11,24 @@ use crate::core::placement;
 use crate::core::state::*;
 use crate::model::*;
 
-/// Swarm's messages for the task states that managers write.
+/// The status messages that managers set on tasks. The texts are the same as in Swarm.
 const CREATED: &str = "created";
 const PENDING: &str = "pending task scheduling";
 const ASSIGNED: &str = "scheduler assigned task to node";
 const CONFIRMED: &str = "scheduler confirmed task can run on preassigned node";
-/// The error of swarmkit's allocator. It is shown as the task's error.
+/// A task shows this error if one of its networks is full. The text comes from swarmkit's allocator.
 const NO_ADDRESS: &str = "could not find an available IP";
 
-/// Data about the whole state that the steps of a plan need. It is collected once per plan.
+/// Lookup tables for applying the steps of a plan. They are built from the state once per plan.
 struct Round {
     book: AddressBook,
-    /// The number of wanted tasks in each place. A place is (service id, slot, node id). The node id is set only if there is no slot.
+    /// The number of wanted tasks, keyed by (service id, slot, node id). The node id is set only for tasks without a slot.
     live: BTreeMap<(String, u64, String), usize>,
-    /// The node that holds the local volumes of each slot.
+    /// The id of the node that holds a slot's local volumes, keyed by (service id, slot).
     data: BTreeMap<(String, u64), String>,
 }
 
-/// Finds the node that holds the local volumes of each slot. That is the node where the slot's newest task ran.
+/// For each slot, finds the node that holds the slot's local volumes. This is the node where the slot's newest task ran.
 fn data(state: &ClusterState) -> BTreeMap<(String, u64), String> {
     let mut newest: BTreeMap<(&str, u64), &Task> = BTreeMap::new();
     for task in state
@@ -90,7 +90,7 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
             TaskAction::UpdateStatus(step) => set_update_status(state, at, step),
             TaskAction::Orphan(id) => retire::give_up(state, at, id),
             TaskAction::Evict(id) => retire::evict(state, at, id),
-            // A refusal is ignored: an earlier decision on the same run stands.
+            // A refusal is ignored, so that an earlier decision about the same run stays in effect.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Connect(step) => {
                 let round = round.get_or_insert_with(|| Round::read(state, at));
@@ -112,7 +112,7 @@ impl Round {
         Round { book, live, data }
     }
 
-    /// Reserves a place for a new task. A place holds one task, or two if the new task starts beside the running one.
+    /// Counts a new task in its slot, or returns false if the slot is full. A slot holds two tasks only if `step.beside` is set.
     fn enter(&mut self, step: &CreateTask) -> bool {
         let wanted = self
             .live
@@ -138,7 +138,7 @@ fn key(task: &Task) -> (String, u64, String) {
     (task.service_id.clone(), task.slot, node_id.to_string())
 }
 
-/// Creates a task unless its place is full. So no plan can give a slot two wanted tasks, except while one starts beside the other.
+/// Creates a task unless its slot is full. So a slot never has two wanted tasks, except while a new task starts beside the old task.
 fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round) {
     let Some(service) = state.services.get(&step.service_id).cloned() else {
         return;
@@ -205,7 +205,7 @@ fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round
     allocate(state, at, &step.id, &mut round.book);
 }
 
-/// The swarm's default log driver. `None` if the service names its own.
+/// Returns the swarm's default log driver, or `None` if the service specifies a log driver.
 fn default_log_driver(state: &ClusterState, service: &Service) -> Option<Driver> {
     let cluster = state.cluster.as_ref()?;
     let driver = cluster.spec.task_defaults.log_driver.clone();
@@ -255,7 +255,7 @@ fn allocate(state: &mut ClusterState, at: At, id: &str, book: &mut AddressBook) 
     state.tasks.insert(id.to_string(), Arc::new(task));
 }
 
-/// Connects a task of the gateway to networks, and disconnects it from others. A network without a free address is skipped.
+/// Connects a gateway task to the networks in `step.joined`, and disconnects it from `step.left`. Skips networks that are full.
 fn connect(state: &mut ClusterState, at: At, step: &ConnectTask, book: &mut AddressBook) {
     let task = state.tasks.get(&step.id);
     let Some(task) = task.filter(|t| is_gateway_task(t) && holds_addresses(t)) else {
@@ -355,8 +355,8 @@ fn set_update_status(state: &mut ClusterState, at: At, step: &SetUpdateStatus) {
     state.services.insert(step.service_id.clone(), Arc::new(service));
 }
 
-/// Stores what a node reports about its tasks. The observed state only moves forward, so lost, repeated or reordered reports do no
-/// harm. Of two reports of the same state, the later report wins.
+/// Stores what a node reports about its tasks. A task's observed state only moves forward, so lost, repeated or reordered reports do
+/// no harm. If two reports have the same state, the later report wins.
 pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
     for report in &c.reports {
         let Some(task) = state.tasks.get(&report.task_id) else {

@@ -10,7 +10,7 @@ use crate::core::ingress::{ADDRESS_LABEL, MODE_LABEL, address_of, mode_of};
 use crate::core::refusal::{invalid, refuse};
 use crate::model::*;
 
-/// The longest name of a network interface, without the final zero byte (IFNAMSIZ, linux/if.h).
+/// The maximum length of a network interface's name, without the final zero byte (IFNAMSIZ, linux/if.h).
 const MAX_INTERFACE: usize = 15;
 
 pub fn spec(spec: &IngressAddressSpec) -> Result<(), Refused> {

@@ -1,7 +1,7 @@
 //! Refuses invalid options of `docker network create`: an MTU that is too small, a subnet of the wrong size, or an ingress network
 //! that is `--attachable`. `core/apply/network.rs` checks for conflicts with other networks.
 //!
-//! Without these checks, a mistake would show only later, by making every task on every node fail.
+//! Without these checks, a mistake would show only later, when every task on every node fails.
 
 use ipnet::IpNet;
 
@@ -11,7 +11,7 @@ use crate::core::refusal::invalid;
 use crate::core::validate;
 use crate::model::*;
 
-/// The smallest MTU of IPv4 (RFC 791) and of IPv6 (RFC 8200), plus the outer headers.
+/// The minimum MTU of IPv4 (RFC 791) and of IPv6 (RFC 8200), each plus 50 bytes for the outer headers.
 const MIN_MTU: u32 = 68 + 50;
 const MIN_MTU_V6: u32 = 1280 + 50;
 
@@ -26,7 +26,7 @@ pub fn spec(spec: &NetworkSpec) -> Result<(), Refused> {
         ));
     }
     if spec.is_node_local() {
-        // The nodes' Engines check the rest.
+        // The Docker Engine on each node checks the other options.
         return match spec.ingress {
             true => Err(invalid("Ingress network can only be global scope network")),
             false => Ok(()),

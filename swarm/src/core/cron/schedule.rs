@@ -1,8 +1,8 @@
 //! Computes when a schedule such as `0 3 * * *` or `@every 1h30m` is due in its time zone, and which times were missed. Handles the
 //! times that daylight saving time skips or repeats.
 //!
-//! When clocks go forward, a job whose time was skipped runs right after the change. When clocks go back, a repeated time counts once.
-//! Both rules apply to fixed times of day. A schedule that runs every few minutes or hours follows the wall clock.
+//! When clocks go forward, a job whose time was skipped runs right after the change. When clocks go back, a job whose time repeats
+//! runs once. Both rules apply to fixed times of day. A schedule that runs every few minutes or hours follows the wall clock.
 
 use std::sync::LazyLock;
 
@@ -14,7 +14,7 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 use crate::core::duration;
 use crate::model::*;
 
-/// A schedule that is never due after this time is never due at all, because the calendar repeats itself.
+/// An arbitrary start time for checking whether a schedule is ever due. Any time works, because the calendar repeats itself.
 const SOME_TIME: Timestamp = 1_767_225_600 * SECOND;
 
 /// The time zones that are built into this program. The node's own database is not used, because all managers must agree.
@@ -36,15 +36,15 @@ enum Times {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
     pub newest: Timestamp,
-    /// The first and the last of the due times before `newest`.
+    /// The first and last due time before `newest`, or `None` if only `newest` is due.
     pub earlier: Option<(Timestamp, Timestamp)>,
 }
 
 impl Schedule {
-    /// Parses a schedule. `zone` is used if the text names no time zone.
+    /// Parses a schedule. `zone` is the default time zone, which applies if the text names no zone.
     ///
     /// # Errors
-    /// The schedule or time zone is invalid. The message is worded so that it can follow the schedule's text.
+    /// The schedule or time zone is invalid. Callers print the message after the schedule's text.
     pub fn parse(text: &str, zone: &str) -> Result<Schedule, String> {
         let text = text.trim();
         let prefixed = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ="));
@@ -63,7 +63,7 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// The first scheduled time after `after`. `@every` counts from `decided`, the last scheduled time that was handled.
+    /// Returns the first scheduled time later than `after`. An `@every` schedule counts from `decided`, the last handled time.
     pub fn next(&self, decided: Timestamp, after: Timestamp) -> Option<Timestamp> {
         match &self.times {
             Times::Every(period) => {
@@ -78,7 +78,7 @@ impl Schedule {
         }
     }
 
-    /// The scheduled times after `decided` and up to `now`.
+    /// Returns the scheduled times that are later than `decided` and not later than `now`.
     pub fn due(&self, decided: Timestamp, now: Timestamp) -> Option<Due> {
         let first = self.next(decided, decided).filter(|tick| *tick <= now)?;
         let newest = self.newest(decided, now);
@@ -86,8 +86,8 @@ impl Schedule {
         Some(Due { newest, earlier })
     }
 
-    /// The last scheduled time up to `until`, or `decided` if there is no later time. Uses a binary search, because a schedule may
-    /// have been due millions of times.
+    /// Returns the last scheduled time between `decided` and `until`, or `decided` if there is no such time. Uses a binary search,
+    /// because a schedule may have been due millions of times.
     fn newest(&self, decided: Timestamp, until: Timestamp) -> Timestamp {
         let next = |after| self.next(decided, after).filter(|tick| *tick <= until);
         let (mut low, mut high) = (decided, until);
@@ -128,7 +128,7 @@ fn times(text: &str) -> Result<Times, String> {
     let parser = CronParser::builder()
         .seconds(Seconds::Optional)
         .year(Year::Disallowed)
-        // `5/15` means every 15, starting at 5, as in swarm-cronjob.
+        // Accept `5/15` as "start at 5, in steps of 15", as swarm-cronjob does.
         .sloppy_ranges(true)
         .fixed_time_rule(FixedTimeRule::NoWildcard)
         .build();

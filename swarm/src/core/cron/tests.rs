@@ -1,4 +1,4 @@
-//! Tests when schedules are due. Compares them with a minute-by-minute search, and checks the days when clocks change.
+//! Tests when schedules are due. Compares the results with a minute-by-minute search, and checks the days when clocks change.
 
 use std::collections::BTreeSet;
 

@@ -166,7 +166,7 @@ fn answering(count: u64) -> Facts {
     }
 }
 
-/// A swarm of `count` managers, of which the first `living` are ready.
+/// Builds a swarm of `count` managers. The first `living` managers are ready, and the others are down.
 fn managed(count: u64, living: u64) -> ClusterState {
     of_nodes((1..=count).map(|number| match number <= living {
         true => node(number, NodeState::Ready),

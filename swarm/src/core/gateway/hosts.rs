@@ -1,9 +1,9 @@
 //! Resolves host names in labels, such as `auth` in `forwardauth.address=http://auth:9091`. A name is looked up on the networks of the
 //! service that has the label. The gateway's own resolver cannot do this, because it sees the networks of all stacks at once.
 //!
-//! As in the swarm's DNS, a name can refer to a service, an alias or a container, and can have the form `tasks.NAME` or
-//! `NAME.NETWORK`. The lookup tries the service's own stack first, then full service names, then aliases in other stacks. A name with
-//! a dot never matches an alias in another stack, because it may refer to a host outside of the swarm.
+//! As in the swarm's DNS, a name can refer to a service, an alias or a container. The forms `tasks.NAME` and `NAME.NETWORK` also work.
+//! The lookup tries the service's own stack first, then full service names, then aliases in other stacks. A name with a dot never
+//! matches an alias in another stack, because the name may refer to a host outside of the swarm.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,30 +24,30 @@ pub fn stack_of(spec: &ServiceSpec) -> &str {
     spec.labels.get(STACK).map_or("", String::as_str)
 }
 
-/// An index of all names on overlay networks.
+/// An index of the names of all services, aliases and containers on overlay networks.
 pub struct Directory<'a> {
     state: &'a ClusterState,
-    /// Ids of the networks that the gateway is on, or joins for a route.
+    /// The ids of the networks that the gateway has joined or will join for a route.
     joined: BTreeSet<&'a str>,
-    /// The owners of each name, keyed by the lower-case name and then by network id. Built when first needed.
+    /// The services and containers that have each name, keyed by lower-case name and then by network id. Built when first needed.
     names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
     /// All services, keyed by their lower-case name. Built when first needed.
     services: OnceCell<BTreeMap<String, &'a Service>>,
 }
 
-/// The services and containers that share a name on one network, by stack. The key is empty for plain containers and for services
-/// without a stack.
+/// The services and containers that share a name on one network, keyed by stack name. The key is empty for plain containers and for
+/// services without a stack.
 type ByStack<'a> = BTreeMap<&'a str, Vec<Bearer<'a>>>;
 
-/// A service or a plain container.
+/// A service or plain container that a host name can refer to.
 #[derive(Clone, Copy)]
 struct Bearer<'a> {
-    /// The id of the service or of the attachment.
+    /// The id of the service, or the id of the plain container's network attachment.
     id: &'a str,
     name: &'a str,
 }
 
-/// One interpretation of a host name: the bare name, and the network name if one follows after a dot.
+/// One way to split a host name: the name itself, and an optional network name that follows after a dot.
 type Reading<'n> = (&'n str, Option<&'n str>);
 
 impl<'a> Directory<'a> {
@@ -75,7 +75,7 @@ impl<'a> Directory<'a> {
         hosts.collect()
     }
 
-    /// Resolves host names in the gateway's own labels. The gateway has no stack, and looks for aliases on all routes' networks.
+    /// Resolves host names in the gateway's own labels. The gateway is in no stack, so aliases are looked up on all joined networks.
     pub fn of_gateway(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
         let hosts = named(&spec.labels).filter_map(|name| {
             let host = self
@@ -87,11 +87,11 @@ impl<'a> Directory<'a> {
         hosts.collect()
     }
 
-    /// Finds a service by its full name, ignoring aliases. `own` and `stack` are the networks and stack of the service with the label.
+    /// Finds a service by its full name, ignoring aliases. `own` and `stack` are the networks and stack of the labelled service.
     ///
-    /// The match may be on any network, except in two cases where it must be on one of the `own` networks:
+    /// The found service may be on any network. In two cases, however, it must be on one of the `own` networks:
     /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
-    /// - The label is in a stack and the match is not. The name could then mean a service of that stack that is not deployed yet.
+    /// - Only the labelled service is in a stack. The name could then mean a service of that stack that is not deployed yet.
     fn in_full(&self, name: &str, own: &[&str], stack: &str) -> Option<HostItem> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();
@@ -125,7 +125,7 @@ impl<'a> Directory<'a> {
         is_short.then(|| self.find(name, networks, None))?
     }
 
-    /// Looks up a name on these networks, in the given stack or else in all stacks.
+    /// Looks up a name on these networks. Searches only `stack`, or all stacks if `stack` is `None`.
     fn find(&self, name: &str, mut networks: Vec<&'a str>, stack: Option<&str>) -> Option<HostItem> {
         // Prefer networks that the gateway has already joined, so that it does not join others needlessly.
         networks.sort_by_key(|id| !self.joined.contains(id));
@@ -144,7 +144,7 @@ impl<'a> Directory<'a> {
         let bearers = groups.iter().flat_map(|(_, bearers)| bearers.iter());
         let all: BTreeSet<&str> = bearers.map(|bearer| bearer.name).collect();
         let all = Vec::from_iter(all);
-        // As in DNS, an alias resolves to all services of one stack that share it on one network.
+        // As in DNS, several services of one stack can share an alias on a network. The alias then resolves to all of them.
         Some(
             match groups.iter().find(|(_, bearers)| bearers.len() >= all.len()) {
                 Some((network_id, bearers)) => HostItem {
@@ -161,8 +161,8 @@ impl<'a> Directory<'a> {
         )
     }
 
-    /// Returns an error item if the name exists only on networks that `asker` may not use. Such a name must not reach the gateway's
-    /// resolver. A name with a dot is left to external DNS, unless the name exists on a network that the gateway has joined.
+    /// Returns an error entry if the name exists only on networks that `asker` may not use. The gateway must not resolve such a name.
+    /// A name with a dot is left to external DNS, unless the name exists on a network that the gateway has joined.
     fn elsewhere(&self, name: &str, asker: &str) -> Option<HostItem> {
         readings(name).into_iter().find_map(|(bare, network)| {
             let mut known = self.names().get(bare)?.iter();
@@ -229,7 +229,7 @@ fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, 
     all
 }
 
-/// The host names in these labels, in lower case. The gateway reads them with the same parser.
+/// Extracts the host names from these labels, in lower case. The gateway uses the same URL parser.
 fn named(labels: &Labels) -> impl Iterator<Item = String> {
     let addresses = labels.iter().filter(|(key, _)| {
         let end = key.get(key.len().saturating_sub(ADDRESS.len())..);
@@ -238,7 +238,7 @@ fn named(labels: &Labels) -> impl Iterator<Item = String> {
     addresses.filter_map(|(_, url)| Some(url.trim().parse::<Uri>().ok()?.host()?.to_ascii_lowercase()))
 }
 
-/// All interpretations of a name, in the same order as `dns/src/core/answer.rs`: first unsplit, then split at each dot from the right.
+/// Lists all ways to split a name, in the order of `dns/src/core/answer.rs`. The whole name is first, then each split from the right.
 fn readings(name: &str) -> Vec<Reading<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name

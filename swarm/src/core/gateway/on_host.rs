@@ -6,7 +6,7 @@ use crate::core::ingress::scope_of;
 use crate::core::state::{ClusterState, networks_of};
 use crate::model::*;
 
-/// The name of the network, and of its driver.
+/// Docker's host network and its driver both have this name.
 const HOST: &str = "host";
 
 pub fn is_on_host(state: &ClusterState, spec: &ServiceSpec) -> bool {
@@ -20,7 +20,7 @@ fn is_host(state: &ClusterState, network_id: &str) -> bool {
     predefined_name(network_id) == Some(HOST) || network.is_some_and(|network| network.spec.driver == HOST)
 }
 
-/// The address of a task on the network `host`. `None` if the task still uses the service's old networks, or its node has no address.
+/// The address of a task on the network `host`. `None` if the task predates the service's move to `host`, or its node has no address.
 pub fn task(state: &ClusterState, task: &Task) -> Option<HostTask> {
     task.networks
         .iter()
@@ -33,7 +33,7 @@ pub fn task(state: &ClusterState, task: &Task) -> Option<HostTask> {
     })
 }
 
-/// The TCP ports that the routing mesh takes on the nodes' own addresses, with the names of their services.
+/// Maps each TCP port that the routing mesh publishes on the nodes' own addresses to the name of the publishing service.
 pub fn mesh_ports(state: &ClusterState) -> BTreeMap<u32, &str> {
     let mut taken = BTreeMap::new();
     for service in state
@@ -49,7 +49,7 @@ pub fn mesh_ports(state: &ClusterState) -> BTreeMap<u32, &str> {
     taken
 }
 
-/// Returns an error text if the routing mesh uses the service's port. Requests would then reach another service or the gateway.
+/// Returns an error text if the routing mesh already uses the service's port. Requests to that port would reach the wrong service.
 pub fn obstacle(spec: &ServiceSpec, mesh_ports: &BTreeMap<u32, &str>) -> Option<String> {
     let ports = spec.labels.iter().filter(|(key, _)| {
         let key = key.to_ascii_lowercase();

@@ -1,5 +1,5 @@
-//! Rejects a running task when its node no longer meets the task's constraints, or no longer has the CPUs, memory or generic resources
-//! that the task reserved. `core/plan/schedule/` chooses the nodes for new tasks.
+//! Rejects a running task when its node no longer meets the task's constraints. Also rejects a task if its node no longer has the
+//! reserved CPUs, memory or generic resources. `core/plan/schedule/` chooses the nodes for new tasks.
 //!
 //! In Swarm: swarmkit manager/orchestrator/constraintenforcer.
 
@@ -14,13 +14,13 @@ use crate::model::*;
 
 /// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest task first.
 struct Left {
-    /// Nanoseconds of CPU per second, and bytes of memory. `None` until the node's Engine has reported them.
+    /// The free CPU (in nanoseconds per second) and free memory (in bytes). `None` until the node's Engine has reported its capacity.
     capacity: Option<(i64, i64)>,
     generic: Stock,
 }
 
-/// Checks only active nodes, because drained nodes lose their tasks anyway and paused nodes keep their tasks. Resources are checked
-/// only if `may_lack_room` is set. The scheduler never overbooks a node, so a node can lack room only after it has changed.
+/// Evicts tasks that no longer fit their node. Checks only active nodes: drained nodes lose their tasks anyway, and paused nodes keep
+/// their tasks. Checks resources only if `may_lack_room` is set, because only a change to a node can leave it overbooked.
 pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_room: bool) {
     let mut left: BTreeMap<&str, Left> = BTreeMap::new();
     let mut parsed: BTreeMap<(&str, u64), Option<Vec<Constraint>>> = BTreeMap::new();
@@ -47,8 +47,8 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_
     }
 }
 
-/// The spec that the task is checked against. This is normally the service's current spec, which can change without a new task. If an
-/// update has yet to replace the task, it is the task's own spec, because the update replaces tasks at its own pace.
+/// Returns the spec to check the task against. This is normally the service's current spec, which can change without a new task. A
+/// task that still waits for an update is checked against its own spec, because the update replaces tasks at its own pace.
 fn measure<'a>(state: &'a ClusterState, task: &'a Task) -> (&'a TaskSpec, u64) {
     let settled = |service: &Service| {
         let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
@@ -64,7 +64,7 @@ fn constraints_of(spec: &TaskSpec) -> &[String] {
     spec.placement.as_ref().map_or(&[], |p| &p.constraints)
 }
 
-/// The tasks that could be rejected: wanted, on a node, not ended, and with a reservation or a constraint.
+/// Lists the wanted, assigned and unfinished tasks that have a reservation or a constraint. The oldest task comes first.
 fn oldest_first<'a>(round: &Round<'a, '_>, services: &Services<'a>) -> Vec<&'a Task> {
     let is_asked = |task: &&Task| {
         is_wanted(task)

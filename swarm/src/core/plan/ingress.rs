@@ -1,9 +1,9 @@
-//! Decides in which order nodes take over an ingress address, and spreads the addresses evenly over the nodes. Also chooses the
-//! observers, which are the nodes that grant an address's lease. `core/ingress.rs` decides which nodes may hold an address at all.
+//! Decides in which order nodes take over an ingress address, and spreads the addresses evenly over the nodes. The nodes in this order
+//! are the address's owners. Also chooses the observers, the nodes that grant the lease. `core/ingress.rs` decides who is eligible.
 //!
-//! As few addresses move as possible. The first owner stays as long as it is eligible. The other owners keep their order, because the
-//! nodes may already have passed the address on in that order. To even out the spread, an address moves only to a node that has at
-//! least two fewer addresses. A node that comes back is added at the end of the order.
+//! The planner moves as few addresses as possible. The first owner stays as long as it is eligible. The other owners keep their order,
+//! because the address may already have failed over in that order. For balance, an address moves only to a node that has at least two
+//! fewer addresses. A node that comes back is added at the end of the order.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +11,19 @@ use crate::core::ingress::{Behind, Candidates, MAX_OWNERS, candidates};
 use crate::core::state::ClusterState;
 use crate::model::*;
 
-/// The most observers that an address can have.
+/// The maximum number of observers per address. Observers are the nodes that grant the lease on an address.
 const MAX_OBSERVERS: usize = 7;
 
-/// An address whose owners are being ranked.
+/// An ingress address whose failover order is being computed.
 struct Ranked<'a> {
     address: &'a IngressAddress,
     candidates: Candidates<'a>,
-    /// If set, the address is not moved to even out the spread: either a user chose its node, or a move would end connections.
+    /// If set, the address is not moved for balance. Either a user chose the address's node, or a move would break connections.
     is_settled: bool,
     owners: Vec<u32>,
 }
 
-/// Ranks all addresses, and returns only the ranks that have changed.
+/// Computes the failover order and the observers of every ingress address. Returns only the results that differ from the state.
 pub fn rank(state: &ClusterState) -> Vec<IngressRank> {
     if state.ingress_addresses.is_empty() {
         return Vec::new();
@@ -65,7 +65,7 @@ fn differs(state: &ClusterState, rank: &IngressRank) -> bool {
     known.is_some_and(|a| a.owners != rank.owners || a.observers != rank.observers)
 }
 
-/// The first owner of each address.
+/// Chooses the first-ranked node for each address, so that the addresses are spread evenly.
 fn spread(ranked: &[Ranked]) -> Vec<Option<u32>> {
     let mut load: BTreeMap<u32, usize> = BTreeMap::new();
     for node in ranked.iter().flat_map(|r| &r.candidates.all) {
@@ -88,8 +88,8 @@ fn spread(ranked: &[Ranked]) -> Vec<Option<u32>> {
     firsts
 }
 
-/// Moves addresses until no node has at least two more than another node that could take one of them. Prefers an address that moves
-/// anyway, then the newest address. Each move narrows the gap between two nodes, so the loop ends.
+/// Balances the addresses. An address moves if an eligible node has at least two fewer addresses than the current node. Prefers an
+/// address that moves anyway, then the newest address. Each move narrows the gap between two nodes, so the loop ends.
 fn even_out(ranked: &[Ranked], firsts: &mut [Option<u32>], load: &mut BTreeMap<u32, usize>) {
     loop {
         let of = |node: u32| load.get(&node).copied().unwrap_or(0);
@@ -120,7 +120,7 @@ impl Ranked<'_> {
         self.candidates.all.iter().any(|n| n.index == node)
     }
 
-    /// The node that holds the address under the current ranking: the highest-ranked owner that is still eligible to be first.
+    /// Returns the highest-ranked node that is still eligible to be first. Under the current ranking, that node holds the address.
     fn heir(&self) -> Option<u32> {
         let mut owners = self.address.owners.iter().copied();
         owners.find(|owner| self.may_be_first(*owner))
@@ -131,7 +131,7 @@ impl Ranked<'_> {
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
-    /// Puts the remaining owners behind `first` and keeps their order. Owners that are eligible to be first come before the rest.
+    /// Starts the new ranking with `first`, and appends the old owners in order. Owners eligible for first place precede the others.
     fn keep(&mut self, first: Option<u32>) {
         let known = self.address.owners.iter().copied();
         let (may, others): (Vec<u32>, Vec<u32>) = known
@@ -140,8 +140,8 @@ impl Ranked<'_> {
         self.owners = first.into_iter().chain(may).chain(others).collect();
     }
 
-    /// Adds the other candidates. Nodes that are eligible to be first come before the rest. The second owner gets the address when the
-    /// first owner dies, so the addresses of one node get different second owners if there are enough nodes.
+    /// Appends the remaining candidates to the ranking. Nodes eligible for first place precede the others. The second node takes over
+    /// when the first node dies. So addresses with the same first node get different second nodes, if possible.
     fn fill(&mut self, seconds: &mut BTreeMap<(u32, u32), usize>) {
         let Some(first) = self.owners.first().copied() else {
             return;
@@ -164,11 +164,11 @@ impl Ranked<'_> {
     }
 }
 
-/// Chooses the observers of an address. Their number is odd, so that a network partition cannot leave two equal halves. A swarm of two
-/// nodes is a special case: it has two observers and a separate rule.
+/// Chooses the observers, the nodes that grant the lease on an address. Their number is odd, so a network partition cannot leave two
+/// equal halves. A swarm of two nodes is the exception: both nodes are observers, and the lease follows a special rule.
 ///
-/// Observers that are ready stay. Silent observers are removed only if a majority of the current observers is ready. Without that
-/// majority, this manager may be the node that is cut off, and the silent observers may have granted the lease on their side.
+/// Ready observers stay. Unreachable observers are removed only if a majority of the current observers is ready. Without that
+/// majority, this manager may itself be cut off, and the unreachable observers may have granted the lease to another node.
 fn observers(state: &ClusterState, known: &[u32]) -> Vec<u32> {
     let mut nodes: Vec<(u32, bool)> = state
         .nodes

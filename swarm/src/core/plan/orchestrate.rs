@@ -1,5 +1,5 @@
-//! Decides which tasks a service needs next. `replicated.rs`, `global.rs` and `jobs.rs` decide the number and places of tasks for each
-//! mode. `cron.rs` decides when a service with a schedule runs. The code that all modes share is in `core/plan/slot.rs`.
+//! Decides which tasks a service needs next. `replicated.rs`, `global.rs` and `jobs.rs` each plan the tasks for one kind of service.
+//! `cron.rs` decides when a scheduled service runs. The code that all modes share is in `core/plan/slot.rs`.
 
 mod cron;
 mod global;
@@ -26,7 +26,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
     }
 }
 
-/// Removes the tasks of a service that is gone.
+/// Removes all tasks of a service that has been removed.
 pub fn remove_all<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>) {
     for slot in slots.values() {
         remove(round, slot);

@@ -1,5 +1,5 @@
-//! Starts the runs of services with a schedule (`skep.cron.schedule`), and notes how they ended. Decides which times are missed or
-//! skipped. A run works like a job: `jobs.rs` plans its tasks.
+//! Starts the runs of services with a schedule (`skep.cron.schedule`), and records how each run ended. Decides which scheduled times
+//! are missed or skipped. A run works like a job: `jobs.rs` plans its tasks.
 //!
 //! A run may be planned more than once, even by different leaders. `apply` accepts only the first decision for each scheduled time.
 
@@ -39,7 +39,7 @@ pub fn service<'a>(
             goes_on = true;
         }
     }
-    // Labels of swarm-cronjob may be invalid. `skep cron ls` shows the error.
+    // The settings are missing if the service has invalid swarm-cronjob labels. `skep cron ls` shows the error.
     let Some(settings) = settings else { return };
     if let Some(due) = settings.schedule.due(status.decided, round.now) {
         decide(round, service, &settings, due, goes_on);
@@ -49,8 +49,8 @@ pub fn service<'a>(
     }
 }
 
-/// Returns whether any running task belongs to no run. Such a task began before the service had a schedule, and is shut down if it
-/// would never end by itself.
+/// Handles tasks that belong to no run because they began before the service had a schedule. Shuts down the tasks that would never end
+/// by themselves. Returns whether any other such task is still running.
 fn strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
     let mut any = false;
     for task in slots.values().flatten().filter(|t| takes_place(t)) {
@@ -96,7 +96,7 @@ fn reason(task: &Task) -> &str {
     }
 }
 
-/// Handles the scheduled times that are due. Only the newest time can get a run. Earlier times count as missed.
+/// Handles the scheduled times that are due. A run can start only for the newest time. Earlier times count as missed.
 fn decide(round: &mut Round, service: &Service, settings: &Settings, due: Due, goes_on: bool) {
     let step = |state: RunState, tick: Timestamp| RunService {
         service_id: service.id.clone(),

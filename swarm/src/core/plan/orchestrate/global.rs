@@ -57,7 +57,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
     update.go_on(round, slots);
 }
 
-/// The nodes that should have a task, or may keep the task that they have.
+/// The nodes that should have a task of the service, including paused nodes that may only keep an existing task.
 fn fitting<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
     let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();
@@ -78,8 +78,8 @@ fn is_paused(node: &Node) -> bool {
     node.spec.availability() == Availability::Pause
 }
 
-/// The places that take part in an update. A paused node keeps an outdated task, and does not take part. A paused node with an
-/// up-to-date task does take part, because that task may still have to start.
+/// Selects the nodes that take part in an update. A paused node with an outdated task keeps that task and does not take part. A paused
+/// node with an up-to-date task does take part, because that task may still have to start.
 fn following<'a>(
     service: &Service,
     nodes: &BTreeMap<&'a str, &'a Node>,
@@ -96,9 +96,9 @@ fn following<'a>(
         .collect()
 }
 
-/// Whether the node was paused while the service was updated. If so, `task` is replaced as soon as the node is active again. This
-/// ignores the update's pace and does not change its status. Returns false if the slot has a newer, up-to-date task: the node did take
-/// part, and `task` serves only because the newer task failed.
+/// Whether `task` missed an update because its node was paused. Such a task is replaced as soon as the node is active again. The
+/// replacement ignores the update's pace and does not change the update's status. Returns false if the slot has a newer, up-to-date
+/// task. In that case the node got the update, and `task` still runs only because the newer task failed.
 fn missed_update(service: &Service, slot: &[&Task], task: &Task, node: &Node) -> bool {
     let state = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_current = |task: &Task| is_up_to_date(service, task, Some(node));
