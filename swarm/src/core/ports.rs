@@ -1,15 +1,15 @@
-//! Limits how many ports the swarm can publish through the routing mesh. Refuses a service that asks for more ports than are left, but
-//! a service may always keep as many ports as it has. `core/apply/service.rs` checks for port conflicts.
+//! Limits the number of ports that the swarm can publish through the routing mesh. A service that would exceed the limit is refused,
+//! but it may always keep as many ports as it has. `core/apply/service.rs` checks for port conflicts.
 
 use super::refusal::blocked;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// The level that introduced the limit.
+/// The limit on published ports applies once the swarm has reached this feature level.
 pub const LEVEL: u32 = 4;
-/// The maximum number of published ports per protocol. Every node has room for this many (`MAX_PUBLISHED` in
-/// `ebpf/common/src/tables.rs`). A node also reserves each published port, and needs some of its 28,232 source ports
-/// (`net.ipv4.ip_local_port_range`) for its own connections.
+/// The maximum number of published ports per protocol. The eBPF maps have room for this many (`MAX_PUBLISHED` in
+/// `ebpf/common/src/tables.rs`). Each node also reserves every published port. Some of the node's 28,232 source ports
+/// (`net.ipv4.ip_local_port_range`) must stay free for its own connections.
 const MAX: usize = 20_000;
 
 fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
@@ -17,7 +17,7 @@ fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
     in_mesh.filter(|p| p.protocol() == protocol).count()
 }
 
-/// Checks that the nodes have room for the ports of a spec. `id` names the service that gets the spec. The service need not exist yet.
+/// Checks that the spec's published ports fit within the swarm's limit. `id` identifies the service, which need not exist yet.
 pub fn check_room(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<(), Refused> {
     let Some(endpoint) = spec.endpoint.as_ref().filter(|_| state.level() >= LEVEL) else {
         return Ok(());

@@ -1,21 +1,20 @@
-//! Decides which pairs of nodes test their connectivity, which nodes count as cut off, and whether new tasks avoid those nodes. Also
-//! has the texts for `docker node inspect` and `docker info`. `agent/src/network/reach.rs` runs the tests.
+//! Decides which pairs of nodes test their connectivity, which nodes count as cut off, and whether new tasks avoid those nodes. The
+//! warnings for `docker node inspect` and `docker info` are also here. `agent/src/network/reach.rs` runs the tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::state::ClusterState;
 use crate::model::{Node, NodeState, Task};
 
-/// With the nodes ordered by index, each node tests this many neighbours on either side. It also tests the managers.
+/// Each node tests this many nodes before it and this many after it, in the order of node indexes. It also tests all managers.
 const NEIGHBOURS: usize = 10;
 
-/// The message for a node that is cut off.
 pub const CUT_OFF: &str =
     "overlay networks do not work between it and most other nodes: it gets no new tasks that need one";
-/// The warning for a swarm in which most nodes are cut off.
 pub const SPLIT: &str = "overlay networks do not work between most nodes, so new tasks are placed as if they did (docker node inspect says why)";
 
-/// The nodes that `own` tests. A worker tests all managers and its neighbours. A manager tests all nodes. The relation is symmetric.
+/// Returns the nodes that node `own` tests. A worker tests its neighbours and all managers. A manager tests all nodes. If A tests B,
+/// then B also tests A.
 pub fn partners(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BTreeSet<u32> {
     let mut partners: BTreeSet<u32> = if managers.contains(&own) {
         nodes.clone()
@@ -35,7 +34,7 @@ pub fn partners(own: u32, nodes: &BTreeSet<u32>, managers: &BTreeSet<u32>) -> BT
     partners
 }
 
-/// The nodes directly before and after `own`, with the indexes arranged in a circle. Both are always among its [`partners`].
+/// Returns the nodes directly before and after `own` in index order, wrapping around at the ends. Both are among its [`partners`].
 pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     let after = nodes.range(own + 1..).next().or(nodes.first());
     let before = nodes.range(..own).next_back().or(nodes.last());
@@ -43,10 +42,10 @@ pub fn neighbours(own: u32, nodes: &BTreeSet<u32>) -> BTreeSet<u32> {
     near.filter(|node| *node != own).collect()
 }
 
-/// Returns each ready node whose cut-off state has changed, with the new state. `told` maps a node's id to the indexes of the partners
-/// that the node could not reach. A node keeps its state while results are known for fewer than half of its partners.
+/// Returns each ready node whose `is_cut_off` flag must change, with the new value. `told` maps a node's id to the indexes of the
+/// nodes that it could not reach. A flag changes only once test results are known for at least half of the node's [`partners`].
 pub fn news(state: &ClusterState, told: &BTreeMap<String, BTreeSet<u32>>) -> Vec<(String, bool)> {
-    // The usual case needs no further work, however large the swarm is.
+    // Return early in the usual case, in which nothing is broken. This keeps the check cheap in a large swarm.
     if told.values().all(BTreeSet::is_empty) && !state.nodes.values().any(|node| node.is_cut_off) {
         return Vec::new();
     }
@@ -71,7 +70,7 @@ pub fn news(state: &ClusterState, told: &BTreeMap<String, BTreeSet<u32>>) -> Vec
     news.collect()
 }
 
-/// Whether the network fails between the node and most of its partners. `None`: too few results are known.
+/// Whether the network fails between the node and most of the nodes that it tests. Returns `None` if too few results are known.
 fn is_cut_off(node: u32, partners: &BTreeSet<u32>, told: &BTreeMap<u32, &BTreeSet<u32>>) -> Option<bool> {
     let says = |one: u32, other: u32| told.get(&one).map(|cut| cut.contains(&other));
     let (mut known, mut broken) = (0, 0);
@@ -83,7 +82,8 @@ fn is_cut_off(node: u32, partners: &BTreeSet<u32>, told: &BTreeMap<u32, &BTreeSe
     (2 * known >= partners.len()).then_some(2 * broken > partners.len())
 }
 
-/// Whether most nodes seem cut off. The scheduler then ignores the marks: they single out no node, and tasks must run somewhere.
+/// Whether most nodes seem to be cut off. The scheduler then ignores `is_cut_off`, because no single node is at fault and tasks must
+/// run somewhere.
 pub fn is_split(state: &ClusterState) -> bool {
     let ready = || {
         state
@@ -97,7 +97,7 @@ pub fn is_split(state: &ClusterState) -> bool {
     cut_off > 0 && 2 * cut_off > ready().count()
 }
 
-/// Whether a task is on an overlay network. That includes the ingress network of published ports.
+/// Whether the task uses an overlay network. The ingress network for published ports counts as an overlay network.
 pub fn needs_others(state: &ClusterState, task: &Task) -> bool {
     task.networks
         .iter()
@@ -164,7 +164,7 @@ mod tests {
         // It does not matter whether the node itself or the others report the fault.
         assert_eq!(judged(3, &[(1, &[]), (2, &[]), (3, &[1, 2])]), [no, no, yes]);
         assert_eq!(judged(3, &[(1, &[3]), (2, &[3]), (3, &[])]), [no, no, yes]);
-        // One broken link says nothing about either end.
+        // A single broken link does not mark either of its nodes as cut off.
         assert_eq!(judged(3, &[(1, &[2]), (2, &[1]), (3, &[])]), [no, no, no]);
         assert_eq!(
             judged(5, &[(1, &[4, 5]), (2, &[4, 5]), (3, &[4, 5]), (4, &[]), (5, &[])]),
@@ -172,7 +172,7 @@ mod tests {
         );
         // With two nodes, nobody can tell which one is at fault.
         assert_eq!(judged(2, &[(1, &[2]), (2, &[1])]), [yes, yes]);
-        // A new leader has not heard enough yet.
+        // A new leader has reports from too few nodes to decide.
         assert_eq!(judged(4, &[(2, &[])]), [None, no, None, None]);
     }
 }

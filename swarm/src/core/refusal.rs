@@ -1,4 +1,4 @@
-//! Builds the errors with which checks and `apply` refuse a change. The API turns an error's [`Code`] into an HTTP status.
+//! Builds the errors with which validation and `apply` refuse a change. The API maps each error's [`Code`] to an HTTP status.
 
 use crate::model::{Code, Refused};
 

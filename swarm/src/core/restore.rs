@@ -1,7 +1,7 @@
-//! Builds the swarm's state after `skep restore`. The new host takes the place of the manager that made the backup, and is the only
-//! manager. `backup.rs` defines the backup file, and `run/restore.rs` writes the state to disk.
+//! Builds the swarm's state after `skep restore`. The new host replaces the manager that made the backup, and becomes the only
+//! manager. `backup.rs` defines the backup file, and `control/src/run/restore.rs` writes the state to disk.
 //!
-//! No other manager ever applies these changes, so they need no level.
+//! These changes do not depend on the swarm's feature level, because no other manager ever applies them.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use super::root;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// The restored log skips this many indexes, because nodes and clients have seen Raft indexes from after the backup. This way, no
-/// index and no object version is used twice.
+/// The restored Raft log skips this many indexes, so that no index or object version is used twice. Nodes and clients may have seen
+/// indexes that were written after the backup.
 const INDEX_GAP: u64 = 1_000_000_000;
 
 #[derive(Clone, Debug)]
@@ -19,14 +19,14 @@ pub struct Host {
     /// The host's IP address, without a port.
     pub address: String,
     pub data_path_address: String,
-    /// `host:port`.
+    /// The manager's address as `host:port`.
     pub manager_address: String,
     pub description: NodeDescription,
-    /// The newest level that the host's version of Skep knows.
+    /// The highest feature level that the host's version of Skep supports.
     pub newest_level: u32,
 }
 
-/// `key` is the digest of the host's new public key. `seen_key` must be random.
+/// Makes `host` the only manager in the backup's state. `key` is the digest of the host's new public key. `seen_key` must be random.
 pub fn take_over(
     backup: Backup,
     host: &Host,
@@ -46,13 +46,13 @@ pub fn take_over(
         change: Some(change),
         ticket: None,
     };
-    // The command is refused only if the swarm or the node is missing, which the next statement checks.
+    // `apply` refuses this command only if the swarm or the node is missing. The next statement checks for both cases.
     state.apply(state.index + INDEX_GAP, &command);
     let (Some(cluster), Some(node)) = (&mut state.cluster, state.nodes.get_mut(&backup.node_id)) else {
         return Err(BackupError::NoManager);
     };
     let (cluster, node) = (Arc::make_mut(cluster), Arc::make_mut(node));
-    // Restart the wait for the next level. Otherwise an old backup would use up the period in which nodes can be downgraded.
+    // Restart the wait before the feature level rises. Otherwise an old backup would leave no time to downgrade nodes.
     if cluster.next_level_since != 0 {
         cluster.next_level_since = now;
     }
@@ -60,7 +60,7 @@ pub fn take_over(
     if node.awaited_as.take().is_some() {
         cluster.restored = None;
     }
-    // With a new Raft id, the lost host's certificate no longer counts as a manager certificate.
+    // Give the node a new Raft id, so that the lost host's certificate no longer counts as a manager certificate.
     state.last_raft_id += 1;
     node.raft_id = state.last_raft_id;
     node.spec.role = Role::Manager as i32;

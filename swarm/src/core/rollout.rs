@@ -1,17 +1,17 @@
-//! Labels and defaults for updates. `skep.update.deadline` limits how long a new task may take to start. `skep.drain` limits how long
-//! the stop signal waits for a task's connections. Also has the default of `--update-monitor`. `core/plan/update.rs` runs updates.
+//! Labels and defaults for the updates that `core/plan/update.rs` runs. `skep.update.deadline` limits how long a new task may take to
+//! start. `skep.drain` limits how long a stopping task may keep its open connections.
 
 use super::duration;
 use crate::model::*;
 
-/// Label: how long a new task may take to start running before its update is stopped. `0` means no limit.
+/// This label limits how long a new task may take to start running. After that time, the update is stopped. `0` means no limit.
 pub const DEADLINE_LABEL: &str = "skep.update.deadline";
 const DEFAULT_DEADLINE: Nanos = 600 * SECOND;
 
-/// Label: how long the stop signal waits for a task's open connections, after the task has left all tables.
+/// This label limits how long the stop signal waits for a task's open connections. The wait begins once the task gets no new traffic.
 pub const DRAIN_LABEL: &str = "skep.drain";
 const DEFAULT_DRAIN: Nanos = 5 * SECOND;
-/// The longest drain time. It also bounds how long draining a node or replacing a task can be delayed.
+/// The highest allowed value of `skep.drain`. It limits how long open connections can delay a node drain or a task's replacement.
 const MAX_DRAIN: Nanos = 3600 * SECOND;
 
 /// The default of `--update-monitor` (swarmkit api/defaults/service.go).
@@ -39,7 +39,8 @@ pub fn monitor(config: &UpdateConfig) -> Nanos {
     }
 }
 
-/// How long a new task may take to start running. The default is extended by the start period of the health check.
+/// How long a new task may take to start running. If the service sets no deadline, its health check's start period extends the
+/// default.
 pub fn deadline(service: &Service) -> Nanos {
     let health = service.spec.task.container.healthcheck.as_ref();
     match label(&service.spec, DEADLINE_LABEL).ok().flatten() {
@@ -54,8 +55,8 @@ pub fn drain(spec: &ServiceSpec) -> Nanos {
     label(spec, DRAIN_LABEL).ok().flatten().unwrap_or(DEFAULT_DRAIN)
 }
 
-/// Whether a task counts as running only once it listens on a port. This applies if the service has no health check, and either
-/// publishes a TCP port or updates with start-first. Other services may never listen at all.
+/// Whether the service's tasks count as running only once they listen on a port. This applies to a service without a health check that
+/// publishes a TCP port or updates with `start-first`. Tasks of other services might never listen.
 pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let start_first = spec.update.is_some_and(|u| u.order() == UpdateOrder::StartFirst);
     let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
@@ -63,7 +64,7 @@ pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     (start_first || is_asked) && spec.task.container.healthcheck.is_none()
 }
 
-/// Checks the labels; the error is for the user.
+/// Validates `skep.update.deadline` and `skep.drain`. The error text is meant for the user.
 pub fn check_labels(spec: &ServiceSpec) -> Result<(), String> {
     label(spec, DEADLINE_LABEL)?;
     match label(spec, DRAIN_LABEL)? {

@@ -1,7 +1,7 @@
-//! Encodes and decodes the swarm's state for Raft snapshots. A new kind of object needs a field here. `raft/snapshots.rs` decides when
-//! a snapshot is made.
+//! Encodes and decodes the swarm's state for Raft snapshots. Each new kind of object needs a field here.
+//! `control/src/raft/snapshots.rs` decides when a snapshot is made.
 //!
-//! Tags are part of the disk and wire format.
+//! The protobuf tags are part of the disk and wire format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::answers::ProposerRecord;
 use super::state::{ClusterState, Rested};
 use crate::model::*;
 
-/// The version of the format. Raise it when older versions could not read a new snapshot correctly.
+/// The version of the snapshot format. Raise it if older versions of Skep would misread a new snapshot.
 const FORMAT: u32 = 1;
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,12 +1,11 @@
 //! Decides which socket a container gets when it mounts `/var/run/docker.sock`. By default it gets Skep's socket, so that tools in the
 //! container see the swarm. With the label `skep.docker-socket=engine`, it gets the Docker Engine's socket.
 
-/// Where clients expect Docker's socket.
+/// The paths at which clients expect Docker's socket.
 const PLAIN: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
-/// With the value `engine`, the container gets the Engine's socket.
+/// If this label has the value `engine`, the container gets the Docker Engine's socket instead of Skep's socket.
 pub const LABEL: &str = "skep.docker-socket";
 
-/// Paths of this node's sockets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sockets {
     pub skep: String,
@@ -14,7 +13,7 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// The socket to mount in place of `source`. `None`: `source` is not Docker's socket, or already leads to the wanted socket.
+    /// Returns the socket to mount instead of `source`. Returns `None` if `source` is not Docker's socket or is already the right one.
     pub fn in_place_of(&self, source: &str, label: Option<&str>) -> Option<&str> {
         let wanted = if label == Some("engine") {
             &self.engine

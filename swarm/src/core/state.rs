@@ -1,5 +1,5 @@
-//! The swarm's state in memory, which is the same on all managers. Also decides how long a freed address is held back, when the tasks of a
-//! node that is down are given up, when a task gets connections, and what tasks are called.
+//! The swarm's state in memory, which is the same on all managers. This file also defines how long freed addresses stay unused, and
+//! when tasks on a dead node are given up. Its helpers name tasks and say which tasks get connections.
 //!
 //! The state is the result of applying all commands in the Raft log.
 
@@ -11,10 +11,10 @@ use ipnet::IpNet;
 use super::answers::Answers;
 use crate::model::*;
 
-/// For this long, a freed address is reused only as a last resort. Old flows, DNS caches and lagging nodes may still refer to it.
+/// A freed address is reused within this time only as a last resort. Old flows, DNS caches and lagging nodes may still refer to it.
 pub const REST: Nanos = 120_000_000_000;
-/// How long an address is held back if its task may still run on a node that is down. Swarm waits equally long before it gives up a lost
-/// task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
+/// How long an address stays reserved if its task may still be running on a node that is down. Swarm waits equally long before it
+/// gives up a lost task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
 pub const LOST_REST: Nanos = 24 * 3600 * 1_000_000_000;
 
 /// The restrictions on reusing a freed address.
@@ -22,7 +22,7 @@ pub const LOST_REST: Nanos = 24 * 3600 * 1_000_000_000;
 pub struct Rested {
     /// Until this time, the address is reused only as a last resort.
     pub until: Timestamp,
-    /// The id of a node on which a container may still use the address, or empty. If set, the address is never reused before `until`.
+    /// The node on which a container may still use the address. Unless this id is empty, the address is never reused before `until`.
     pub held_on: String,
 }
 
@@ -48,13 +48,13 @@ impl Rested {
     }
 }
 
-/// Everything the swarm knows, at one Raft index. Records are shared, so a clone is cheap enough to publish
-/// after every batch of entries.
+/// The whole state of the swarm at one Raft index. Records are shared through `Arc`, so the state is cheap enough to clone and publish
+/// after every batch of log entries.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterState {
     /// Raft index of the last entry that was applied.
     pub index: u64,
-    /// Absent before the first command.
+    /// The swarm's own record. It is `None` until the first command has been applied.
     pub cluster: Option<Arc<Cluster>>,
     pub nodes: BTreeMap<String, Arc<Node>>,
     pub services: BTreeMap<String, Arc<Service>>,
@@ -64,14 +64,14 @@ pub struct ClusterState {
     pub ingress_addresses: BTreeMap<String, Arc<IngressAddress>>,
     pub secrets: BTreeMap<String, Arc<Payload>>,
     pub configs: BTreeMap<String, Arc<Payload>>,
-    /// The last node index that was assigned. It only rises.
+    /// The last node index that was assigned. It never decreases.
     pub last_node_index: u32,
-    /// The last Raft id that was assigned. It only rises.
+    /// The last Raft id that was assigned. It never decreases.
     pub last_raft_id: u64,
     /// The last VNI that was assigned. The VNI of a removed network is not reused until the numbers wrap around, because the network's
     /// tasks may still be stopping.
     pub last_vni: u32,
-    /// The last index that was assigned to an ingress address. It only rises.
+    /// The last index that was assigned to an ingress address. It never decreases.
     pub last_ingress_index: u32,
     /// Recently freed addresses, by network id. [`Rested`] says when each may be reused. Subnets of removed networks are listed here
     /// too, with an empty network id.
@@ -80,7 +80,7 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// The level whose rules apply to commands ([`crate::core::level`]); 0 before the first command.
+    /// The swarm's feature level, which selects the rules for commands ([`crate::core::level`]). It is 0 before the first command.
     pub fn level(&self) -> u32 {
         self.cluster.as_ref().map_or(0, |cluster| cluster.level)
     }
@@ -113,7 +113,7 @@ impl ClusterState {
         }
     }
 
-    /// The routing mesh's network.
+    /// The ingress network, which the routing mesh uses.
     pub fn ingress(&self) -> Option<&Arc<Network>> {
         self.networks.values().find(|n| n.spec.ingress)
     }
@@ -125,7 +125,7 @@ impl ClusterState {
             .is_some_and(|n| n.state() != NodeState::Down)
     }
 
-    /// Whether the network is local to each node, so that the managers allocate no addresses in it.
+    /// Whether the network is local to each node. The managers allocate no addresses in such a network.
     pub fn is_node_local(&self, network_id: &str) -> bool {
         let network = self.networks.get(network_id);
         predefined_name(network_id).is_some() || network.is_some_and(|network| network.spec.is_node_local())
@@ -137,7 +137,7 @@ impl ClusterState {
     }
 }
 
-/// The networks of a service. They come from its task template, or else from the older field in the service's spec.
+/// Returns the networks in the service's task template. If the template has no networks, uses the older field `spec.networks`.
 pub fn networks_of(spec: &ServiceSpec) -> &[NetworkAttachmentConfig] {
     if spec.task.networks.is_empty() {
         &spec.networks
@@ -155,7 +155,7 @@ pub fn replicas_of(spec: &ServiceSpec) -> u64 {
     }
 }
 
-/// The name of the service's mode, as filters spell it.
+/// The name of the service's mode, as written in a filter of `docker service ls`.
 pub fn mode_of(spec: &ServiceSpec) -> &'static str {
     match &spec.mode {
         Some(ServiceMode::Replicated(_)) | None => "replicated",
@@ -173,24 +173,23 @@ pub fn is_job(spec: &ServiceSpec) -> bool {
     )
 }
 
-/// Whether the service's name leads to a virtual IP (the default) rather than to its tasks (`dnsrr`).
+/// Whether the service's name resolves to a virtual IP (the default). With `dnsrr`, the name resolves to the tasks' addresses.
 pub fn is_vip_mode(endpoint: Option<&EndpointSpec>) -> bool {
     endpoint.is_none_or(|e| e.mode() == EndpointMode::Vip)
 }
 
-/// Whether any of the ports is published through the routing mesh.
 pub fn uses_ingress(ports: &[PortConfig]) -> bool {
     ports.iter().any(|p| p.publish_mode() == PublishMode::Ingress)
 }
 
-/// The node's name for users: its host name, or its id until the node has reported a host name.
+/// The name that users see for a node. This is its host name, or its id if the node has not reported a host name yet.
 pub fn node_name(node: &Node) -> &str {
     let name = node.description.as_ref().map_or("", |d| d.hostname.as_str());
     if name.is_empty() { &node.id } else { name }
 }
 
-/// The container's name, as Swarm makes it (swarmkit api/naming/naming.go). If the slot is 0, the name has the node's id instead. This
-/// applies to tasks of global services and to the first task of a replicated job.
+/// Builds the container's name as Swarm does (swarmkit api/naming/naming.go). If the slot is 0, the node's id replaces the slot
+/// number. Tasks of global services have slot 0, and so does the first task of a replicated job.
 pub fn task_name(task: &Task) -> String {
     let slot = task.slot.to_string();
     let place = if task.slot == 0 { &task.node_id } else { &slot };
@@ -201,7 +200,7 @@ pub fn task_name(task: &Task) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place<'a> {
     Slot(u64),
-    /// Id of the node that the task was made for.
+    /// The id of the node, for a task of a global service or global job.
     Node(&'a str),
 }
 
@@ -213,12 +212,12 @@ pub fn place_of(task: &Task) -> Place<'_> {
     }
 }
 
-/// Whether the managers still want the task: its desired state is at most RUNNING, or COMPLETE for the task of a job.
+/// Whether the managers still want the task to run. Its desired state is then at most RUNNING (at most COMPLETE for a job).
 pub fn is_wanted(task: &Task) -> bool {
     task.desired_state <= TaskState::Complete as i32
 }
 
-/// Whether the task was assigned to its node. A node id is no proof, because tasks of global services have a node id from the start.
+/// Whether the scheduler has assigned the task. Checking `node_id` is not enough, because global tasks have a node id from the start.
 pub fn is_assigned(task: &Task) -> bool {
     !task.node_id.is_empty() && task.status.state >= TaskState::Assigned as i32
 }
@@ -228,22 +227,22 @@ pub fn is_completed(task: &Task) -> bool {
     task.job_iteration.is_some() && task.status.state == TaskState::Complete as i32
 }
 
-/// Whether the task occupies its place, so that no other task may be created there.
+/// Whether the task occupies its slot (its node, in a global service), so that no other task may be created there.
 pub fn takes_place(task: &Task) -> bool {
     is_wanted(task) && !is_completed(task)
 }
 
-/// Whether the task has ended (observed state above RUNNING).
+/// Whether the task has ended, which means that its observed state is past RUNNING.
 pub fn has_ended(task: &Task) -> bool {
     observed(task) > TaskState::Running as i32
 }
 
-/// Whether the constraint enforcer rejected the task and its node has yet to stop it.
+/// Whether the constraint enforcer has rejected the task, but the task's node has not stopped it yet.
 pub fn is_evicted(task: &Task) -> bool {
     task.evicted_from != 0
 }
 
-/// The task's state on its node. After an eviction, the task's status says REJECTED at once, although the task may still be running.
+/// The task's real state on its node. This differs from `status.state` for an evicted task, which shows REJECTED while it still runs.
 pub fn observed(task: &Task) -> i32 {
     if is_evicted(task) {
         task.evicted_from
@@ -252,14 +251,14 @@ pub fn observed(task: &Task) -> i32 {
     }
 }
 
-/// Whether the task still holds its addresses. It loses them when it ends, or when it becomes unwanted before it is assigned.
+/// Whether the task still holds its IP addresses. A task loses them when it ends, or when it is cancelled before it gets a node.
 pub fn holds_addresses(task: &Task) -> bool {
     !has_ended(task) && (is_wanted(task) || is_assigned(task))
 }
 
-/// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is absent, and `Some(true)` if it
-/// is present but draining. The tables hold only running tasks on nodes that are not down. A task that became unwanted before it ran
-/// is never added.
+/// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is absent, `Some(true)` if it is
+/// draining, and `Some(false)` otherwise. The tables hold only running tasks on nodes that are not down. A task that was told to stop
+/// before it ran is never added.
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
     let runs = observed(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
     let draining = !is_wanted(task) || is_evicted(task);

@@ -1,4 +1,4 @@
-//! Tests of apply, planners and assignments together.
+//! Tests that exercise `apply`, the planners and the assignments for nodes together.
 
 mod allow;
 mod answers;

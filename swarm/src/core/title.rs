@@ -1,9 +1,9 @@
-//! Describes a change in a few words, such as "create service web". If a manager has changes that the other managers have lost, its
-//! error message lists these descriptions.
+//! Describes a change in a few words, such as "create service web". A manager uses these descriptions in its error message when it
+//! finds that the other managers have lost some changes.
 
 use crate::model::*;
 
-/// Returns `None` for changes that the swarm makes by itself, such as plans and reports.
+/// Describes a change that a user asked for. Returns `None` for the swarm's internal changes, such as plans and reports.
 pub fn title(change: &Change) -> Option<String> {
     let payload = |kind: i32| match PayloadKind::try_from(kind) {
         Ok(PayloadKind::Secret) => "secret",

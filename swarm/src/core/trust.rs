@@ -1,16 +1,16 @@
-//! Decides which nodes may call which methods of the managers, and which peers a node accepts as managers. Returns the errors "the
-//! node was removed from the swarm" and "the node's certificate ended on ...". `control/build.rs` lists the methods.
+//! Decides which nodes may call which RPC methods of the managers, and which peers a node accepts as managers. `control/build.rs`
+//! lists the methods. Errors such as "the node was removed from the swarm" and "the node's certificate ended on ..." come from here.
 //!
-//! The replicated state decides, not the certificate. A certificate only proves which node is calling, and it still exists after the
-//! node was demoted or removed. There is one exception. A manager that is new or was offline has an old state that may not contain the
-//! leader, yet only the leader can update that state. Every certificate therefore names the state in which it was issued
-//! ([`Subject::since`]). A manager trusts an unknown manager only if the caller's certificate is newer than the local state.
+//! The replicated state decides what a caller may do. A certificate only proves which node is calling, because a demoted or removed
+//! node still has its certificate. There is one exception. A manager that is new or was offline may not know the leader, yet only the
+//! leader can update its state. Every certificate therefore names the state in which it was issued ([`Subject::since`]). A manager
+//! trusts an unknown manager only if the caller's certificate is newer than the local state.
 //!
 //! Expiry is checked in only two cases, so that one wrong clock cannot cut nodes off. The first case is the exception above. The
-//! second is a certificate that the node has since replaced, so a stolen copy of an old disk is useless once its certificate expires.
-//! A node's latest certificate stays valid while the node is in the state. Anybody with its key could renew it anyway, and this lets a
-//! swarm restart by itself after a year offline. The drawback is that anybody who finds a discarded disk can use the swarm until
-//! somebody runs `docker node rm` for that node.
+//! second case is a certificate that the node has since replaced. This makes a stolen copy of an old disk useless once its certificate
+//! expires. A node's latest certificate stays valid while the node is in the state, so a swarm can restart after a year offline.
+//! Anybody with that certificate's key could renew it anyway. The drawback is that a discarded disk gives access to the swarm until
+//! somebody runs `docker node rm` for its node.
 
 use super::state::ClusterState;
 use crate::model::*;
@@ -28,7 +28,7 @@ pub enum Access {
     Member,
 }
 
-/// Why a caller is refused, or an answer is not trusted.
+/// The reason why a manager refuses a caller, or why a node distrusts an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error("the node was removed from the swarm: `docker swarm leave --force` there, then join again")]
@@ -54,18 +54,17 @@ fn date(unix_s: i64) -> String {
     jiff::Timestamp::from_second(unix_s).map_or_else(|_| unix_s.to_string(), |at| at.to_string())
 }
 
-/// What a manager knows when it judges a caller.
+/// The information with which a manager decides whether to serve a caller.
 pub struct View<'a> {
     pub state: &'a ClusterState,
-    /// The list of managers that this node received when it became a manager. The list applies until the node's own state is newer.
+    /// The list of managers that this node received when it became a manager. It is used until the local state is newer than the list.
     pub told: &'a Roster,
     /// Whether the caller is a Raft member, as far as this manager knows.
     pub is_member: bool,
-    /// Unix seconds.
+    /// The current time in Unix seconds.
     pub now: i64,
 }
 
-/// The generation and Raft index of a state.
 pub fn moment(state: &ClusterState) -> Moment {
     Moment {
         generation: state.cluster.as_ref().map_or(0, |cluster| cluster.generation),
@@ -73,7 +72,7 @@ pub fn moment(state: &ClusterState) -> Moment {
     }
 }
 
-/// The managers according to the state. A manager that is being demoted stays listed until it has left Raft, because it may still lead.
+/// Lists the managers in the state. A demoted manager stays listed until it has left Raft, because it may still be the leader.
 pub fn manager_ids(state: &ClusterState) -> Vec<ManagerId> {
     let managers = state.nodes.values().filter(|n| n.raft_id != 0 && !n.has_left);
     managers
@@ -92,8 +91,8 @@ pub fn roster(state: &ClusterState) -> Roster {
 }
 
 impl Roster {
-    /// Whether the holder of a certificate counts as a manager. A node that became a manager after this roster was made is trusted until
-    /// its certificate expires. `now` is in Unix seconds.
+    /// Checks that a certificate belongs to a manager. A node that became a manager after this list was made is trusted until its
+    /// certificate expires. `now` is in Unix seconds.
     pub fn takes(&self, names: &CertNames, now: i64) -> Result<(), Denied> {
         let subject = &names.subject;
         let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;
@@ -116,7 +115,7 @@ fn lasts(names: &CertNames, now: i64) -> Result<(), Denied> {
 }
 
 impl View<'_> {
-    /// Whether the holder of a certificate of this swarm may call a method with this `access`.
+    /// Checks that the caller may use a method that requires `access`. `names` must come from a certificate of this swarm.
     pub fn admit(&self, names: &CertNames, access: Access) -> Result<(), Denied> {
         let is_news = names.subject.since > moment(self.state);
         let node = self.state.nodes.get(&names.subject.node_id);
@@ -136,7 +135,7 @@ impl View<'_> {
         }
     }
 
-    /// The highest access that the holder of a certificate has; `None` if the holder is no longer in the swarm.
+    /// The highest access that the caller's certificate gives, or `None` if the caller is no longer in the swarm.
     pub fn level(&self, names: &CertNames) -> Option<Access> {
         let levels = [Access::Member, Access::Node, Access::Leaver];
         let served = levels.into_iter().find(|level| self.admit(names, *level).is_ok());
@@ -157,7 +156,7 @@ impl View<'_> {
         is_older && subject.raft_id != 0 && node.raft_id > subject.raft_id
     }
 
-    /// Accepts a certificate if it is the node's latest known certificate, is newer than this state, or has not expired.
+    /// Accepts a certificate if it is the node's latest known certificate, if it is newer than this state, or if it has not expired.
     fn counts(&self, node: &Node, names: &CertNames) -> Result<(), Denied> {
         let is_last = names.key == node.key || names.key == node.former_key;
         if !is_last && self.is_of_lost_host(node, &names.subject) {

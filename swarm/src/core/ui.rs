@@ -1,18 +1,18 @@
-//! The settings of the live page (`skep ui on`). They consist of labels of the swarm, a secret with the page's certificate and key,
-//! and a default listen address.
+//! The settings of the live page, Skep's web interface (`skep ui on`). They are stored in labels of the swarm, and in a secret with
+//! the page's certificate and key. The default listen address is also here.
 //!
-//! All managers share the key. The key also signs the links that `skep ui` prints, so removing it invalidates all links.
+//! All managers share the page's key. This key also signs the links that `skep ui` prints, so removing the key invalidates all links.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::state::ClusterState;
 use crate::model::Payload;
 
-/// Label of the swarm: the address and port on which each manager serves the page. Without this label, the page is off.
+/// This swarm label has the address and port on which each manager serves the page. Without the label, the page is off.
 pub const LISTEN: &str = "skep.ui.listen";
-/// Label of the swarm: whether `skep ui` may create links that allow changes.
+/// If this swarm label is present, `skep ui` may create links that allow changes.
 pub const CHANGES: &str = "skep.ui.changes";
-/// Label of the secret with the page's certificate and key.
+/// This label marks the secret that holds the page's certificate and key.
 pub const CERTIFICATE: &str = "skep.ui.certificate";
 /// The name of the secret with the page's certificate and key.
 pub const SECRET: &str = "skep-ui";
@@ -22,7 +22,7 @@ const PORT: u16 = 2378;
 pub struct Settings {
     pub listen: SocketAddr,
     pub allows_changes: bool,
-    /// Certificate and key, in PEM.
+    /// The page's certificate and key, as PEM.
     pub pem: String,
 }
 
@@ -47,7 +47,6 @@ pub fn settings(state: &ClusterState) -> Result<Option<Settings>, String> {
     }))
 }
 
-/// The secret with the page's certificate and key, if it exists.
 pub fn certificate(state: &ClusterState) -> Option<&Payload> {
     let mut secrets = state.secrets.values();
     let found = secrets.find(|secret| secret.spec.labels.contains_key(CERTIFICATE));

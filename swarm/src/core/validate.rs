@@ -1,7 +1,7 @@
 //! Checks a service's name, mode, ports, minimum CPU and memory ("invalid memory value ..."), and restart and update settings. Also
 //! checks network names, and warns about options that have no effect. `core/validate/container.rs` checks the container's options.
 //!
-//! These checks need no state. Where swarmkit (manager/controlapi) has the same check, the error text is the same too.
+//! These checks do not need the swarm's state. If swarmkit (manager/controlapi) has the same check, Skep uses the same error text.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ const MIN_NANO_CPUS: i64 = 1_000_000;
 const MIN_MEMORY: i64 = 4 * 1024 * 1024;
 const MAX_NAME: usize = 63;
 
-/// Checks a service or network name: `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$`, at most 63 characters (swarmkit
+/// Checks a service or network name. It must match `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and have at most 63 characters (swarmkit
 /// manager/controlapi/common.go).
 pub fn name(name: &str) -> Result<(), Refused> {
     if name.is_empty() {
@@ -147,7 +147,7 @@ fn placement(placement: &Placement) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Warnings for options that are accepted, as in Swarm, but have no effect.
+/// Returns warnings for options that have no effect. Skep accepts these options, as Swarm does.
 pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     let placement = spec.task.placement.as_ref();
     let spread = placement
@@ -167,7 +167,7 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     preferences.chain(servers).chain(cron::warnings(spec)).collect()
 }
 
-/// Follows swarmkit manager/controlapi/service.go `validateUpdate`, whose errors say "update" for rollback settings too.
+/// Follows swarmkit manager/controlapi/service.go `validateUpdate`. The errors say "update" even for rollback settings.
 fn update(config: &UpdateConfig) -> Result<(), Refused> {
     if config.delay < 0 {
         return Err(invalid("TaskSpec: update-delay cannot be negative"));

@@ -1,5 +1,5 @@
-//! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). Checks zone names, and selects what nodes are
-//! told about services. `agent/src/core/zones.rs` finds the addresses of a name, and `dns/src/core/authority.rs` builds the answers.
+//! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). This file checks zone names and selects the
+//! service data that nodes need. `agent/src/core/zones.rs` resolves names, and `dns/src/core/authority.rs` builds the answers.
 //!
 //! A label of the swarm lists the zones. If there are no zones, nodes get no zone data.
 
@@ -14,21 +14,21 @@ use super::ingress::address_of;
 use super::state::{ClusterState, serves};
 use crate::model::*;
 
-/// Label of the swarm: the names of its zones, with commas between them.
+/// This swarm label lists the names of the DNS zones, separated by commas.
 pub const LABEL: &str = "skep.dns.zones";
-/// Label of a node: the addresses at which clients reach the node. It is needed only if they differ from the data path address.
+/// This node label lists the addresses at which clients reach the node. It is needed only if they differ from the data path address.
 pub const ADDRESS_LABEL: &str = "skep.dns.address";
 /// Ports of DNS, and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];
 const MOST: usize = 8;
 const STACK: &str = "com.docker.stack.namespace";
 
-/// A node's report on its DNS ports.
+/// A node's report on where it serves DNS for the zones, and where it cannot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answering {
     /// The addresses on which the node now answers for the zones.
     pub addresses: Vec<IpAddr>,
-    /// Why the node cannot answer on other addresses, such as "port 53/udp of 192.0.2.1 is taken by dnsmasq (pid 812)".
+    /// The reasons why the node cannot answer on other addresses, such as "port 53/udp of 192.0.2.1 is taken by dnsmasq (pid 812)".
     pub obstacles: Vec<String>,
 }
 
@@ -61,14 +61,14 @@ pub fn parse(text: &str) -> Result<String, String> {
     Ok(name)
 }
 
-/// The swarm's zones. Invalid names are skipped: they can occur if somebody edited the label by hand.
+/// Returns the swarm's zones. Skips invalid names, which can occur if somebody edited the label by hand.
 pub fn zones(state: &ClusterState) -> BTreeSet<String> {
     let labels = swarm_labels(state);
     let text = labels.get(LABEL).map_or("", String::as_str);
     text.split(',').filter_map(|name| parse(name).ok()).collect()
 }
 
-/// The value of [`LABEL`] with one more zone.
+/// Returns the new value of [`LABEL`] after adding the zone `text`.
 ///
 /// # Errors
 /// The name is invalid, the zone already exists, or there are too many zones.
@@ -84,7 +84,7 @@ pub fn with(zones: &BTreeSet<String>, text: &str) -> Result<String, String> {
     Ok(names.collect::<Vec<_>>().join(","))
 }
 
-/// The value of [`LABEL`] without this zone; `None` if no zone is left.
+/// Returns the new value of [`LABEL`] after removing the zone `text`, or `None` if no zone is left.
 ///
 /// # Errors
 /// There is no such zone.
@@ -98,7 +98,7 @@ pub fn without(zones: &BTreeSet<String>, text: &str) -> Result<Option<String>, S
     Ok(Some(left).filter(|left| !left.is_empty()))
 }
 
-/// Returns the reason why no zone can be added, if a service already publishes a DNS port.
+/// Returns an error text if a service already publishes a DNS port. In that case no zone can be added.
 pub fn rival(state: &ClusterState) -> Option<String> {
     let mut services = state.services.values();
     services.find_map(|service| {
@@ -109,7 +109,7 @@ pub fn rival(state: &ClusterState) -> Option<String> {
     })
 }
 
-/// Returns the reason to refuse a service, if it would publish a DNS port that the swarm's zones use.
+/// Returns an error text if the service would publish a DNS port that the swarm's zones already use.
 pub fn refusal(state: &ClusterState, spec: &ServiceSpec) -> Option<String> {
     let port = taken(spec)?;
     let zones = zones(state).into_iter().collect::<Vec<_>>();
@@ -141,7 +141,7 @@ pub fn client_addresses(labels: &Labels) -> Vec<Address> {
     addresses.map(Address::from).collect()
 }
 
-/// The items that every node gets if the swarm has a zone.
+/// Builds the zone and service data that every node receives. The result is empty if the swarm has no zone.
 pub fn items(state: &ClusterState) -> Items {
     let mut items = Items::default();
     let zones = zones(state);
@@ -172,7 +172,7 @@ pub fn items(state: &ClusterState) -> Items {
     items
 }
 
-/// For each service, the indexes of the nodes on which one of its tasks accepts new connections.
+/// Maps each service id to the indexes of the nodes on which a task of that service accepts new connections.
 fn nodes(state: &ClusterState) -> BTreeMap<&str, Vec<u32>> {
     let mut nodes: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
     for task in state.tasks.values().filter(|task| serves(state, task)) {
@@ -186,7 +186,7 @@ fn nodes(state: &ClusterState) -> BTreeMap<&str, Vec<u32>> {
         .collect()
 }
 
-/// The service's DNS names. Besides its own name, a service in a stack gets `SERVICE.STACK`, because many programs refuse underscores.
+/// Returns the service's DNS names. A service in a stack also gets the name `SERVICE.STACK`, because many programs refuse underscores.
 fn names(spec: &ServiceSpec) -> Vec<String> {
     let stack = spec.labels.get(STACK);
     let short = stack.and_then(|stack| {
@@ -196,8 +196,8 @@ fn names(spec: &ServiceSpec) -> Vec<String> {
     std::iter::once(spec.name.clone()).chain(short).collect()
 }
 
-/// The labels that decide which host names the gateway answers for: a service's routes, or the gateway's settings. Middlewares are
-/// left out, because they may hold passwords and do not affect names.
+/// Returns the labels that determine the gateway's host names. These are a service's routes, or the settings of the gateway itself.
+/// Middleware labels are left out, because they may hold passwords and do not affect names.
 fn routes(state: &ClusterState, spec: &ServiceSpec, is_strict: bool) -> Labels {
     let is_read = |key: &str| {
         let key = key.to_ascii_lowercase();

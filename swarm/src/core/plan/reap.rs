@@ -1,5 +1,5 @@
-//! Deletes old tasks, so that `docker service ps` shows only a limited history for each slot (`--task-history-limit`). Also gives up
-//! tasks whose node has been down too long. That time limit is in `core/state.rs`.
+//! Deletes old tasks, so that `docker service ps` shows only a limited history for each slot (`--task-history-limit`). Also marks
+//! tasks as orphaned if their node has been down for longer than `LOST_REST` (`core/state.rs`).
 //!
 //! In Swarm: swarmkit manager/orchestrator/taskreaper/task_reaper.go.
 
@@ -29,8 +29,8 @@ pub fn reap<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     lost(round, services);
 }
 
-/// How many tasks a slot keeps, including the live task. `None` means all. Restart attempts are counted from the history, so a service
-/// with a limit on attempts keeps one old task for each allowed attempt.
+/// The number of tasks that a slot keeps, including the live task. `None` means no limit. If restart attempts are limited, the slot
+/// keeps one old task for each allowed attempt, because attempts are counted from the history.
 fn kept(limit: i64, service: Option<&Service>) -> Option<usize> {
     match service.map_or(0, max_attempts) {
         0 => usize::try_from(limit).ok(),
@@ -43,8 +43,8 @@ fn max_attempts(service: &Service) -> u64 {
     policy.map_or(0, |p| p.max_attempts)
 }
 
-/// Deletes tasks that are marked for removal. A task is deleted if it has ended, if it was never assigned, or if its node is down.
-/// When such a node comes back, its first set of assignments tells it to stop the container.
+/// Deletes tasks that are marked for removal. A task is deleted only if it has ended, was never assigned, or is on a node that is
+/// down. If that node comes back, the node's first assignments tell it to stop the container.
 fn removed(round: &mut Round, slot: &[&Task]) {
     for task in slot
         .iter()
@@ -57,7 +57,7 @@ fn removed(round: &mut Round, slot: &[&Task]) {
     }
 }
 
-/// Number of the update or rollback under way; 0 if there is none.
+/// The number that identifies the service's running update or rollback, or 0 if neither is running.
 fn under_way(service: &Service) -> u64 {
     let status = service.update_status.as_ref().map(|s| s.state.as_str());
     match (status, service.update_progress) {
@@ -66,8 +66,8 @@ fn under_way(service: &Service) -> u64 {
     }
 }
 
-/// Trims a slot's history, oldest first. The newest task stays, because it represents the slot. A task that the current update made
-/// also stays, because it records the update's result for this slot. If restart attempts are limited, that many failed attempts stay.
+/// Deletes the oldest tasks of a slot until `kept` tasks are left. The newest task always stays. Tasks of the running update stay too,
+/// because they record its result. If N restart attempts are allowed, the last N failed attempts also stay.
 fn history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], kept: Option<usize>, service: Option<&Service>) {
     let (Some(kept), Some(service)) = (kept, service) else {
         return;
@@ -88,7 +88,7 @@ fn history<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], kept: Option<usize>
             return;
         }
         let is_new = update != 0 && update == task.update;
-        // Completed tasks of a job stay wanted, but they no longer count if they belong to an earlier run.
+        // A completed job task normally still counts as wanted. It may be removed if it belongs to an earlier run of the job.
         let is_done = is_completed(task) && task.job_iteration != service.job.map(|job| job.iteration);
         let past = is_done || !is_wanted(task) && (has_ended(task) || !is_assigned(task));
         if is_new || !past || task.desired_state >= TaskState::Remove as i32 {

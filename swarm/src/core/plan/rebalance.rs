@@ -1,7 +1,7 @@
-//! The label `skep.rebalance`: moves running tasks to another node after a node joined or came back. Decides how uneven the
-//! nodes must be for that, and how long a service is left alone after a move failed.
+//! Implements the label `skep.rebalance`, which evens out a service's running tasks after a node has joined or come back. Decides when
+//! the spread is uneven enough for a move, and how long to pause after a failed move.
 //!
-//! It moves one task at a time, and the old task stays until the new one runs. Swarm never moves a running task.
+//! Only one task moves at a time, and the old task keeps running until the new task runs. Swarm never moves a running task.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::core::placement;
 use crate::core::state::*;
 use crate::model::*;
 
-/// How long a service is not rebalanced after a moved task has failed.
+/// Rebalancing of a service pauses for this long after a moved task has failed.
 const REST_AFTER_FAILURE: Nanos = 600 * 1_000_000_000;
 
 pub fn rebalance<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, failures: &FailureMemory) {
@@ -57,7 +57,7 @@ pub fn rebalance<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, failure
     }
 }
 
-/// Whether no update is under way, and every slot has exactly one task that runs and is up to date.
+/// Whether the service may be rebalanced now. No update may be under way, and each slot must have exactly one running, current task.
 fn is_quiet<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) -> bool {
     let update = service.update_status.as_ref().map_or("", |s| s.state.as_str());
     let is_settled = |task: &Task| {
@@ -81,7 +81,7 @@ fn is_quiet<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'
     matches!(update, "" | "completed" | "rollback_completed")
 }
 
-/// A branch of the placement preferences. The nodes are the leaves.
+/// A branch in the tree that placement preferences form. The swarm's nodes are the leaves of that tree.
 #[derive(Default)]
 struct Branch<'a> {
     /// The number of tasks in the least crowded sub-branch that has room for another task.
@@ -90,7 +90,7 @@ struct Branch<'a> {
     most: Option<(usize, &'a str)>,
 }
 
-/// Finds a node to move a task away from. The node's branch must have at least two tasks more than another branch that has room.
+/// Finds a node that should give up a task. The node's branch must have at least two more tasks than another branch with free room.
 fn crowded_node<'a>(ask: &Ask, rooms: &'a [Room]) -> Option<&'a str> {
     let mut branches: BTreeMap<Vec<&str>, (usize, bool)> = BTreeMap::new();
     for room in rooms {

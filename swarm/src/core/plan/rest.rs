@@ -1,4 +1,4 @@
-//! Makes planning faster. A service is skipped if it needed no work last time, and neither the service nor the nodes have changed.
+//! Speeds up planning. A service is skipped if it needed no work last time, and neither the service nor the nodes have changed.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,8 @@ use crate::core::placement;
 use crate::core::state::ClusterState;
 use crate::model::*;
 
-/// The last state in which the planners had nothing to do. Records are compared by their address in memory. This struct keeps the old
-/// records alive, so that no new record can get the same address.
+/// The last state in which the planners had nothing to do. Changes are detected by comparing the records' pointers. This struct keeps
+/// the old records alive, so that no new record can reuse a pointer.
 #[derive(Clone, Debug, Default)]
 pub struct Rest {
     state: Option<Arc<ClusterState>>,
@@ -18,15 +18,15 @@ pub struct Rest {
     wakes: BTreeMap<String, Timestamp>,
 }
 
-/// What has changed since the state in [`Rest`].
+/// The services that need planning because something has changed since the state in [`Rest`].
 pub enum News<'a> {
-    /// A change that concerns all services.
+    /// The change affects all services.
     Everywhere,
     Of(BTreeSet<&'a str>),
 }
 
 impl Rest {
-    /// Remembers `state`. Call this when planning that state gave a `plan` without changes.
+    /// Remembers `state` as idle. Call this only if `plan` was made from that state and contains no changes.
     pub fn begin(&mut self, state: Arc<ClusterState>, plan: &Plan) {
         *self = Rest {
             state: Some(state),
@@ -55,7 +55,7 @@ impl Rest {
         changed(&before.tasks, &state.tasks, |task| {
             services.insert(task.service_id.as_str());
         });
-        // Rebalanced services are always planned, because they depend on the room that other services leave.
+        // Services with `skep.rebalance` are never skipped, because they depend on the resources that other services leave free.
         let spreads = state.services.values();
         let spreads = spreads.filter(|service| placement::is_rebalanced(service));
         services.extend(spreads.map(|service| service.id.as_str()));
@@ -71,13 +71,12 @@ impl News<'_> {
         }
     }
 
-    /// Whether the nodes themselves may have changed.
+    /// Whether all services must be planned, for example because a node has changed.
     pub fn is_everywhere(&self) -> bool {
         matches!(self, News::Everywhere)
     }
 }
 
-/// Whether the swarm's record, the nodes and the networks are unchanged.
 fn is_same_ground(before: &ClusterState, now: &ClusterState) -> bool {
     let cluster = match (&before.cluster, &now.cluster) {
         (Some(before), Some(now)) => Arc::ptr_eq(before, now),

@@ -1,6 +1,6 @@
-//! Applies a service's restart policy. Decides whether a task that ended is replaced (`--restart-condition`, `--restart-max-attempts`,
-//! `--restart-window`) and when (`--restart-delay`). Also decides when tasks leave a node that is down or drained, and makes a new
-//! task wait until the old task has stopped.
+//! Applies a service's restart policy. Decides whether an ended task is replaced (`--restart-condition`, `--restart-max-attempts`,
+//! `--restart-window`), and after what delay (`--restart-delay`). Also decides when tasks leave a node that is down or drained. A new
+//! task waits until the old task has stopped.
 //!
 //! In Swarm: swarmkit manager/orchestrator/restart/restart.go.
 
@@ -9,18 +9,18 @@ use crate::core::defaults::RESTART_DELAY;
 use crate::core::state::*;
 use crate::model::*;
 
-/// Why a wanted task must be replaced.
+/// The reason why a task must be replaced although its desired state says that it should run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Leaving {
     /// The task failed, completed or was rejected. The restart delay applies.
     Ended,
     /// The task's node is down, drained or gone. The restart delay does not apply.
     NodeLost,
-    /// The task's node missed an update. The restart delay does not apply.
+    /// The task is outdated because its node missed an update. The restart delay does not apply.
     Outdated,
 }
 
-/// Whether a wanted task has to go.
+/// Returns the reason why the task must be replaced, or `None` if the task can stay.
 pub fn leaving(round: &Round, task: &Task) -> Option<Leaving> {
     if !task.node_id.is_empty() && is_lost(round.node(task)) {
         return Some(Leaving::NodeLost);
@@ -28,15 +28,15 @@ pub fn leaving(round: &Round, task: &Task) -> Option<Leaving> {
     (has_ended(task) || is_evicted(task)).then_some(Leaving::Ended)
 }
 
-/// Whether tasks have to leave the node.
+/// Whether the node is down, drained or removed, so that its tasks have to leave.
 pub fn is_lost(node: Option<&Node>) -> bool {
     node.is_none_or(|n| n.state() == NodeState::Down || n.spec.availability() == Availability::Drain)
 }
 
-/// Whether the restart policy replaces `task`, which is the newest task of its place. A completed job task is never replaced.
+/// Whether the restart policy allows replacing `task`, the newest task in `slot`. A completed job task is never replaced.
 ///
-/// The limit on attempts applies only to tasks that ended by themselves, not to tasks whose node was drained, down or gone. Attempts
-/// are counted separately for each version of the spec and each iteration of a job. Only attempts still in the history count.
+/// The limit on attempts applies only to tasks that ended by themselves. It does not apply if the node was drained, down or removed.
+/// Attempts are counted from the slot's history, separately for each version of the spec and each run of a job.
 pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
     let policy = task.spec.restart.as_ref();
     let completed = task.status.state == TaskState::Complete as i32;
@@ -60,13 +60,13 @@ pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
     (restarted.count() as u64) < max_attempts
 }
 
-/// Whether `task` counts as a failed attempt for `other`: it failed with the same spec, and in the same run of a job.
+/// Whether `task` counts as an earlier restart attempt for `other`. For that, `task` must have failed with the same spec and job run.
 pub fn is_attempt(task: &Task, other: &Task) -> bool {
     let is_same = task.spec_version == other.spec_version && task.job_iteration == other.job_iteration;
     is_same && task.failed_at != 0
 }
 
-/// When the replacement may start; 0 = at once.
+/// The earliest time at which the task's replacement may start, or 0 if it may start at once.
 pub fn start_not_before(round: &Round, task: &Task, leaving: Leaving) -> Timestamp {
     let delay = task.spec.restart.as_ref().and_then(|p| p.delay);
     match (leaving, delay.unwrap_or(RESTART_DELAY)) {
@@ -75,21 +75,22 @@ pub fn start_not_before(round: &Round, task: &Task, leaving: Leaving) -> Timesta
     }
 }
 
-/// Whether the task ended before its restart delay was over, for example because its image is missing. The replacement is then created
-/// only after the delay. Otherwise the slot would be retried without any pause.
+/// Whether the task ended while it was still waiting for its own restart delay, for example because its image is missing. Its
+/// replacement is created only after that delay. Otherwise the slot would be retried without any pause.
 pub fn is_delayed(round: &Round, task: &Task, leaving: Leaving) -> bool {
     leaving == Leaving::Ended
         && task.desired_state == TaskState::Ready as i32
         && task.start_not_before > round.now
 }
 
-/// Whether an unwanted task of the slot may still be running on a reachable node. The successor must wait until that task has stopped.
+/// Whether an old task of the slot may still be running on a reachable node. A new task must wait until the old task has stopped.
 pub fn is_blocked(round: &Round, slot: &[&Task]) -> bool {
     slot.iter()
         .any(|t| !is_wanted(t) && !has_ended(t) && is_assigned(t) && round.state.may_run(&t.node_id))
 }
 
-/// Starts a waiting task once its delay is over and its predecessor has stopped. READY becomes RUNNING, or COMPLETE for a job.
+/// Starts each READY task once its restart delay is over and its predecessor has stopped. The task's desired state becomes RUNNING, or
+/// COMPLETE for a job.
 pub fn start_waiting<'a>(round: &mut Round<'a, '_>, services: &Services<'a>) {
     for (service_id, slot) in services.slots() {
         round.service_id = service_id;

@@ -1,30 +1,30 @@
-//! The data that all planners share in one round: the tasks by service and place, and the plan with its size limits.
+//! The data that all planners share in one planning round: the tasks of each service, and the plan that is being built.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::core::state::*;
 use crate::model::*;
 
-/// The most steps in one log entry.
+/// The maximum number of steps in one Raft log entry.
 const MAX_STEPS: usize = 2048;
-/// The most steps in one round. A long plan goes stale while its steps are committed, so the rest is left to the next round.
+/// The maximum number of steps in one round. A longer plan would go stale while it is being committed.
 pub const MAX_ROUND: usize = 8 * MAX_STEPS;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     pub steps: Vec<TaskStep>,
-    /// The owners and observers of each ingress address whose ranking changed.
+    /// The new lists of owners and observers for each ingress address whose ranking has changed.
     pub ranks: Vec<IngressRank>,
-    /// The earliest time at which the leader must plan again even if the state does not change. For example, a restart delay ends, or
-    /// a lost task's address is released.
+    /// The time at which the leader must plan again even if the state does not change. For example, this is when a restart delay ends,
+    /// or when the address of a lost task becomes free.
     pub wake_at: Option<Timestamp>,
-    /// The wake-up time of each service that has one.
+    /// The time at which each service must be planned again. Services that need no wake-up are absent.
     pub(super) wakes: BTreeMap<String, Timestamp>,
 }
 
 impl Plan {
-    /// The changes to propose; empty if nothing is left to do. Ranks come first, so that a drained node loses its ingress addresses
-    /// before it loses its tasks.
+    /// The changes to propose through Raft, or an empty list if nothing is left to do. The rankings of ingress addresses come first,
+    /// so that a drained node loses its ingress addresses before its tasks.
     pub fn changes(&self) -> Vec<Change> {
         let ranks = (!self.ranks.is_empty()).then(|| {
             Change::RankIngressAddresses(RankIngressAddresses {
@@ -40,15 +40,14 @@ impl Plan {
     }
 }
 
-/// The tasks of each place, oldest first.
+/// The tasks in each slot of a service (on each node, for a global service), oldest first.
 pub type Slots<'a> = BTreeMap<Place<'a>, Vec<&'a Task>>;
 
-/// The tasks of one place, oldest first.
 pub fn tasks_at<'s, 'a>(slots: &'s Slots<'a>, place: Place<'a>) -> &'s [&'a Task] {
     slots.get(&place).map_or(&[], Vec::as_slice)
 }
 
-/// Tasks by service and place.
+/// All tasks, grouped by service id and then by slot or node.
 pub struct Services<'a>(pub BTreeMap<&'a str, Slots<'a>>);
 
 impl<'a> Services<'a> {
@@ -64,11 +63,11 @@ pub struct Round<'a, 'n> {
     pub now: Timestamp,
     pub new_id: &'n mut dyn FnMut() -> String,
     pub plan: Plan,
-    /// Tasks that already have a step in this round, so their records in `state` are out of date.
+    /// The ids of tasks that this round's plan already changes. Their records in `state` are out of date.
     pub touched: BTreeSet<&'a str>,
-    /// The service that is being planned; empty during steps that cover all services.
+    /// The id of the service that is being planned. It is empty while a planner works on all services at once.
     pub service_id: &'a str,
-    /// The run that is being planned, for a service that has several runs at a time.
+    /// The iteration number of the run that is being planned. It is set only if the service has several runs at a time.
     pub job_iteration: Option<u64>,
 }
 
@@ -87,7 +86,7 @@ impl<'a> Round<'a, '_> {
         }
     }
 
-    /// Adds a step that creates the task, with a new id and the current run.
+    /// Adds a step that creates the task. Fills in a new task id and the iteration number of the current run.
     pub fn create(&mut self, task: CreateTask) {
         let id = (self.new_id)();
         let job_iteration = self.job_iteration;

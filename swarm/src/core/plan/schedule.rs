@@ -45,7 +45,7 @@ pub(super) fn schedule<'a>(round: &mut Round<'a, '_>, waiting: &[&'a Task], fail
     }
 }
 
-/// Groups tasks by service and spec version, because such tasks fit the same nodes. The group with the oldest task comes first.
+/// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest group comes first.
 fn groups(pending: Vec<&Task>) -> Vec<Vec<&Task>> {
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut numbers: BTreeMap<(&str, u64), usize> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Operations on one place, shared by all modes and by updates. Decides which task represents the place, and whether that task stays,
-//! is replaced or has finished. Also creates and removes the place's tasks.
+//! Operations on one *place*, which is a slot, or a node for a global service. Decides which task represents the place, and whether
+//! that task stays, is replaced or has finished. All service modes and updates create and remove tasks through this file.
 
 use super::restart::{self, Leaving};
 use super::round::Round;
@@ -7,16 +7,16 @@ use crate::core::dirty::is_up_to_date;
 use crate::core::state::*;
 use crate::model::*;
 
-/// The state of a place before this round changes anything.
+/// The state of a slot (or a node of a global service) before this planning round changes anything.
 #[derive(Clone, Copy)]
 pub enum Fate<'a> {
-    /// A wanted task stays.
+    /// The current task stays.
     Kept(&'a Task),
-    /// The wanted task must go, and a new task takes its place.
+    /// The current task must stop, and a new task replaces it.
     Replaced(&'a Task, Leaving),
-    /// The task has ended, and its restart policy allows no successor. The task represents the place until the service changes.
+    /// The task has ended, and its restart policy does not allow a replacement. The task keeps the slot until the service changes.
     Finished(&'a Task),
-    /// The place has only old tasks that are no longer wanted.
+    /// All tasks in the slot are old and no longer wanted.
     Dead,
 }
 
@@ -44,13 +44,13 @@ pub fn fate<'a>(round: &Round<'a, '_>, service: &Service, slot: &[&'a Task]) -> 
     }
 }
 
-/// The wanted task that represents a slot. Prefers an up-to-date task, then a task that serves, then the newer task.
+/// Picks the slot's main task among those that should run. Prefers an up-to-date task, then a healthy running task, then the newest.
 fn standing<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&'a Task> {
     let wanted = || slot.iter().copied().filter(|t| is_wanted(t));
     if wanted().count() < 2 {
         return wanted().next();
     }
-    // A task that is being moved to another node gives way to its successor there.
+    // During a move to another node, the new task is preferred over the old task.
     let leaves = |task: &Task| {
         wanted().any(|t| t.moves && t.id != task.id && t.meta.created_at >= task.meta.created_at)
     };
@@ -61,7 +61,7 @@ fn standing<'a>(round: &Round, service: &Service, slot: &[&'a Task]) -> Option<&
         .or_else(|| wanted().next_back())
 }
 
-/// Shuts down the slot's wanted tasks other than `standing`. A task that serves is kept until `standing` serves.
+/// Shuts down all tasks in the slot except `standing`. A healthy running task is kept until `standing` is running and healthy too.
 pub fn clear<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], standing: &Task) {
     for task in slot.iter().filter(|t| is_wanted(t) && t.id != standing.id) {
         if serves(round, standing) || !serves(round, task) {
@@ -70,12 +70,12 @@ pub fn clear<'a>(round: &mut Round<'a, '_>, slot: &[&'a Task], standing: &Task) 
     }
 }
 
-/// Whether a task other than `standing` currently serves the slot.
+/// Whether the slot has a healthy running task other than `standing`.
 fn is_served(round: &Round, slot: &[&Task], standing: &Task) -> bool {
     slot.iter().any(|t| t.id != standing.id && serves(round, t))
 }
 
-/// Whether the task runs, is healthy and may stay.
+/// Whether the task is running and healthy, and does not have to stop.
 pub fn serves(round: &Round, task: &Task) -> bool {
     let runs = task.status.state == TaskState::Running as i32 && !task.status.unhealthy;
     is_wanted(task) && runs && restart::leaving(round, task).is_none()
@@ -121,7 +121,7 @@ pub fn replace<'a>(
     });
 }
 
-/// Describes a new task for a place. If `waits` is set, the task is prepared but not started yet.
+/// Builds the step that creates a task in a slot or on a node. If `waits` is set, the task is prepared but not started yet.
 pub fn new_task(service: &Service, place: Place, waits: bool) -> CreateTask {
     let desired = if waits {
         TaskState::Ready
@@ -141,7 +141,7 @@ pub fn new_task(service: &Service, place: Place, waits: bool) -> CreateTask {
     }
 }
 
-/// Creates a task in an empty place. `slot` has the place's old tasks. If `by_update` is set, the current update monitors the task.
+/// Creates a task in a vacant slot. `slot` lists the old tasks there. If `by_update` is set, the update monitors the new task.
 pub fn fill(round: &mut Round, service: &Service, slot: &[&Task], place: Place, by_update: bool) {
     let task = new_task(service, place, restart::is_blocked(round, slot));
     round.create(CreateTask { by_update, ..task });

@@ -3,13 +3,13 @@
 //!
 //! In Swarm: swarmkit manager/orchestrator/update/updater.go.
 //!
-//! A place is a slot, or a node of a global service. The planner remembers nothing between rounds. Each task records which update made
-//! it, when it ran and how it ended. The service records when the update began and how many places it had to replace.
+//! A *place* is a slot, or a node for a global service. The planner keeps no memory between rounds. Instead, each task records which
+//! update created it, when it ran and how it ended. The service records when the update began and how many places needed a new task.
 //!
-//! The rules (`core/tests/updates.rs` looks for cases that break them):
-//! - The first task that a place gets during an update is its *new task*. It may come from the update, the restart policy or a drain.
-//!   If the task's node is lost within the monitor time, the place's next task becomes the new task.
-//! - No place is emptied while `parallelism` other places wait for a new task that has neither run nor failed.
+//! Updates follow these rules, which `core/tests/updates.rs` tries to break:
+//! - The first task that a place gets during an update is its *new task*. The update, the restart policy or a drain may create it.
+//!   If that task's node is lost within the monitor time, the place's next task becomes the new task.
+//! - The update empties no further place while `parallelism` places wait for their new task to run or fail.
 //! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the monitor time.
 //! - The update is complete when the monitor time has passed for every new task.
 
@@ -26,38 +26,38 @@ use crate::core::rollout;
 use crate::core::state::*;
 use crate::model::*;
 
-/// If the update's delay is at least as long as its monitor time, the last new task is monitored for the delay plus this margin.
+/// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the delay plus this margin.
 const AFTER_DELAY: Nanos = 1_000_000_000;
 
-/// With `start-first`, the update waits at most this long for an old task to end before it goes on to the next place. The tables of
-/// published ports have room for only one ending task. If a second task began to end, its recent connections would be lost.
+/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next task. The tables of
+/// published ports have room for only one draining task. A second draining task would lose its recent connections.
 const DRAINING: Nanos = 5_000_000_000;
 
-/// The state of a service's update in one round. It also exists when no update is under way.
+/// The state of a service's update during one planning round. The planner builds this struct even if no update is under way.
 pub struct Update<'a> {
     service: &'a Service,
     config: UpdateConfig,
-    /// Number of the update; 0 if it has not begun.
+    /// The number that identifies the update, or 0 if the update has not begun.
     number: u64,
-    /// How many places the update had to replace when it began.
+    /// The number of slots (nodes, for a global service) that needed a new task when the update began.
     places: u64,
-    /// The new tasks of all places.
+    /// The tasks that were created as part of this update.
     made: Vec<&'a Task>,
-    /// One task for each place that still needs its new task. Places where nothing runs come first, because replacing them loses
-    /// nothing.
+    /// The current task of each slot that still needs a new task. Slots without a running task come first, because replacing them
+    /// causes no downtime.
     open: Vec<&'a Task>,
     /// New tasks that have not run yet.
     waiting: Vec<&'a Task>,
     /// With `start-first`, the old tasks that were replaced and have not ended yet.
     draining: Vec<&'a Task>,
-    /// How many places are being replaced now. They count against the update's parallelism.
+    /// The number of slots whose task is being replaced now. These slots count against `--update-parallelism`.
     under_way: usize,
     /// Ids of the tasks in `open` that are replaced in this round.
     taken: BTreeSet<&'a str>,
 }
 
 impl<'a> Update<'a> {
-    /// Reads the update's progress from the service and its tasks. `fates` has the places that take part in the update.
+    /// Reads the update's progress from the service and its tasks. `fates` lists the slots or nodes that take part in the update.
     pub fn read(
         round: &Round<'a, '_>,
         service: &'a Service,
@@ -95,13 +95,14 @@ impl<'a> Update<'a> {
                 update.waiting.push(task);
             }
         }
-        // An older task may still serve a place whose current task does not run yet.
+        // Even if a slot's current task is not running yet, an older task in the slot may still be serving.
         let is_served = |place| tasks_at(slots, place).iter().any(|t| slot::serves(round, t));
         update.open.sort_by_key(|t| (is_served(place_of(t)), place_of(t)));
         update
     }
 
-    /// A paused update resumes only when the spec changes again. A completed update does not retry the places that it gave up.
+    /// Whether an update may make progress. A paused update resumes only when the spec changes again. A completed update does not
+    /// retry the slots that it gave up.
     fn may_go_on(&self) -> bool {
         let state = self.service.update_status.as_ref().map_or("", |s| &s.state);
         matches!(state, "" | "updating" | "rollback_started")
@@ -111,8 +112,8 @@ impl<'a> Update<'a> {
         self.number != 0 && task.update == self.number
     }
 
-    /// Whether the place still needs its new task, because it has not had one or lost it too early. `task` is the task that represents
-    /// the place, or the place's newest task.
+    /// Whether this update still has to create a task in the slot. That includes a slot that lost its new task within the monitor
+    /// time. `task` is the slot's current task, or the slot's newest task if the slot is vacant.
     pub fn is_due(&self, round: &Round, slot: &[&Task], task: &Task) -> bool {
         if !self.may_go_on() {
             return false;
@@ -126,7 +127,7 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Whether a new task had to leave within the monitor time, although it had not failed.
+    /// Whether a task of this update had to stop before its monitor time was over, although the task had not failed.
     fn is_lost(&self, round: &Round, new: &Task) -> bool {
         let left_at = match restart::leaving(round, new) {
             _ if !is_wanted(new) => new.left_at,
@@ -137,9 +138,9 @@ impl<'a> Update<'a> {
         new.failed_at == 0 && (new.ran_at == 0 || left_at < watched_until)
     }
 
-    /// Begins the update if one is due. If the update has failed, takes the failure action and returns true. That action changes the
-    /// service, so its places are planned in the next round. Call this before creating any task, so that the task counts for the
-    /// update.
+    /// Begins an update if the service needs one. Returns true if the update has failed and is now paused or rolled back. In that case
+    /// the service has changed, so its tasks are planned in the next round. Call this before creating any task, so that new tasks
+    /// count as part of the update.
     pub fn stops(&mut self, round: &mut Round<'a, '_>) -> bool {
         if !self.may_go_on() || self.number == 0 && self.open.is_empty() {
             return false;
@@ -166,7 +167,7 @@ impl<'a> Update<'a> {
         false
     }
 
-    /// Places whose new task came up less than the update's delay ago.
+    /// Returns the slots that are still waiting out `--update-delay` after their new task ran or failed.
     fn resting(&self, round: &mut Round) -> Vec<Place<'a>> {
         let mut resting = Vec::new();
         for task in &self.made {
@@ -179,7 +180,7 @@ impl<'a> Update<'a> {
         resting
     }
 
-    /// Places whose old task still has connections.
+    /// Returns the slots whose old task is still draining its connections.
     fn draining(&self, round: &mut Round) -> Vec<Place<'a>> {
         let patience = rollout::drain(&self.service.spec).min(DRAINING);
         let mut draining = Vec::new();
@@ -193,7 +194,7 @@ impl<'a> Update<'a> {
         draining
     }
 
-    /// Creates a task in an empty place. If the place still needs its new task, the update monitors the created task.
+    /// Creates a task in a vacant slot. If the update has not replaced this slot yet, the update monitors the created task.
     pub fn fill(&self, round: &mut Round, slot: &[&Task], place: Place) {
         let by_update = slot.last().is_some_and(|last| self.is_due(round, slot, last));
         slot::fill(round, self.service, slot, place, by_update);
@@ -204,7 +205,7 @@ impl<'a> Update<'a> {
         self.taken.contains(task.id.as_str())
     }
 
-    /// Replaces the tasks whose turn it is, and completes the update when nothing is left.
+    /// Replaces the next batch of tasks. Marks the update as complete when nothing is left to do.
     pub fn go_on(&self, round: &mut Round<'a, '_>, slots: &Slots<'a>) {
         if !self.may_go_on() {
             return;
@@ -222,7 +223,7 @@ impl<'a> Update<'a> {
         }
     }
 
-    /// Whether the last new task has been watched for long enough.
+    /// Whether the update's last new task has been monitored for long enough.
     fn is_over(&self, round: &mut Round) -> bool {
         let Some(last) = self.made.iter().map(|t| came_up(t)).max() else {
             return true;
@@ -241,14 +242,15 @@ impl<'a> Update<'a> {
     }
 }
 
-/// Whether an update (this one or an earlier one) emptied the place, and no task has come up there since. Also true if `task` replaces
-/// a new task that was lost with its node.
+/// Whether the slot is waiting for a task to come up, after this or an earlier update stopped the slot's old task. Also true if `task`
+/// replaces an updated task that was lost with its node.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
     came_up(task) == 0 && newest.is_some_and(|t| came_up(t) == 0)
 }
 
-/// The time at which a new task first ran, or failed without running; 0 if neither has happened. Its place then counts as replaced.
+/// The time at which the task first ran, or failed before it ran. Returns 0 if neither has happened. From this time on, the update
+/// counts the task's slot as replaced.
 fn came_up(task: &Task) -> Timestamp {
     if task.ran_at != 0 {
         task.ran_at

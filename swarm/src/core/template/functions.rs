@@ -1,5 +1,5 @@
 //! The functions that templates can call: `join`, and Go's built-in functions such as `index`, `eq` and `printf`. Templates in secrets
-//! and configs can also call `secret`, `config` and `env`. Returns the errors "error calling ...".
+//! and configs can also call `secret`, `config` and `env`. The errors that begin with "error calling" come from this file.
 //!
 //! In Go: text/template/funcs.go.
 
@@ -10,11 +10,11 @@ use super::value::{MAX_OUTPUT, Value};
 
 /// The extra functions for templates in secrets and configs (swarmkit template/context.go `PayloadContext`).
 pub trait PayloadFunctions {
-    /// Data of the task's secret with that target.
+    /// Returns the data of the secret that the task mounts at `target`.
     fn secret(&self, target: &str) -> Result<String, String>;
-    /// Data of the task's config with that target.
+    /// Returns the data of the config that the task mounts at `target`.
     fn config(&self, target: &str) -> Result<String, String>;
-    /// The value of a task's environment variable as written in the service's spec; empty if the variable is not set.
+    /// Returns the value of an environment variable as written in the service's spec, or an empty string if the variable is not set.
     fn env(&self, name: &str) -> String;
 }
 
@@ -29,7 +29,7 @@ pub fn is_known(name: &str, is_payload: bool) -> bool {
 }
 
 /// # Errors
-/// The error in Go's words.
+/// The call failed. The error text is the same as in Go.
 pub fn call(
     name: &str,
     arguments: Vec<Value>,
@@ -40,7 +40,7 @@ pub fn call(
         ("and" | "or" | "not" | "len", _) if arguments.is_empty() => {
             return Err(format!("wrong number of args for {name}: want at least 1 got 0"));
         }
-        // The caller stopped evaluating at the argument that decides the result, so the last argument is the result.
+        // The caller has already short-circuited the evaluation, so the last argument is the result.
         ("and" | "or", _) => return Ok(arguments.into_iter().next_back().unwrap_or(Value::Bool(false))),
         ("not", _) => Value::Bool(!arguments[0].is_true()),
         ("len", _) => Value::Number(length(&arguments[0]).map_err(called)?),
@@ -89,7 +89,7 @@ fn texts<'a>(name: &str, values: &'a [Value]) -> Result<Vec<&'a str>, String> {
     values.iter().map(text).collect()
 }
 
-/// Go's `fmt.Sprint`: puts a space between two values if neither is a string.
+/// Joins the values as Go's `fmt.Sprint` does. A space separates two values only if neither is a string.
 fn print(values: &[Value]) -> String {
     let mut out = String::new();
     for (number, value) in values.iter().enumerate() {
@@ -110,7 +110,7 @@ fn length(value: &Value) -> Result<i64, String> {
     }
 }
 
-/// `index` returns an empty string for a missing key. With field syntax (`.Name`), a missing key is an error.
+/// Implements `index`. A missing key gives an empty string here, whereas field syntax (`.Name`) gives an error.
 fn index(arguments: &[Value]) -> Result<Value, String> {
     match arguments {
         [value] => Ok(value.clone()),
@@ -225,7 +225,7 @@ fn url_query(text: &str) -> String {
     out
 }
 
-/// Supports Go's format verbs for strings, numbers and booleans, with the flags `-` and `0`, a width and (for strings) a precision.
+/// Implements Go's `printf` for strings, numbers and booleans. Supports the flags `-` and `0`, a width, and a string precision.
 fn printf(arguments: &[Value]) -> Result<String, String> {
     let Some((Value::Text(format), values)) = arguments.split_first() else {
         return Err("the first argument is no format".to_string());

@@ -1,5 +1,5 @@
-//! Splits a template into plain text and actions (`{{...}}`), and actions into words. Returns the errors for wrong characters,
-//! numbers and quotes, such as "unclosed action".
+//! Splits a template into plain text and actions (`{{...}}`), and splits each action into words. Reports invalid characters, numbers
+//! and quotes, with errors such as "unclosed action".
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Piece {
@@ -18,25 +18,25 @@ pub struct Token {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Word {
-    /// `.`
+    /// The dot (`.`), which stands for the current value.
     Dot,
-    /// `.Name`
+    /// A field access such as `.Name`.
     Field(String),
-    /// `$` or `$name`, with the dollar sign.
+    /// A variable (`$` or `$name`). The string includes the dollar sign.
     Variable(String),
-    /// A keyword, function, `true` or `false`.
+    /// A keyword, a function name, `true` or `false`.
     Name(String),
     Text(String),
     Number(i64),
-    /// `:=`, `=`, `|`, `,`, `(` or `)`.
+    /// An operator or punctuation: `:=`, `=`, `
+    /// `, `,`, `(` or `)`.
     Sign(&'static str),
 }
 
-/// Why a template cannot be expanded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("template: expansion:{place}{reason}")]
 pub struct TemplateError {
-    /// `LINE: `, or `LINE:COLUMN: executing ... at <...>: `.
+    /// The position of the error, formatted as `LINE: ` or `LINE:COLUMN: executing ... at <...>: `.
     pub(super) place: String,
     pub(super) reason: String,
 }
@@ -210,7 +210,7 @@ impl<'a> Lexer<'a> {
         Ok(Word::Number(if text.starts_with('-') { -value } else { value }))
     }
 
-    /// Reads a quoted string, or a character constant, which counts as a number.
+    /// Reads a quoted string or a character constant. A character constant becomes a number.
     fn quoted(&mut self, quote: char) -> Result<Word, TemplateError> {
         let from = self.at;
         let mut text = String::new();

@@ -1,5 +1,5 @@
-//! Parses the structure of a template: `if`, `with`, `range`, variables and pipelines. Limits the nesting depth. Returns the errors
-//! for unknown functions and variables ("not defined") and for `define` or `block` ("is not supported").
+//! Parses the structure of a template: `if`, `with`, `range`, variables and pipelines. Limits the nesting depth. Refuses unknown
+//! functions and variables ("not defined"), and the keywords `define` and `block` ("is not supported").
 
 use std::ops::Range;
 
@@ -12,9 +12,9 @@ const MAX_DEPTH: usize = 100;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Node {
     Text(String),
-    /// Prints the value, unless it is assigned to a variable.
+    /// Prints the pipeline's value, unless the pipeline assigns the value to a variable.
     Print(Pipeline),
-    /// An `if` or `with` block. `with` also sets the dot to the value.
+    /// An `if` or `with` block. Inside a `with` block, `.` stands for the pipeline's value.
     If {
         is_with: bool,
         pipeline: Pipeline,
@@ -30,7 +30,7 @@ pub enum Node {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pipeline {
-    /// The variables that the value is assigned to, with their dollar signs.
+    /// The names of the variables that receive the pipeline's value. Each name includes its dollar sign.
     pub variables: Vec<String>,
     /// Whether the variables are new (`:=`).
     pub declares: bool,
@@ -47,7 +47,7 @@ pub struct Command {
 pub struct Operand {
     pub base: Base,
     pub fields: Vec<String>,
-    /// The operand's range in the text.
+    /// The byte range of the operand in the template's text.
     pub source: Range<usize>,
     /// The position that Go reports in errors. In a chain of fields, this is the position of the second field.
     pub at: usize,
@@ -86,7 +86,6 @@ struct Parser<'a> {
     text: &'a str,
     is_payload: bool,
     pieces: std::vec::IntoIter<Piece>,
-    /// The variables that are in scope.
     variables: Vec<String>,
     depth: usize,
 }

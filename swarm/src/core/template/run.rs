@@ -1,12 +1,12 @@
-//! Expands a parsed template. Limits the number of steps and the size of the output ("the template does not come to an end"). Returns
-//! the errors for missing fields and labels, such as "map has no entry for key".
+//! Expands a parsed template. Limits the number of steps and the size of the output ("the template does not come to an end"). Reports
+//! missing fields and labels, with errors such as "map has no entry for key".
 
 use super::functions::{PayloadFunctions, call};
 use super::lex::TemplateError;
 use super::parse::{Base, Command, Node, Operand, Pipeline};
 use super::value::{MAX_OUTPUT, Value};
 
-/// The most nodes that one expansion visits. Managers expand any template that a user sends, so the work must be limited.
+/// The maximum number of syntax tree nodes that one expansion visits. Managers expand templates from users, so the work is limited.
 const MAX_STEPS: usize = 20_000;
 
 pub fn run(
@@ -246,7 +246,7 @@ impl Run<'_> {
     }
 }
 
-/// The range of the commands in the text.
+/// The byte range that the commands cover in the template's text.
 fn source_of(commands: &[Command]) -> std::ops::Range<usize> {
     let operands = || commands.iter().flat_map(|command| &command.operands);
     let start = operands().next().map_or(0, |operand| operand.source.start);

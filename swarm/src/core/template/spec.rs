@@ -20,7 +20,7 @@ fn in_context(context: impl Into<String>) -> impl FnOnce(TemplateError) -> Expan
     move |source| ExpandError { context, source }
 }
 
-/// The spec with its templates expanded.
+/// Returns a copy of the spec with its templates expanded.
 ///
 /// # Errors
 /// [`ExpandError`] if a template cannot be expanded. The task is rejected with this error.
@@ -64,9 +64,9 @@ fn expand_map(
     Ok(())
 }
 
-/// Expands the service's container spec with placeholder values for the node and the task, so that the spec can be checked (swarmkit
-/// manager/controlapi/service.go `validateContainerSpec`). Templates may use the service's labels here. Swarm leaves the labels out,
-/// and so refuses such templates.
+/// Expands the service's container spec with placeholder values for the node and the task, so that the spec can be validated. This
+/// follows swarmkit manager/controlapi/service.go `validateContainerSpec`, with one difference. Skep passes in the service's labels,
+/// while Swarm omits them and therefore refuses templates that use labels.
 pub fn on_some_node(spec: &ServiceSpec) -> Result<ContainerSpec, ExpandError> {
     let values = TemplateValues {
         service_id: "serviceid",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The most bytes that an expansion or a function may produce.
+/// The maximum number of bytes that an expansion or a function may produce.
 pub const MAX_OUTPUT: usize = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -11,12 +11,11 @@ pub enum Value {
     Number(i64),
     Bool(bool),
     Map(BTreeMap<String, String>),
-    /// Go's name of the type, and its fields.
+    /// A struct, given as its Go type name and its fields.
     Struct(&'static str, Vec<(&'static str, Value)>),
 }
 
 impl Value {
-    /// Go's name for the value's type.
     pub fn type_name(&self) -> &'static str {
         match self {
             Value::Text(_) => "string",
@@ -36,7 +35,7 @@ impl Value {
         }
     }
 
-    /// Whether the value counts as true: it is neither empty nor Go's zero value.
+    /// Whether the value counts as true in a condition. As in Go, empty values and zero values are false.
     pub fn is_true(&self) -> bool {
         match self {
             Value::Text(text) => !text.is_empty(),

@@ -1,4 +1,4 @@
-//! Tests the restriction on who may connect to published ports: the level it needs, what nodes are told, and what is refused.
+//! Tests the label `skep.ingress.allow`, which restricts who may connect to published ports.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ pub fn set_default(text: &str) -> Change {
     })
 }
 
-/// Checks the swarm's level and then applies the change, as a manager does.
+/// Checks that the swarm's feature level allows the change, and then applies the change, as a manager does.
 pub fn ask(world: &mut World, change: Change) -> Result<(), String> {
     level::check(&world.state, &change).map_err(|refused| refused.message)?;
     match world.apply(change).refused {
@@ -65,7 +65,7 @@ pub fn raise(world: &mut World, level: u32) {
     assert_eq!(applied.refused, None);
 }
 
-/// The allowed networks that node `n1` receives for a service.
+/// Returns the client networks that may connect to the service, as node `n1` receives them.
 fn told(world: &World, service: &str) -> String {
     let items = assign(&world.state, "n1", &BTreeSet::new());
     items.published[service]
@@ -92,7 +92,7 @@ fn before_its_level_nobody_is_kept_out() {
     assert!(error.starts_with("this needs level 2 of the swarm"), "{error}");
     let error = ask(&mut world, set_default("10.0.0.0/8")).unwrap_err();
     assert!(error.starts_with("this needs level 2 of the swarm"), "{error}");
-    // A manager of the earlier version accepts any label.
+    // A manager with an older version of Skep applies the change without checking the label.
     assert_eq!(world.apply(new).refused, None);
     let odd = limited("odd", 81, mesh, Some("odd"));
     assert_eq!(world.apply(create(odd.clone())).refused, None);
@@ -178,7 +178,7 @@ fn too_many_networks_are_refused() {
     }
     let error = ask(&mut world, set_default("10.0.0.0/8")).unwrap_err();
     assert!(error.contains("65537 networks, the limit is 65536"), "{error}");
-    // A service can replace its list with another of the same size, because the total does not grow.
+    // A service can replace its allow list with another list of the same size, because the swarm's total does not grow.
     let other = limited("s1", 1001, PublishMode::Ingress, Some(&many(100)));
     let other = update(&world, other);
     assert_eq!(ask(&mut world, other), Ok(()));

@@ -51,7 +51,7 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
     let slow = create(&world, "slow", ticket(1, 1));
     let mut index = world.state.index + 1;
     let first = world.state.apply(index, &slow);
-    // Thousands of other commands are applied, and their proposer's clock is years ahead.
+    // Another proposer sends thousands of commands, and its clock is years ahead.
     for number in 2..5000 {
         index += 1;
         let ticket = Ticket {
@@ -64,7 +64,7 @@ fn an_answer_is_kept_as_long_as_its_proposer_waits() {
         world.state.apply(index, &other);
     }
     assert_eq!(world.state.apply(index + 1, &slow), first);
-    // The proposer has its answer now, and confirms this in its next command.
+    // The first proposer has now received its answer, and acknowledges the answer in its next command.
     world
         .state
         .apply(index + 2, &create(&world, "next", ticket(5000, 5000)));

@@ -1,4 +1,4 @@
-//! Golden bytes of stored and sent data, such as commands and snapshots. If a test here fails, old logs can no longer be read.
+//! Golden tests of how commands, snapshots and other data are encoded. If a test here fails, old Raft logs can no longer be read.
 
 use prost::Message;
 
@@ -112,7 +112,7 @@ fn ingress_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// Secrets and configs, and a service that reads them.
+/// Checks the encoding of secrets, configs and a service that uses them.
 #[test]
 fn payload_bytes() {
     let mut world = World::new();
@@ -241,7 +241,7 @@ fn payload_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// A service with update settings, in the middle of an update. The update must continue under any leader and any version of Skep.
+/// Checks the encoding of a service in the middle of an update. A new leader with any version of Skep must be able to continue.
 #[test]
 fn update_bytes() {
     let mut world = World::new();
@@ -290,7 +290,7 @@ fn update_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// Services that have no slots, or whose tasks end.
+/// Checks the encoding of global services and jobs.
 #[test]
 fn mode_bytes() {
     let mut world = World::new();
@@ -329,7 +329,7 @@ fn mode_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// A service with a schedule, and its runs.
+/// Checks the encoding of a service with a schedule, including its runs.
 #[test]
 fn cron_bytes() {
     let mut world = World::new();
@@ -358,7 +358,7 @@ fn cron_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// The items that a node gets when the swarm encrypts all networks.
+/// Checks the encoding of the assignments that a node gets when the swarm encrypts all networks.
 #[test]
 fn item_bytes() {
     let mut world = swarm();

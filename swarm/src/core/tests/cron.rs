@@ -1,4 +1,4 @@
-//! Tests services with a schedule while leaders die. Each scheduled time must get exactly one run, however often it is planned.
+//! Tests scheduled services during leader failures. Each scheduled time must get exactly one run, even if several leaders plan it.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::model::*;
 
 const DEATHS: usize = 100;
 
-/// What happens to a leader's plan when the leader dies just as a run is due.
+/// The outcome of a leader's last plan, if the leader dies just as a run is due.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Lost,
@@ -26,7 +26,7 @@ enum Fate {
 
 fn fates() -> impl Strategy<Value = Vec<(Fate, i64)>> {
     let fate = prop::sample::select(vec![Fate::Lost, Fate::Committed, Fate::Late, Fate::Torn]);
-    // Clocks of managers differ by some seconds.
+    // The managers' clocks differ by a few seconds.
     prop::collection::vec((fate, -3i64..=3), DEATHS)
 }
 
@@ -36,7 +36,7 @@ fn commit(world: &mut World, plan: &Plan, entries: usize) {
     }
 }
 
-/// Kills the leader. The next leader takes over with a clock that is `ahead` seconds ahead.
+/// Kills the leader. `ahead` is the offset of the next leader's clock, in seconds.
 fn die(world: &mut World, fate: Fate, ahead: i64) {
     let old = world.next_plan();
     match fate {
@@ -102,7 +102,8 @@ fn an_earlier_swarm_takes_no_schedule() {
     at(&mut world, LEVEL - 1);
     let refused = check(&world.state, &create(SCHEDULE)).unwrap_err();
     assert!(refused.message.contains("skep upgrade finish"), "{refused:?}");
-    // Labels of swarm-cronjob are accepted at any level. They take effect only when a user enables them, which needs the new level.
+    // The labels of swarm-cronjob are accepted at any feature level. They have no effect until a user enables them, and enabling them
+    // needs the new level.
     assert_eq!(check(&world.state, &create("swarm.cronjob.schedule")), Ok(()));
     assert!(check(&world.state, &Change::RunService(RunService::default())).is_err());
     at(&mut world, LEVEL);

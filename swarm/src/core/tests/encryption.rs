@@ -16,7 +16,7 @@ fn key(node: &str) -> TunnelKey {
     }
 }
 
-/// Three nodes with a key each, the networks `secret` (encrypted) and `plain`, and no task yet.
+/// Builds a swarm with three nodes and no tasks. Each node has a WireGuard key. The network `secret` is encrypted, and `plain` is not.
 fn swarm() -> World {
     let mut world = World::new();
     for id in NODES {
@@ -100,7 +100,7 @@ fn keys_go_to_nodes_of_a_common_encrypted_network_only() {
         names: vec!["box".into()],
         ..Default::default()
     }));
-    // The attachment is refused because `secret` is not attachable, so n2 gets no keys.
+    // The network `secret` is not attachable, so the attachment is refused and n2 gets no keys.
     assert_eq!(partners(&world, "n2"), [""; 0]);
 }
 

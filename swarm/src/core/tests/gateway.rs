@@ -9,7 +9,7 @@ use crate::model::*;
 const ROUTER: (&str, &str) = ("traefik.http.routers.web.rule", "Host(`a`)");
 const HOST: &str = "000000000000000000000host";
 
-/// A swarm with a gateway that is not strict.
+/// Builds a swarm whose gateway is not in strict mode.
 fn swarm(level: u32) -> ClusterState {
     let cluster = Cluster {
         level,
@@ -110,10 +110,10 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
     for name in ["login.example.com", "192.0.2.1", "nas"] {
         assert_eq!(ask(state, "a_web", name), "outside");
     }
-    // Now the gateway's resolver knows the name.
+    // `b_web` has a route, so the gateway joins `b_back`. The name now also resolves to a service there.
     add(state, "b_web", &["b_back"], &[ROUTER]);
     assert!(ask(state, "a_web", "login.example.com").contains("is ambiguous"));
-    // A stack cannot capture a name by sharing a network with the caller, or by naming a network after the domain.
+    // Another stack cannot hijack the name by sharing a network with the caller, or by naming a network after the domain.
     add(state, "b_sso.example.com", &["a_back"], &[ROUTER]);
     add(state, "b_id", &["example.com"], &[ROUTER]);
     add(state, "idp", &["example.com"], &[]);
@@ -141,7 +141,7 @@ fn the_full_name_of_a_service_means_that_service() {
     add(state, "sso_auth", &["sso_back"], &[]);
     assert_eq!(ask(state, "a_web", "sso_auth"), "sso_auth on sso_back");
     assert!(routed(state).contains("sso_back"));
-    // Another stack has the full name as an alias.
+    // A service of stack `b` has the alias `sso_auth`, which is also the full name of another service.
     add(state, "b_sso_auth", &["public"], &[]);
     for asker in ["a_web", "gate"] {
         assert_eq!(ask(state, asker, "tasks.sso_auth"), "sso_auth on sso_back");
@@ -150,7 +150,7 @@ fn the_full_name_of_a_service_means_that_service() {
     for name in ["sso_auth", "sso_auth.public"] {
         assert_eq!(ask(state, "a_web", name), "sso_auth on public");
     }
-    // The stack's own `auth` may be deployed a moment later.
+    // `auth` must not resolve to a service outside the stack, because the stack's own `auth` may be deployed a moment later.
     add(state, "auth", &["other"], &[]);
     add(state, "c_web", &["c_back"], &[ROUTER]);
     assert!(ask(state, "c_web", "auth").starts_with("no network of service c_web"));

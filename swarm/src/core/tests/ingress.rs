@@ -1,4 +1,4 @@
-//! Property tests of how the owners of ingress addresses are ranked.
+//! Property tests for the ranking of the nodes that may hold an ingress address.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use proptest::sample::Index;
 use super::world::*;
 use crate::model::*;
 
-/// A swarm with the drained manager m1, `nodes` workers and `addresses` addresses. Any worker may hold any address.
+/// Builds a swarm with a drained manager (m1), `nodes` workers and `addresses` ingress addresses. Any worker may hold any address.
 fn swarm(nodes: usize, addresses: usize) -> World {
     let mut world = World::new();
     for n in 0..nodes {
@@ -57,7 +57,7 @@ fn firsts(world: &World) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The highest and the lowest number of addresses on any of `nodes`.
+/// Counts the ingress addresses on each of `nodes`, and returns the highest and the lowest count.
 fn extremes(world: &World, nodes: &[String]) -> (usize, usize) {
     let firsts = firsts(world);
     let count = |node: &String| firsts.values().filter(|first| *first == node).count();
@@ -103,7 +103,7 @@ proptest! {
             prop_assert!(most - least <= 1, "{:?}", after);
             prop_assert!(after.values().all(|first| living.contains(first)));
             prop_assert_eq!(after.len(), addresses);
-            // Addresses have to move only away from a node that went down, or to a node that came up.
+            // An address needs to move only if its node went down, or if another node came up and takes it.
             let moved = after.iter().filter(|(id, first)| before.get(*id) != Some(*first));
             let of_it = |firsts: &BTreeMap<String, String>| firsts.values().filter(|f| **f == id).count();
             let due = of_it(&before).max(of_it(&after));
@@ -115,7 +115,7 @@ proptest! {
         }
     }
 
-    /// When the first owner dies, the next owner in the old ranking becomes first, unless that would make the spread uneven.
+    /// When the node with an address dies, the next node in the ranking takes over, unless that would make the spread uneven.
     #[test]
     fn the_next_in_rank_inherits(nodes in 2usize..9, addresses in 1usize..9, dead in any::<Index>()) {
         let mut world = swarm(nodes, addresses);
@@ -135,7 +135,7 @@ proptest! {
         }
     }
 
-    /// An observer that is down is replaced only while a majority of the observers is ready.
+    /// Observers are the nodes that grant an address's lease. A dead observer is replaced only while most observers are ready.
     #[test]
     fn observers_are_replaced_by_a_majority_only(nodes in 1usize..12, downs in prop::collection::vec(any::<Index>(), 0..12)) {
         let mut world = swarm(nodes, 1);

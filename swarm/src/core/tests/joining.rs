@@ -18,7 +18,7 @@ fn create_token(world: &mut World, id: &str, expires_at: Timestamp, uses_left: O
     }))
 }
 
-/// Tries to join a node with the token. Returns whether the node was accepted.
+/// Lets a node try to join with the token. Returns whether the node was accepted.
 fn joins(world: &mut World, id: &str, token: &str) -> bool {
     let node = Node {
         state: NodeState::Unknown as i32,
@@ -38,7 +38,7 @@ fn the_last_use_of_a_token_is_one_nodes() {
     create_token(&mut world, "t", 0, Some(2));
     assert!(joins(&mut world, "n1", "t"));
     assert!(!joins(&mut world, "n1", "t"), "a node that was refused is no use");
-    // Two managers found the token valid, each for its own caller.
+    // Two nodes join with the same token at once, and two different managers have found the token valid.
     assert!(joins(&mut world, "n2", "t"));
     assert!(!joins(&mut world, "n3", "t"));
     assert!(!joins(&mut world, "n4", "another"));
@@ -105,7 +105,7 @@ fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
         assert!(joins(&mut world, id, ""));
     }
     report(&mut world, "real", NodeState::Ready);
-    // The hour does not count from the join, because the manager that admitted the node may have a different clock.
+    // The one-hour timeout does not start at the join, because the manager that admitted the node may have a different clock.
     world.now += 5 * PATIENCE;
     assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
     for id in ["fake", "real"] {
@@ -113,7 +113,7 @@ fn nodes_that_never_came_are_removed_after_an_hour_whoever_leads() {
     }
     world.now += PATIENCE - SECOND;
     assert_eq!(overdue(&world.state, &BTreeSet::new(), world.now).count(), 0);
-    // A second leader also reports the node as down. This does not restart the hour.
+    // A second leader also reports the node as down. This does not restart the one-hour timeout.
     report(&mut world, "fake", NodeState::Down);
     world.now += SECOND;
     let members = BTreeSet::from([1]);

@@ -1,4 +1,4 @@
-//! Tests when the swarm's level rises, and which nodes keep it from rising.
+//! Tests when the swarm's feature level rises, and which nodes keep it from rising.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ fn a_level_that_all_nodes_know_is_due_after_a_week() {
     world.now += SECOND;
     report(&mut world, "m1", 2);
     assert_eq!(due(&world.state), Some(since + PATIENCE));
-    // Downgrading a node restarts the week.
+    // Downgrading a node restarts the one-week wait before the level rises.
     report(&mut world, "n1", 0);
     assert_eq!(due(&world.state), None);
     report(&mut world, "n1", 1);

@@ -1,4 +1,4 @@
-//! Subnets come from the pools that `docker swarm init --default-addr-pool` names, and return to them.
+//! Tests that subnets are allocated from the pools of `docker swarm init --default-addr-pool`, and that freed subnets return there.
 
 use ipnet::Ipv4Net;
 use proptest::prelude::*;

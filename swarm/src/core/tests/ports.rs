@@ -1,5 +1,5 @@
-//! Tests the swarm's limit on published ports, and that a service keeps the ports it has. Also tests which services send a client to
-//! the same task every time.
+//! Tests the swarm's limit on published ports. A service may always keep the ports that it already has. Also tests client affinity,
+//! which sends a client to the same task every time.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -68,7 +68,7 @@ fn ten_thousand_services_fit_into_a_message() {
     let mut world = swarm(4);
     let one = |name: &str, port| limited(name, port, PublishMode::Ingress, None);
     ask(&mut world, create(one("first", 1))).unwrap();
-    // Insert copies directly. `apply` would be slow, because it looks at all services for each new service.
+    // Insert copies of the service directly into the state. `apply` would be slow, because it scans all services for each new one.
     let first = Service::clone(&world.state.services["first"]);
     for port in 2..10_000 {
         let mut service = first.clone();

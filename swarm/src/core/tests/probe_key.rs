@@ -7,7 +7,7 @@ use crate::core::assign::assign;
 use crate::core::probe_key::next;
 use crate::model::*;
 
-/// A simulated leader. `tables` has the Raft index that each node with a session has applied.
+/// A simulated leader. `tables` maps each connected node to the Raft index that the node has applied.
 struct Turning {
     world: World,
     tables: BTreeMap<String, u64>,
@@ -56,7 +56,7 @@ impl Turning {
         }
     }
 
-    /// Lets the leader check once for a step that is due. Returns whether it took a step.
+    /// Lets the leader take the next step of the key rotation, if a step is due. Returns whether the leader took a step.
     fn look(&mut self) -> bool {
         let Some(done) = next(&self.world.state, &self.tables) else {
             return false;
@@ -95,7 +95,7 @@ fn a_key_that_a_removed_node_knows_is_replaced_step_by_step() {
     assert_eq!(swarm.told(), (1, Some(0)));
     swarm.acknowledge(&["m1", "n2"]);
     assert!(!swarm.look(), "n1 signs with the old one");
-    // n1 dies. The step stops waiting for n1 once it is marked as down.
+    // n1 dies. The rotation stops waiting for n1 once n1 is marked as down.
     swarm.tables.remove("n1");
     assert!(!swarm.look());
     swarm.report("n1", NodeState::Down, false);
@@ -118,7 +118,7 @@ fn a_node_that_leaves_during_a_change_knows_no_key_in_the_end() {
     swarm.acknowledge(&["m1", "n1"]);
     assert!(swarm.look());
     assert_eq!(swarm.told(), (2, Some(0)));
-    // The new key is in use now, so this change finishes before the next change begins.
+    // The new key is already in use, so this rotation finishes before the next rotation begins.
     swarm.remove("n1");
     assert!(!swarm.look());
     swarm.acknowledge(&["m1"]);
@@ -144,7 +144,7 @@ fn who_was_never_in_session_knows_no_key() {
     assert!(swarm.look());
     swarm.acknowledge(&["m1", "n1", "n2"]);
     assert!(swarm.look(), "it is not waited for");
-    // The new node's session begins in the middle of the change.
+    // The new node connects in the middle of the key rotation.
     swarm.report("new", NodeState::Ready, false);
     swarm.acknowledge(&["m1", "n1", "n2"]);
     assert!(!swarm.look());

@@ -1,4 +1,4 @@
-//! Properties that hold whatever is done to a swarm.
+//! Property tests that apply random events to a swarm and check its invariants.
 
 pub mod events;
 mod invariants;
@@ -72,7 +72,7 @@ proptest! {
         prop_assert_eq!(&restored, &whole);
     }
 
-    /// If no more events happen and the nodes obey, every swarm settles, and each service gets the tasks that it asks for.
+    /// Once the events stop and the nodes follow their assignments, the swarm settles. Each service then has the right tasks.
     #[test]
     fn swarms_come_to_rest(events in events()) {
         let mut world = World::new();

@@ -1,4 +1,4 @@
-//! The script language of the golden tests. Each line has one command. The output shows what a user or a log would see.
+//! The script language of the golden tests. Each line has one command. The output is what a user would see, or find in a log.
 //!
 //! ```text
 //! node add|down|up|unknown|cut-off|reached|left|drain|pause|active|rm NAME [--label K=V] [--manager] [--local CIDR]
@@ -153,7 +153,7 @@ fn answer(world: &mut World, line: &str) -> String {
     }
 }
 
-/// The output of `skep explain` for a service, or for the task in a place.
+/// Returns the output of `skep explain`. `name` is a service, or a task's slot such as `web.1`.
 fn explained(world: &World, name: &str) -> String {
     let told = match world.state.services.get(name) {
         Some(service) => explain::service(&world.state, service, world.now),
@@ -466,7 +466,7 @@ fn service_command(world: &mut World, verb: &str, name: &str, words: &[&str]) ->
     said(world, change)
 }
 
-/// The id of a secret or config is its name.
+/// Runs a `secret` or `config` command of the script. The object's name also serves as its id.
 fn payload_command(world: &mut World, kind: PayloadKind, verb: &str, name: &str, word: &str) -> String {
     let (id, kind_number) = (name.to_string(), kind as i32);
     let mut spec = PayloadSpec {
@@ -505,7 +505,7 @@ fn payload_command(world: &mut World, kind: PayloadKind, verb: &str, name: &str,
     said(world, change)
 }
 
-/// The id of an ingress address is the address without its prefix length.
+/// Runs an `ingress` command of the script. The address without its prefix length serves as the id.
 fn ingress_command(world: &mut World, verb: &str, words: &[&str]) -> String {
     let id = words[0].split('/').next().unwrap_or_default().to_string();
     let change = match (verb, words) {

@@ -1,5 +1,5 @@
-//! Tests version conflicts. An update carries the version that its user saw. The update is refused if another user's update came
-//! first. A report from a node causes no conflict.
+//! Tests version conflicts. An update carries the object version that the user last saw, and is refused if another user's update came
+//! first. A status report from a node does not cause a conflict.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ fn only_users_are_in_each_other_s_way() {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
     let seen = world.state.nodes["n1"].clone();
-    // The node's state changes all the time.
+    // A node's report raises the version of the node's record. Such reports arrive all the time.
     world.apply(Change::ReportNode(ReportNode {
         id: "n1".into(),
         state: Some(NodeState::Ready as i32),

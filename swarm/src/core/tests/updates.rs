@@ -12,7 +12,7 @@ use crate::core::state::*;
 use crate::model::*;
 use trial::{Trial, trial};
 
-/// All service modes. Each mode has exactly one task in a swarm with one active node.
+/// Lists all service modes. Each mode is set up to give exactly one task in a swarm with one active node.
 fn modes() -> Vec<ServiceMode> {
     let job = ReplicatedJob {
         max_concurrent: 1,
@@ -32,7 +32,7 @@ proptest! {
         trial.run();
     }
 
-    /// A task is replaced until its failures exceed the policy's limit. Draining or losing its node does not count as a failure.
+    /// A failed task is replaced until the restart attempts are used up. Draining or losing the task's node uses up no attempt.
     #[test]
     fn only_failures_use_up_attempts(
         mode in select(modes()),
@@ -79,7 +79,7 @@ proptest! {
     }
 }
 
-/// The first new task runs well. The second fails while starting, after more than the monitor time. That failure still counts.
+/// The first new task runs well. The second takes longer than the monitor time to start, and then fails. The update must pause.
 #[test]
 fn the_last_place_is_watched_as_long_as_it_starts() {
     let mut trial = Trial::plain(2);

@@ -1,4 +1,4 @@
-//! A simulated swarm: the state, a clock, a leader that plans, and nodes that do as they are told.
+//! A simulated swarm for tests. It has a state, a clock, a leader that plans, and nodes that follow their assignments.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct World {
     pub failures: FailureMemory,
     pub rest: Rest,
     pub next_id: u32,
-    /// Every command that was applied, for replay.
+    /// All commands that were applied, so that tests can replay them.
     pub log: Vec<(u64, Command)>,
 }
 
@@ -95,7 +95,7 @@ impl World {
             .collect()
     }
 
-    /// The leader's next plan. Also checks that skipping services with [`Rest`] gives the same plan as planning all services.
+    /// Returns the leader's next plan. Also checks that the plan is the same whether or not idle services are skipped ([`Rest`]).
     pub fn next_plan(&mut self) -> Plan {
         self.failures.observe(&self.state, self.now);
         let (plan, next_id) = self.plan_after(&self.rest);
@@ -135,7 +135,7 @@ impl World {
         panic!("the planners do not come to rest");
     }
 
-    /// Lets each reachable node bring its tasks to their desired states, once. Returns whether any node reported a change.
+    /// Lets each reachable node move its tasks toward their desired states in one pass. Returns whether any node reported a change.
     pub fn obey(&mut self) -> bool {
         let nodes: Vec<String> = self.state.nodes.keys().cloned().collect();
         let mut acted = false;
@@ -179,7 +179,7 @@ impl World {
         panic!("the swarm does not come to rest");
     }
 
-    /// Finds a task by its id or by its [`place_name`]. For a place, returns the newest task that is assigned to a node.
+    /// Finds a task by its id or by a [`place_name`] such as `web.1`. If several tasks match, returns the newest assigned task.
     pub fn task(&self, name: &str) -> Option<&Task> {
         if let Some(task) = self.state.tasks.get(name) {
             return Some(task);
@@ -226,7 +226,7 @@ impl World {
     }
 }
 
-/// The name of the task's place: `service.slot` or `service.node`.
+/// Names a task by its slot or node, as `service.slot` or `service.node`.
 pub fn place_name(task: &Task) -> String {
     match place_of(task) {
         Place::Slot(slot) => format!("{}.{slot}", task.service.name),
@@ -270,7 +270,6 @@ pub fn node(id: &str) -> Node {
     }
 }
 
-/// The spec of a replicated service that runs `busybox`.
 pub fn service_spec(name: &str, replicas: u64) -> ServiceSpec {
     let mut spec = ServiceSpec {
         name: name.to_string(),

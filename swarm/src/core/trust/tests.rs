@@ -1,4 +1,4 @@
-//! Which callers are served, depending on what the state says about them.
+//! Tests which callers a manager serves, depending on their records in the swarm's state.
 
 use std::sync::Arc;
 

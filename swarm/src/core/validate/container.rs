@@ -1,8 +1,8 @@
-//! Checks the container options of a service: image, stop grace period, mounts and health check. Returns the errors
-//! "ContainerSpec: ...", such as "duplicate mount point".
+//! Checks the container options of a service: image, stop grace period, mounts and health check. The errors begin with
+//! "ContainerSpec:", as in "ContainerSpec: duplicate mount point".
 //!
-//! The checks are no stricter than in Swarm, because `docker stack deploy` creates services one by one and stops at the first refusal.
-//! If no node can create the container, the task shows the error.
+//! These checks are no stricter than in Swarm, because a refusal would stop `docker stack deploy` with only some services created. If
+//! a spec passes but no node can create its container, the error appears in the task's status.
 
 use std::collections::BTreeSet;
 

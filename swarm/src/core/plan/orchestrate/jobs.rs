@@ -1,7 +1,7 @@
-//! Plans jobs (`--mode replicated-job` and `global-job`). Decides how many tasks run at a time, and when a job is complete. An update
-//! runs the job again and removes tasks of the earlier run. `cron.rs` starts jobs that have a schedule.
+//! Plans jobs (`--mode replicated-job` and `global-job`): decides how many tasks run at a time, and when a job is complete. Updating a
+//! job runs it again and removes the tasks of the earlier run. `cron.rs` starts jobs that have a schedule.
 //!
-//! Each run has an iteration number, and counts only the tasks with that number. In Swarm: swarmkit manager/orchestrator/jobs.
+//! Each run has an iteration number, and only tasks with that number belong to the run. In Swarm: swarmkit manager/orchestrator/jobs.
 
 use std::collections::BTreeSet;
 
@@ -12,15 +12,15 @@ use crate::core::plan::slot::{fill, remove, replace, shut_down};
 use crate::core::state::*;
 use crate::model::*;
 
-/// The run whose tasks are being planned.
+/// Identifies the run of a job that is being planned.
 pub struct Part<'s> {
     pub iteration: u64,
-    /// The iteration numbers of other runs that are active at the same time. Those runs use other places.
+    /// The iteration numbers of the job's other active runs. This run must not use their slots or nodes.
     pub others: &'s [u64],
 }
 
 impl Part<'_> {
-    /// The newest run, for a job that has only one run at a time.
+    /// The job's newest run. Use this for jobs that have only one run at a time.
     pub fn newest(service: &Service) -> Part<'static> {
         Part {
             iteration: service.job.map_or(0, |job| job.iteration),
@@ -37,19 +37,19 @@ impl Part<'_> {
 #[derive(Default)]
 pub struct Progress<'a> {
     pub is_over: bool,
-    /// Tasks that failed for good.
+    /// Tasks that failed and will not be restarted.
     pub failed: Vec<&'a Task>,
 }
 
-/// The state of a place in this iteration.
+/// The state of one slot (or one node of a global job) in the current run.
 enum Fate<'a> {
     Runs,
     /// The task failed or lost its node.
     Replaced(&'a Task, Leaving),
-    /// The task has failed, and its restart policy allows no successor.
+    /// The task has failed, and its restart policy does not allow a replacement.
     Failed(&'a Task),
     Completed,
-    /// The place has no task, or only tasks that are no longer wanted.
+    /// The slot is empty, or all its tasks are no longer wanted.
     Open,
 }
 
@@ -70,8 +70,8 @@ fn fate<'a>(round: &Round, slot: &[&'a Task]) -> Fate<'a> {
     }
 }
 
-/// Returns the place's tasks that belong to this iteration. Removes tasks of older iterations, unless they have ended: ended tasks
-/// stay as the slot's history. A global job keeps no such history.
+/// Returns the slot's tasks that belong to this run, and removes the tasks of earlier runs. In a replicated job, tasks that have ended
+/// stay as the slot's history. A global job keeps no history.
 fn of_iteration<'a>(round: &mut Round<'a, '_>, part: &Part, slot: &[&'a Task]) -> Vec<&'a Task> {
     let is_current = |task: &&Task| task.job_iteration == Some(part.iteration);
     let (current, older): (Vec<&Task>, Vec<&Task>) = slot.iter().copied().partition(is_current);
@@ -81,7 +81,7 @@ fn of_iteration<'a>(round: &mut Round<'a, '_>, part: &Part, slot: &[&'a Task]) -
     current
 }
 
-/// Plans a replicated job: each slot ends with one completed task, and at most `max_concurrent` tasks run at a time.
+/// Plans a replicated job. Each slot must complete one task, and at most `max_concurrent` tasks run at a time.
 pub fn replicated<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,
@@ -115,7 +115,7 @@ pub fn replicated<'a>(
     }
     let open = job.total_completions.saturating_sub(over + running);
     let mut missing = open.min(job.max_concurrent.saturating_sub(running));
-    // Jobs number their slots from 0. Other services with a schedule number their slots from 1.
+    // Jobs number their slots from 0. Replicated services that run on a schedule number their slots from 1.
     let mut number = u64::from(!is_job(&service.spec));
     while missing > 0 && round.plan.steps.len() < MAX_ROUND {
         let place = Place::Slot(number);
@@ -131,8 +131,8 @@ pub fn replicated<'a>(
     }
 }
 
-/// Plans a global job. Every node that meets the constraints, now or later, must complete one task. The run is over when at least one
-/// node has had a task and no node still needs one.
+/// Plans a global job. Every node that meets the constraints must complete one task, even if the node qualifies only later. The run is
+/// over when no node still needs a task, and at least one node has had a task.
 pub fn global<'a>(
     round: &mut Round<'a, '_>,
     service: &'a Service,

@@ -1,5 +1,5 @@
-//! Keeps a service at its number of replicas. Decides which slots get new tasks, and which tasks go first when the
-//! service is scaled down.
+//! Keeps a service at its number of replicas. Decides which slots get new tasks, and which tasks are removed first when the service is
+//! scaled down.
 //!
 //! In Swarm: swarmkit manager/orchestrator/replicated/services.go.
 
@@ -51,7 +51,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
     update.go_on(round, slots);
 }
 
-/// Whether the slot was given up by an earlier scale-down, and not just emptied.
+/// Whether an earlier scale-down removed the slot. False for a slot that has only lost its task.
 fn is_removed(slot: &[&Task]) -> bool {
     slot.last()
         .is_some_and(|t| t.desired_state >= TaskState::Remove as i32)
@@ -77,8 +77,8 @@ fn fill<'a>(
     }
 }
 
-/// Chooses the slots to remove when there are too many: first slots whose task does not run, then slots on the nodes with the most
-/// tasks of the service. Among equals, the highest slot goes first.
+/// Chooses `count` slots to remove in a scale-down. Slots whose task is not running come first. Next come slots on the nodes that run
+/// the most tasks of the service. In a tie, the highest slot number is removed first.
 fn surplus<'a>(fates: &BTreeMap<Place<'a>, Fate>, count: u64) -> BTreeSet<Place<'a>> {
     let mut idle = Vec::new();
     let mut running: BTreeMap<&str, Vec<Place>> = BTreeMap::new();

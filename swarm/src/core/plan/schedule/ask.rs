@@ -1,6 +1,6 @@
-//! Decides whether a node can take a task. Checks the node's connectivity, resources, plugins, platform and host ports, and the task's
-//! constraints, `--replicas-max-per-node` and local volumes. Builds the error "no suitable node" with reasons such as "insufficient
-//! resources". `why.rs` explains each node's reasons in full sentences.
+//! Decides whether a node can take a task. The filters check connectivity, resources, plugins, platform, host ports, constraints,
+//! `--replicas-max-per-node` and local volumes. If no node passes, this file builds the error "no suitable node" with short reasons
+//! such as "insufficient resources". `why.rs` gives longer explanations for each node.
 //!
 //! In Swarm: swarmkit manager/scheduler/filter.go, pipeline.go.
 
@@ -17,7 +17,7 @@ use crate::model::*;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Filter {
     Ready,
-    /// The task has an overlay network, and most other nodes cannot reach the node.
+    /// The task uses an overlay network, but most other nodes cannot reach this node.
     Reach,
     Resources,
     Plugin,
@@ -29,7 +29,7 @@ pub enum Filter {
     Volume,
 }
 
-/// The filters that are checked for each node: all except `Volume`.
+/// The filters that are checked for each node. Only `Volume` is left out.
 const OF_NODE: [Filter; 8] = [
     Filter::Ready,
     Filter::Reach,
@@ -42,7 +42,7 @@ const OF_NODE: [Filter; 8] = [
 ];
 
 impl Filter {
-    /// The reason in Swarm's words.
+    /// Describes the failed filter with the same text as Swarm.
     fn explain(self, nodes: usize) -> String {
         let on = |text: &str| match nodes {
             1 => format!("{text} on 1 node"),
@@ -63,8 +63,8 @@ impl Filter {
     }
 }
 
-/// The error for a task that fits on no node. The most common reason comes first, as in Swarm. If a node is unable to work, the error
-/// includes that node's status message, so that the user need not look it up.
+/// Builds the error for a task that fits on no node. The most common reason comes first, as in Swarm. If a node reports that it cannot
+/// work, the error includes the node's message, so that the user need not look it up.
 pub fn explain<'a>(failed: &BTreeMap<Filter, usize>, nodes: impl IntoIterator<Item = &'a Node>) -> String {
     let text = reasons(failed);
     if !failed.contains_key(&Filter::Ready) {
@@ -90,11 +90,11 @@ fn reasons(failed: &BTreeMap<Filter, usize>) -> String {
 pub struct Ask<'a> {
     pub service_id: &'a str,
     pub generic: &'a [GenericResource],
-    /// Fill nodes up instead of spreading.
+    /// Whether tasks are packed onto few nodes instead of being spread.
     pub packed: bool,
-    /// Any task of the group. The tasks do not differ in anything that the filters check.
+    /// One task that stands for all tasks being scheduled together. The filters give the same result for each of them.
     task: &'a Task,
-    /// `None` if the constraints cannot be parsed. In that case no node passes.
+    /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
     constraints: Option<Vec<Constraint>>,
     stays_with_data: bool,
     avoids_cut_off: bool,
@@ -117,8 +117,8 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// The node that the task is pinned to, if any. A task that was made for one node is pinned to that node. A task with local data
-    /// is pinned to the node that has the data, as long as that node is in the swarm.
+    /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a global service is pinned to
+    /// its node. A task with local data is pinned to the node with that data, while that node is in the swarm.
     pub fn pin<'t>(&self, state: &ClusterState, task: &'t Task) -> Option<&'t str> {
         if task.preassigned {
             return Some(&task.node_id);
@@ -132,7 +132,7 @@ impl<'a> Ask<'a> {
         penalty.copied().unwrap_or(0)
     }
 
-    /// The node's value for each placement preference, outermost first. Ignores a preference if its key is not a node property.
+    /// Returns the node's value for each placement preference, in order. Skips preferences whose key is not a node property.
     pub fn branches<'n>(&self, node: &'n Node) -> Vec<&'n str> {
         let placement = self.task.spec.placement.as_ref();
         let preferences = placement.map_or(&[][..], |p| &p.preferences).iter();
@@ -150,7 +150,7 @@ impl<'a> Ask<'a> {
         self.lacks(room).next().map_or(Ok(()), Err)
     }
 
-    /// Checks only the filters whose result changes when the node takes a task.
+    /// Checks only the filters whose result can change when the node gets another task.
     pub fn has_room(&self, room: &Room) -> Result<(), Filter> {
         let filters = [Filter::Resources, Filter::HostPort, Filter::MaxReplicas];
         let lacks = filters.into_iter().find(|filter| !self.passes(*filter, room));
@@ -182,7 +182,7 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// A task that reserves nothing fits even a node that is overbooked.
+    /// Whether the node has the resources that the task reserves. A task that reserves nothing fits even on an overbooked node.
     fn has_resources(&self, room: &Room) -> bool {
         let (nano_cpus, memory) = reserved(&self.task.spec);
         (nano_cpus == 0 || nano_cpus <= room.nano_cpus)
@@ -191,8 +191,8 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// Whether the node has the task's volume and log drivers. Built-in drivers are not checked. If the node reports no plugins of one
-/// kind, drivers of that kind are not checked either.
+/// Whether the node has the task's volume drivers and log driver. Built-in drivers always pass. Volume drivers also pass if the node
+/// reports no volume plugins at all, and the same goes for log drivers.
 fn has_plugins(node: &Node, task: &Task) -> bool {
     let plugins = node.description.as_ref().map_or(&[][..], |d| &d.plugins);
     let has = |kind: &str, name: &str| {

@@ -15,7 +15,7 @@ pub struct Room<'a> {
     pub memory: i64,
     pub generic: Stock,
     pub host_ports: BTreeSet<(i32, u32)>,
-    /// The number of wanted tasks on the node.
+    /// The number of tasks on the node, without those that were told to stop.
     pub tasks: usize,
     by_service: BTreeMap<&'a str, usize>,
 }
@@ -46,7 +46,7 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// Counts a task. A task that is about to stop still holds its reservations and ports, but no longer counts for the spread.
+    /// Adds a task to the node's totals. A stopping task still holds its reservations and ports, but is not counted for spreading.
     pub fn add(&mut self, task: &'a Task, generic: &[GenericResource]) {
         let (nano_cpus, memory) = reserved(&task.spec);
         self.nano_cpus -= nano_cpus;
@@ -63,7 +63,7 @@ impl<'a> Room<'a> {
         self.by_service.get(service_id).copied().unwrap_or(0)
     }
 
-    /// How much of the node is not reserved: the free share of its CPUs plus the free share of its memory, both in millionths.
+    /// Measures how empty the node is: the sum of its unreserved share of CPUs and its unreserved share of memory, in millionths.
     pub fn empty(&self) -> u64 {
         let description = self.node.description.as_ref();
         let share = |left: i64, all: i64| {
@@ -75,7 +75,7 @@ impl<'a> Room<'a> {
     }
 }
 
-/// What the task reserves: nanoseconds of CPU per second, and bytes of memory.
+/// Returns the task's reservations: CPU in billionths of a core, and memory in bytes.
 pub fn reserved(spec: &TaskSpec) -> (i64, i64) {
     let reservations = spec.resources.as_ref().and_then(|r| r.reservations.as_ref());
     reservations.map_or((0, 0), |r| (r.nano_cpus, r.memory))

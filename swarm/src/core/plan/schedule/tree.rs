@@ -1,18 +1,18 @@
-//! Picks the best of the nodes that can take a task. It prefers the node with the fewest recent failures, then the fewest tasks of the
-//! same service, then the fewest tasks overall. With `binpack`, it prefers full nodes. Also implements `--placement-pref spread=...`.
+//! Picks the best of the nodes that can take a task. The node with the fewest recent failures wins. Ties go to the node with the
+//! fewest tasks of the service, then the fewest tasks overall. With `binpack`, full nodes are preferred.
 //!
-//! Placement preferences make a tree of the nodes: tasks are spread evenly over the branches of each level, from the top down
-//! (swarmkit manager/scheduler/decision_tree.go).
+//! Placement preferences (`--placement-pref spread=...`) arrange the nodes in a tree. Tasks are spread evenly over the branches of
+//! each level, from the top down (swarmkit manager/scheduler/decision_tree.go).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// The node with the lowest rank gets the task.
+/// The sort key of a node. The node with the lowest rank gets the task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeRank {
     /// Recent failures of the service on the node.
     pub penalty: usize,
-    /// The node's unreserved share if the service fills nodes up (`binpack`). Otherwise 0.
+    /// The unreserved share of the node's resources if the service uses `binpack`. For other services this is 0.
     pub empty: u64,
     pub of_service: usize,
     pub tasks: usize,
@@ -20,7 +20,7 @@ pub struct NodeRank {
     pub number: usize,
 }
 
-/// The service's task count in each branch on the path to a node, followed by that node's rank.
+/// The sort key of a branch. The list counts the service's tasks at each level on the path to the best node, whose rank breaks ties.
 type Rank = (Vec<usize>, NodeRank);
 
 #[derive(Debug, Default)]
@@ -30,12 +30,12 @@ pub struct Tree {
     nodes: BinaryHeap<Reverse<NodeRank>>,
     numbers: BTreeMap<String, usize>,
     branches: Vec<Tree>,
-    /// The branches with room, ordered by their best nodes.
+    /// The branches that can take another task, ordered by the rank of each branch's best node.
     order: BinaryHeap<Reverse<(Rank, usize)>>,
 }
 
 impl Tree {
-    /// Adds a node under the path `branches`. The node has `tasks` tasks of the service. `rank` is `None` if the node has no room.
+    /// Adds a node under the path `branches`. `tasks` counts the service's tasks on the node. `rank` is `None` if the node is full.
     pub fn add(&mut self, branches: &[&str], tasks: usize, rank: Option<NodeRank>) {
         self.tasks += tasks;
         let Some((first, rest)) = branches.split_first() else {
@@ -73,8 +73,8 @@ impl Tree {
         Some((crowd, rank))
     }
 
-    /// Calls `place` with the number of the best node. `place` returns the node's new rank, or `None` if the node is full now.
-    /// Returns false if no node has room.
+    /// Picks the best node and calls the closure with that node's number. The closure returns the node's new rank, or `None` if the
+    /// node is now full. This method returns false if no node has room.
     pub fn place(&mut self, place: &mut dyn FnMut(usize) -> Option<NodeRank>) -> bool {
         if let Some(Reverse(rank)) = self.nodes.pop() {
             self.nodes.extend(place(rank.number).map(Reverse));
@@ -105,7 +105,7 @@ mod tests {
         }
     }
 
-    /// Places `count` tasks on nodes that each have a given capacity. Returns how many tasks each node got.
+    /// Places `count` tasks on nodes with the given capacities. Returns the number of tasks that each node got.
     fn placed(nodes: &[(&[&str], usize)], count: usize) -> Vec<usize> {
         let mut tree = Tree::default();
         for (number, (branches, room)) in nodes.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Explains in sentences why a node cannot take a task, what is missing and what the user can do. It uses the rules of `ask.rs`, but
-//! lists all reasons. The scheduler stops at the first reason.
+//! Explains in full sentences why a node cannot take a task, and what the user can do about it. The rules come from `ask.rs`. Unlike
+//! the scheduler, which stops at the first reason, this file lists all reasons.
 
 use super::ask::{Ask, Filter};
 use super::room::{Room, generic, host_ports, reserved, rooms};
@@ -9,18 +9,17 @@ use crate::core::placement::AFFINITY_LABEL;
 use crate::core::state::*;
 use crate::model::*;
 
-/// Whether one node can take a task, and why not.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Answer {
     pub node: String,
-    /// Why the node cannot take the task. Empty if it can.
+    /// The reasons why the node cannot take the task. The list is empty if the node can take it.
     pub reasons: Vec<Reason>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct Reason {
     pub text: String,
-    /// A command or an instruction for the user.
+    /// A command or an instruction with which the user can fix the problem.
     pub remedy: String,
 }
 
@@ -175,7 +174,7 @@ fn lacking(task: &Task, room: &Room) -> String {
     format!("it is asked for {}", texts.join("; for "))
 }
 
-/// Names the service that has the host port.
+/// Builds the reason for a host port conflict. The text names the service that already uses the port.
 fn taken_port(state: &ClusterState, task: &Task, node: &Node) -> Reason {
     let on_node = state.tasks.values();
     let mut on_node =

@@ -1,4 +1,4 @@
-//! `--update-order`: replaces a task by stopping it first, or by starting the new task first.
+//! Implements `--update-order`, which says whether the old task stops first or the new task starts first.
 
 use crate::core::plan::restart;
 use crate::core::plan::round::Round;
@@ -6,7 +6,7 @@ use crate::core::plan::slot::{new_task, serves};
 use crate::core::state::*;
 use crate::model::*;
 
-/// Starts the new task beside the serving task. If no task serves, there is nothing to keep, so this falls back to `stop-first`.
+/// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is serving.
 pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let Some(serving) = slot.iter().rfind(|t| serves(round, t)) else {
         return stop_first(round, service, slot, task);

@@ -1,5 +1,5 @@
-//! Decides whether an update has failed (`--update-monitor`, `--update-max-failure-ratio`, or a task that does not run in time).
-//! Pauses or rolls back a failed update. Also has the status texts, such as "update paused due to failure".
+//! Decides whether an update has failed, and then pauses it or rolls it back. An update fails if too many tasks fail
+//! (`--update-monitor`, `--update-max-failure-ratio`), or if a task does not start in time. The update's status texts are also here.
 
 use crate::core::plan::round::Round;
 use crate::core::rollout;
@@ -91,7 +91,8 @@ pub fn stop(round: &mut Round, service: &Service, failed: Option<&Task>, waiting
     false
 }
 
-/// The task whose failure exceeded the allowed ratio. `made` has the update's new tasks. `places` is the number of places to replace.
+/// Returns the task that failed last, if the failures exceed `--update-max-failure-ratio`. `made` lists the update's new tasks, and
+/// `places` is the number of tasks to replace.
 pub fn failed<'a>(config: &UpdateConfig, made: &[&'a Task], places: u64) -> Option<&'a Task> {
     let monitor = rollout::monitor(config);
     let counts = |task: &&&Task| {
@@ -113,7 +114,7 @@ fn end(round: &mut Round, service: &Service, action: FailureAction, why: &str) {
         (false, true) => ("rollback_started", format!("update rolled back {why}")),
         (false, false) => ("paused", format!("update paused {why}")),
         (true, true) => ("rollback_paused", format!("rollback paused {why}")),
-        // swarmkit also says "update" here, not "rollback".
+        // The text says "update" although this is a rollback, because swarmkit does the same.
         (true, false) => ("rollback_paused", format!("update paused {why}")),
     };
     let status = UpdateStatus {

@@ -1,4 +1,4 @@
-//! Random events in a swarm.
+//! Generates random events for the property tests, and applies them to a swarm.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ const NETWORKS: [&str; 3] = ["app", "db", "tiny"];
 const SECRETS: [&str; 2] = ["s1", "s2"];
 const SERVICES: [&str; 4] = ["web", "api", "WEB", "bad_"];
 
-/// A random event in a swarm. Many events are refused.
+/// A random event in a swarm. Many events are invalid, and the swarm refuses them.
 #[derive(Clone, Debug)]
 pub enum Event {
     Node(&'static str, NodeState),
@@ -205,7 +205,7 @@ pub fn events() -> impl Strategy<Value = Vec<Event>> {
     prop::collection::vec(event(), 1..60)
 }
 
-/// The change that an event causes. `None` if the event only advances time, runs the planner or lets nodes report by themselves.
+/// Converts an event into a change. Returns `None` for events that only advance the clock, run the planner or let the nodes act.
 fn change(world: &World, event: &Event) -> Option<Change> {
     let named = |spec: &ServiceSpec, name: &str| {
         let mut spec = spec.clone();

@@ -1,4 +1,4 @@
-//! What must always be true of a swarm, and what must be true once there is nothing left to do.
+//! The invariants of a swarm. Some must hold at all times, and others only after the swarm has settled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +86,7 @@ pub fn assert_allocation(state: &ClusterState) {
     }
 }
 
-/// Checks that the lists of owners and observers are valid, and that every change to them starts a new epoch.
+/// Checks that each ingress address has valid lists of owners and observers. Every change to a list must start a new epoch.
 pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
     for (id, address) in &after.ingress_addresses {
         let unique = |nodes: &[u32]| nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
@@ -111,8 +111,8 @@ pub fn assert_ranks(before: &ClusterState, after: &ClusterState) {
     }
 }
 
-/// Checks that a place has at most two wanted tasks (the second starts beside the first), and that a task made for a node is on that
-/// node. Also checks that a job exceeds neither its concurrency nor its total completions.
+/// Checks that no slot has more than two tasks that should run (an old task and its replacement). A global task must have a node. A
+/// job must exceed neither its concurrency nor its total completions.
 pub fn assert_slots(state: &ClusterState) {
     let mut wanted: BTreeMap<_, usize> = BTreeMap::new();
     for task in state.tasks.values().filter(|t| takes_place(t)) {
@@ -156,7 +156,7 @@ pub fn addresses_freed(before: &ClusterState, after: &ClusterState) {
     }
 }
 
-/// Checks that the node is told only about itself, the mesh, its networks and its own tasks.
+/// Checks that a node's assignments cover only the node itself, the routing mesh, and the node's own networks and tasks.
 pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
     let items = assign(state, node_id, &BTreeSet::new());
     let own_tasks = state

@@ -1,4 +1,4 @@
-//! The options of `service create` and `service update`.
+//! Parses the options of the script commands `service create` and `service update`.
 
 use super::super::world::*;
 use crate::core::cron::SCHEDULE;
@@ -144,7 +144,6 @@ fn port(text: &str) -> PortConfig {
     }
 }
 
-/// Parses `NAME` or `NAME:TARGET`.
 fn payload_reference(text: &str) -> PayloadReference {
     let (name, target) = text.split_once(':').unwrap_or((text, text));
     PayloadReference {

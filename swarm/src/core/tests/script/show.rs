@@ -104,7 +104,6 @@ fn texts(addresses: &[Address]) -> Vec<String> {
     addresses.iter().map(ToString::to_string).collect()
 }
 
-/// The first address, without its prefix length.
 fn first(addresses: &[Address]) -> String {
     addresses
         .first()
@@ -156,7 +155,7 @@ fn service_line(service: &Service) -> String {
     format!("{}\n", line.trim_end())
 }
 
-/// One line for each item, sorted.
+/// Formats a node's assignments as sorted lines, one for each object.
 fn assignments(items: &Items) -> String {
     fn add<T>(
         lines: &mut Vec<String>,

@@ -1,4 +1,4 @@
-//! Checks an update from outside. It uses only the desired and observed states of the tasks, and ignores the planner's own records.
+//! Checks an update independently of the planner. Uses only the tasks' desired and observed states, not the planner's own records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::core::rollout;
 use crate::core::state::*;
 use crate::model::*;
 
-/// A slot, or a node.
+/// A slot number, or a node id for a global service.
 type OwnedPlace = (u64, String);
 
 fn home(task: &Task) -> OwnedPlace {
@@ -28,7 +28,7 @@ struct Life {
     ran: Option<Timestamp>,
     /// When the task ended by itself or became unhealthy.
     failed: Option<Timestamp>,
-    /// When the task was told to stop although it was healthy.
+    /// When the managers told the task to stop although it was healthy.
     dropped: Option<Timestamp>,
 }
 
@@ -37,13 +37,13 @@ pub struct Referee {
     first: u64,
     /// Version of the spec that the service is being updated to.
     spec_version: u64,
-    /// Oldest first.
+    /// The histories of the tasks, oldest first.
     lives: Vec<Life>,
-    /// How many entries of `lives` are older than the last change of the spec.
+    /// The number of entries that `lives` had when the spec last changed.
     before: usize,
-    /// Places that had an outdated task when the spec changed, and have taken part in the update ever since.
+    /// The slots or nodes that had an outdated task when the spec changed, and that have been part of the update ever since.
     outdated: BTreeSet<OwnedPlace>,
-    /// Places that an update emptied, each with the length of `lives` at that moment.
+    /// The slots or nodes that an update left without a serving task. Each maps to the length of `lives` at that moment.
     emptied: BTreeMap<OwnedPlace, usize>,
 }
 
@@ -120,7 +120,7 @@ impl Referee {
         let serves = served(state);
         self.emptied.retain(|home, _| !serves.contains(home));
         for (home, before) in &mut self.emptied {
-            // Earlier failures in this place belong to another update.
+            // Ignore earlier failures in this slot, because they belong to another update.
             if self.outdated.contains(home) {
                 *before = self.before;
             }
@@ -150,7 +150,7 @@ impl Referee {
         self.emptied.retain(|home, _| is_there(home));
     }
 
-    /// The new task of a place, preceded by any new tasks that were lost before it.
+    /// Returns this update's tasks in a slot, oldest first. The list ends at the first task that failed or outlasted the monitor time.
     fn new_tasks(&self, home: &OwnedPlace, monitor: Nanos, now: Timestamp) -> Vec<&Life> {
         let mut tasks = Vec::new();
         let since = &self.lives[self.before..];
@@ -163,7 +163,7 @@ impl Referee {
         tasks
     }
 
-    /// Checks that the update was allowed to leave this place without a serving task.
+    /// Checks that the update was allowed to leave this slot or node without a serving task.
     fn check_emptied(&self, state: &ClusterState, home: &OwnedPlace, now: Timestamp) {
         let service = service(state);
         let status = service.update_status.clone().unwrap_or_default();
@@ -241,13 +241,14 @@ impl Referee {
         }
         let monitor = rollout::monitor(&rollout::config(service));
         let tasks = self.new_tasks(&life.home, monitor, now);
-        // If a place's up-to-date task was given up later, the place got its new task late. `outdated` does not track such places.
+        // A slot that was up to date when the update began can still lose its task and get a new one. `outdated` omits such slots.
         let is_late = !self.outdated.contains(&life.home);
         let is_new = is_late || tasks.last().is_some_and(|last| last.id == life.id);
         assert!(is_new && life.fails_update(monitor), "{message}: {life:?}");
     }
 
-    /// Checks that the update has ended, and returns its final state. No update begins if all nodes are paused or gone.
+    /// Checks that the update has ended, and returns its final state. The state is empty if no update began, which happens when all
+    /// nodes are paused or gone.
     pub fn check_end(&self, state: &ClusterState) -> String {
         let status = service(state).update_status.clone().unwrap_or_default();
         let goes_on = ["updating", "rollback_started"].contains(&status.state.as_str());
@@ -293,7 +294,7 @@ fn takes_part(state: &ClusterState, node: &str) -> bool {
         .is_some_and(|n| n.state() != NodeState::Down && n.spec.availability() == Availability::Active)
 }
 
-/// Places with a task that runs and may stay.
+/// Returns the slots or nodes that have a healthy running task that does not have to stop.
 fn served(state: &ClusterState) -> BTreeSet<OwnedPlace> {
     let stays = |task: &Task| {
         let node = state.nodes.get(&task.node_id);

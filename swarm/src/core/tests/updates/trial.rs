@@ -11,19 +11,19 @@ use super::referee::Referee;
 use crate::core::state::*;
 use crate::model::*;
 
-/// The time limit for a trial's update, including a rollback.
+/// The time limit for one simulated update, including a rollback.
 const END: Nanos = 1_500 * SECOND;
 /// How long a new task may take to start running, in seconds.
 pub const DEADLINE: i64 = 30;
 
-/// How a task behaves once it may start.
+/// The behaviour of a simulated task after it is told to start.
 #[derive(Clone, Copy, Debug)]
 pub enum Course {
     /// The task's image is missing.
     Rejected,
     /// The task never runs. Its health check fails after this many seconds.
     FailsAfter(i64),
-    /// The task runs after this many seconds. The optional pair says how many seconds it then runs, and how it ends.
+    /// The task starts running after this many seconds. The optional pair gives its run time in seconds and the way it ends.
     Runs(i64, Option<(i64, End)>),
 }
 
@@ -55,10 +55,10 @@ pub enum Disturbance {
     Update(Edit),
 }
 
-/// What another update changes.
+/// The change that a second update makes while the first update is under way.
 #[derive(Clone, Copy, Debug)]
 pub enum Edit {
-    /// A service label, which does not affect tasks.
+    /// The update changes only a label of the service, so no task is affected.
     Label,
     Task,
     Back,
@@ -71,9 +71,9 @@ pub struct Trial {
     pub update: UpdateConfig,
     pub rollback: UpdateConfig,
     pub restart: RestartPolicy,
-    /// The behaviours of the tasks that are created after the update begins. The list is used in order and repeats.
+    /// The behaviours of the tasks that are created after the update begins. Tasks take entries in order, and the list wraps around.
     pub courses: Vec<Course>,
-    /// Each entry has a time in seconds, a node's number, and what happens to that node.
+    /// The disturbances during the update. Each entry has a time in seconds, a node's number, and the event on that node.
     pub disturbances: Vec<(i64, usize, Disturbance)>,
 }
 
@@ -314,7 +314,7 @@ impl Machines<'_> {
         }
     }
 
-    /// The task's next state if a change is due now, and whether the task became unhealthy.
+    /// Returns the task's next state, and a flag that is true if the task became unhealthy. Returns `None` if no change is due yet.
     fn step(&mut self, task: &Task, now: Timestamp) -> Option<(TaskState, bool)> {
         let known = task.status.state;
         let course = self.course(task);
