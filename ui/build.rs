@@ -1,4 +1,4 @@
-//! Lists the files in `pages/`, so that they become a part of the program.
+//! Lists the files in `pages/`, so that they are embedded in the program.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,13 +1,12 @@
-//! Pure functions: no clock, randomness, file or socket. In reading order:
-//! - [`request`]: a request and an answer, as rules and middlewares see them; [`path`]: the one spelling of a path that counts;
-//! - [`rule`]: ``Host(`a.example.com`) && PathPrefix(`/api`)``; [`pattern`]: regular expressions in Go's syntax;
-//! - [`supported`]: which labels there are; [`labels`]: what the labels of a service ask for; [`problem`]: what is wrong with them;
-//! - [`middlewares`]: passwords, redirects, headers, limits; [`chain`]: runs a router's middlewares;
-//! - [`framing`]: requests that are refused since their length or target is ambiguous; [`forwarding`]: how a task learns who asked;
-//!   [`balance`]: which task gets a request; [`target`]: characters that clients leave unencoded; [`compression`]: which answers
-//!   are compressed; [`share`]: who gives way in a full gateway;
-//! - [`settings`]: the labels `skep.gateway.*`; [`table`]: all routers, and which one gets a request; [`meter`]: counts requests;
-//!   [`report`]: what users see.
+//! The gateway's logic as pure functions, which use no clock, randomness, file or socket. In reading order:
+//! - [`request`] defines requests and answers, and [`path`] normalizes paths.
+//! - [`rule`] handles routing rules such as ``Host(`a.example.com`)``, and [`pattern`] handles regular expressions in Go's syntax.
+//! - [`supported`] lists the known labels, [`labels`] parses them, and [`problem`] describes mistakes in them.
+//! - [`middlewares`] implements passwords, redirects, headers and limits. [`chain`] runs a router's middlewares.
+//! - [`framing`] refuses ambiguous requests. [`target`] percent-encodes request targets. [`forwarding`] sets the forwarding headers.
+//! - [`balance`] chooses a task. [`compression`] chooses the answers to compress. [`share`] chooses what a full gateway evicts.
+//! - [`settings`] reads the labels `skep.gateway.*`. [`table`] finds the router for a request.
+//! - [`meter`] counts requests, and [`report`] describes the routes for users.
 
 pub mod balance;
 pub mod chain;

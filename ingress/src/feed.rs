@@ -1,8 +1,7 @@
-//! What a node's agent tells its gateway: the services with routes, their tasks, the certificates, and the settings. The agent sends
-//! all of it again whenever something changes. [`Word`] is what the gateway sends back.
+//! The messages between a node's agent and its gateway. The agent sends the *feed*: routed services, their tasks, certificates and
+//! settings. It sends the whole feed again whenever something changes. The gateway replies with a [`Word`] message.
 //!
-//! After an upgrade, the new agent still speaks with processes of the old gateway, so fields may be added to these messages, but not
-//! changed or removed.
+//! After an upgrade, the new agent still talks to old gateway processes. So fields may be added, but never changed or removed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,12 +1,10 @@
-//! The gateway: takes HTTP and HTTPS requests on every node and passes them to the tasks of services, as their labels say.
-//! `core/labels.rs` reads the labels, `core/table.rs` finds the router for a request, and `io/limits.rs` limits slow or greedy
-//! clients.
+//! The gateway: a reverse proxy on every node that routes HTTP and HTTPS requests to services, based on their labels. `core/labels.rs`
+//! reads the labels, `core/table.rs` finds the router for a request, and `io/limits.rs` limits slow or greedy clients.
 //!
-//! The crate knows nothing of Docker or Raft: the node's agent tells a running gateway all it has to know ([`feed`]). In
-//! reading order:
-//! - [`feed`]: what the agent tells;
-//! - [`core`]: pure functions: labels, rules, middlewares, and the table made of them;
-//! - `io`: sockets, TLS, the proxy itself, and the process that keeps the sockets while another takes over.
+//! The crate knows nothing of Docker or Raft. The node's agent tells a running gateway all it has to know. In reading order:
+//! - [`feed`] defines the messages from the agent.
+//! - [`core`] has the pure functions for labels, rules, middlewares and the routing table.
+//! - `io` has the sockets, TLS, the proxy itself, and the process that keeps the sockets open during an upgrade.
 
 pub mod core;
 pub mod feed;

@@ -1,3 +1,3 @@
-//! File access: reads the folder of a Docker Swarm manager.
+//! Reads the files of a Docker Swarm manager from disk.
 
 pub mod folder;

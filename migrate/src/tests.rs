@@ -1,4 +1,4 @@
-//! Tests with the folders of real Docker swarms in `recorded/`, which `recorded/record.sh` wrote.
+//! Tests the migration with data from real Docker swarms. The script `recorded/record.sh` saved that data in `recorded/`.
 
 mod damage;
 mod planners;

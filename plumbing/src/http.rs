@@ -1,4 +1,4 @@
-//! An HTTP/1 client on a connection that is open already, such as a Unix socket. Connecting and time limits are up to the caller.
+//! An HTTP/1 client for a connection that is already open, such as a Unix socket. The caller must connect and set timeouts.
 
 use std::error::Error;
 

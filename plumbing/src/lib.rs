@@ -1,5 +1,5 @@
-//! Three things that several crates do, each written once: accepting connections ([`accept`]), sending HTTP requests over an open
-//! connection ([`http`]), and writing an error with its causes ([`chain`]). This crate knows nothing about swarms.
+//! Small helpers that several crates share. They accept connections ([`accept`]), send HTTP requests over an open connection
+//! ([`http`]), and format an error with its causes ([`chain`]). This crate knows nothing about swarms.
 
 mod accept;
 mod causes;

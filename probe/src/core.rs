@@ -1,7 +1,6 @@
-//! The probes' decisions, as pure functions: `core/judge.rs` says which nodes are dead, `core/lease.rs` who holds an ingress address,
-//! `core/withdrawn.rs` which tasks have ended, and `core/message.rs` has the packets.
-//!
-//! Time is an argument.
+//! The logic of the probes, as pure functions that take the time as an argument. `core/judge.rs` decides which nodes are dead.
+//! `core/lease.rs` decides which node holds an ingress address. `core/withdrawn.rs` tracks ended tasks, and `core/message.rs` defines
+//! the packets.
 
 pub mod held;
 pub mod hosts;

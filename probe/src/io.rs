@@ -1,5 +1,5 @@
-//! The probes' thread and sockets. `io/socket.rs` starts them and has the default port, `io/thread.rs` runs them, `io/priority.rs`
-//! sets the thread's priority, `io/knock.rs` asks a silent node's kernel whether it runs.
+//! The probes' thread and sockets. `io/socket.rs` starts the probes, and `io/thread.rs` runs them. `io/priority.rs` sets the thread's
+//! priority. `io/knock.rs` checks whether the host of a silent node is still up.
 
 pub mod clock;
 pub mod datagrams;

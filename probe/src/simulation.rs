@@ -1,4 +1,4 @@
-//! Whole nodes in a simulated network: leases under faults, marks, and changes of the key.
+//! Tests whole nodes in a simulated network. Covers leases under faults, the detection of dead nodes, and key rotation.
 
 mod chaos;
 mod keys;

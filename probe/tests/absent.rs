@@ -1,5 +1,5 @@
-//! Tests that probes still leave while many nodes of the local network are switched off. Needs root, and makes a network namespace of
-//! its own, which ends with the test.
+//! Tests that probes are still sent while many nodes of the local network are switched off. The test needs root, and runs in a
+//! temporary network namespace.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The rules as pure functions. Time is an argument.
+//! The rules for sharing a limited number of connections among clients. These are pure functions that take the time as an argument.
 
 pub mod source;
 pub mod table;

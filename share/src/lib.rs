@@ -1,10 +1,10 @@
-//! Shares a limited number of places among clients, so that no client can keep the others out. A place is an open connection, or a
-//! question that waits for its answer. The agent's listeners all use this crate.
+//! Shares a limited number of *places* among clients, so that no client can keep the others out. A place is an open connection or a
+//! pending query. All listeners of the agent use this crate.
 //!
 //! In reading order:
-//! - [`core::source`]: which addresses count as one client, and as one network;
-//! - [`core::table`]: who gives way when the places are used up;
-//! - [`Places`]: the same for tasks, which end when they lose their place.
+//! - [`core::source`] groups addresses into clients and networks.
+//! - [`core::table`] chooses what to evict when all places are taken.
+//! - [`Places`] applies these rules to async tasks, which end when they lose their place.
 
 pub mod core;
 mod io;

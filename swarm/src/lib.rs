@@ -1,7 +1,7 @@
-//! The swarm as data, and the pure functions that decide on it. This crate knows no Raft, no RPC, no clock and no file.
+//! The swarm's data model, and the pure functions that work on it. This crate uses no Raft, RPC, clock or file.
 //!
-//! - [`model`]: what is stored and what is sent; owns every persisted type.
-//! - [`core`]: pure functions over the model: apply, orchestrate, schedule, assign.
+//! - [`model`] defines all types that are stored or sent.
+//! - [`core`] applies commands, orchestrates services, schedules tasks and assigns them to nodes.
 
 pub mod core;
 pub mod model;

@@ -1,8 +1,8 @@
-//! Types that are stored and sent, with one file for each subject. The options that users set are in `model/spec.rs` (services
-//! and nodes), `container.rs`, `network.rs` and `cluster.rs` (the swarm). What managers store besides them is in `object.rs`.
+//! Types that are stored and sent, with one file for each subject. The options that users set are in `model/spec.rs` (services and
+//! nodes), `container.rs`, `network.rs` and `cluster.rs` (the swarm). The rest of the managers' state is in `object.rs`.
 //!
-//! Tags are part of the disk and wire formats: new fields get new tags, and no tag is reused. The specs that users write have one type
-//! for both storage and the API's JSON ([`json`]).
+//! Field tags are part of the disk and wire formats. A new field gets a new tag, and no tag is reused. A spec that users write uses
+//! the same type for storage and for the API's JSON ([`json`]).
 
 pub mod address;
 pub mod assignment;

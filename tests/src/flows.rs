@@ -1,4 +1,4 @@
-//! Reads the flows on a node (`skep flows`), and checks whether anybody is watching them.
+//! Reads the output of `skep flows` on a node, and checks whether the node is currently reporting flows.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;

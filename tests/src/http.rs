@@ -1,4 +1,4 @@
-//! Sends raw HTTP requests to the Docker API of a test node, for what the docker CLI does not show.
+//! Sends raw HTTP requests to the Docker API of a test node. Tests use this for details that the docker CLI does not show.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;

@@ -1,8 +1,7 @@
-//! Builds the test images `busybox` and `skep-test` without a registry, and chooses their files. Also fills the folder from which a
-//! test's own registry serves images.
+//! Builds the test images `busybox` and `skep-test` without a registry. Also fills the folder from which the test registry serves
+//! images.
 //!
-//! `busybox:latest` is Debian's static busybox with all its applets; `skep-test:latest` is the same with skep-testbox,
-//! serving on port 80.
+//! `busybox:latest` contains Debian's static busybox with all its applets. `skep-test:latest` adds skep-testbox, which serves port 80.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -1,34 +1,17 @@
 //! The test harness: clusters of nodes in network namespaces on one machine, for tests, demos and benchmarks.
 //!
-//! A cluster is a switch, a client and some nodes on one L2 segment, each in namespaces of its own:
+//! A cluster consists of a switch, a client and some nodes on one L2 segment. Each of them has its own namespaces ([`space`]).
 //!
-//! - [`cluster`]: builds them in parallel, cuts links, kills nodes;
-//! - [`node`]: one machine: dockerd, the agent, the stock docker CLI against either;
-//! - [`client`]: requests from outside;
-//! - [`session`]: long-lived sessions, new connections and requests from outside, and how they
-//!   fared;
-//! - [`pause`]: stopping and starving a node's processes;
-//! - [`router`]: a router between client and nodes;
-//! - [`watcher`]: who answers ARP for an address;
-//! - [`flows`]: who talks to whom, as a node tells it;
-//! - [`overhear`]: what anybody on the segment could read;
-//! - [`space`]: namespaces held by a first process whose death ends everything in them;
-//! - [`network`]: links and addresses;
-//! - [`images`]: test images without a registry;
-//! - [`acme`]: an ACME server, which signs certificates;
-//! - [`webhook`]: a server that takes alerts;
-//! - [`prometheus`]: reads metrics, and decides about alerts;
-//! - [`small_disk`]: a disk for a node's agent that tests can fill;
-//! - [`registry`]: a registry of images behind a password;
-//! - [`testbox`]: the static program inside nodes and images;
-//! - [`runs`]: what a run leaves on the machine, and its removal, now or by the next run;
-//! - [`machines`]: real Debian machines with systemd, on the same kind of switch;
-//! - [`command`]: child processes with a deadline;
-//! - [`swarm`]: what tests ask a swarm;
-//! - [`http`]: raw requests to a node's API;
-//! - [`tools`]: third-party clients, installed for the tests;
-//! - [`newest_nft`]: the newest `nft` that Debian has;
-//! - [`suite`]: a test runner whose tests share one cluster.
+//! - [`cluster`] builds a cluster from [`node`], [`network`] and [`router`]. Each node runs dockerd, the agent and the docker CLI.
+//! - [`machines`] provides real Debian machines with systemd, on the same kind of switch.
+//! - [`suite`] runs tests that share one cluster. [`runs`] removes what a run leaves on the machine.
+//! - [`swarm`] queries a swarm, [`http`] sends raw API requests, and [`command`] runs child processes with a deadline.
+//! - [`client`] sends requests from outside the swarm, and [`session`] measures long-lived and new connections.
+//! - [`pause`] stops or starves a node's processes. [`small_disk`] gives an agent a disk that tests can fill.
+//! - [`watcher`] finds the nodes that answer ARP, [`overhear`] looks for unencrypted traffic, and [`flows`] reads `skep flows`.
+//! - [`images`] builds the test images. [`testbox`] builds the static program that runs inside nodes and images.
+//! - [`acme`], [`registry`], [`prometheus`] and [`webhook`] run the outside servers for certificates, images, metrics and alerts.
+//! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`.
 
 pub mod acme;
 pub mod client;

@@ -1,7 +1,7 @@
-//! Real machines for tests: Debian with systemd, apt, units, reboots and power cuts, without virtualisation. Each machine is a
-//! systemd-nspawn container over one common tree (`machines/tree.rs`), plugged into the same switch as the nodes of `cluster.rs`.
+//! Debian test machines with systemd and apt, which tests can reboot or power off. Each machine is a systemd-nspawn container on a
+//! shared root file system (`machines/tree.rs`). The machines use the same switch as the nodes of `cluster.rs`.
 //!
-//! They share this machine's kernel. `machines/boot.sh` sets up what systemd lacks in a container.
+//! The machines share the host's kernel. `machines/boot.sh` sets up what systemd lacks in a container.
 
 mod tree;
 

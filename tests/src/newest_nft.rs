@@ -1,5 +1,5 @@
-//! The newest `nft` that Debian has, with its libraries, in `target/nft`: newer versions reserve more words, and refuse rules that this
-//! machine's version accepts.
+//! Provides Debian's newest `nft` and its libraries in `target/nft`. Newer versions reserve more words, so they may refuse rules that
+//! the installed version accepts.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,5 @@
-//! Listens on the switch of a test cluster and counts the packets in which an answer of the test server can be read. It shows whether
-//! a network is encrypted. See `tests/testbox/src/overhear.rs` for the program that listens.
+//! Checks whether a network is encrypted. Listens on the test cluster's switch, and counts the packets that show an answer of the test
+//! server in clear text. The listening program is in `tests/testbox/src/overhear.rs`.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Stops a node's processes for a moment, or leaves them hardly any CPU. The swarm must not take such a node for dead.
+//! Pauses a node's processes briefly, or starves them of CPU time. The swarm must not mistake such a node for a dead one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

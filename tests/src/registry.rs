@@ -1,4 +1,4 @@
-//! An image registry with a password for the tests, and `docker login` with it. See `tests/testbox/src/registry.rs` for the server.
+//! Runs a password-protected image registry for tests, and logs in to it. The server is in `tests/testbox/src/registry.rs`.
 
 use std::fs;
 use std::path::PathBuf;

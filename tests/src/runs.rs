@@ -1,5 +1,5 @@
-//! Removes what a test run leaves on the machine (processes, folders, cgroups, mount points): at its end, on Ctrl-C, or in the next run
-//! if the run was killed.
+//! Removes the processes, folders, cgroups and mount points of a test run. This happens at the end of the run or on Ctrl-C. If the run
+//! was killed, the next run cleans up.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Opens long-lived connections, opens new connections at a fixed rate, and keeps querying an address. Reports errors, the longest
-//! wait, and whether another task answered. The programs are `tests/testbox/src/{session,websocket,connect,answers}.rs`.
+//! Generates client traffic: long-lived connections, new connections at a fixed rate, or repeated queries. Reports errors, the longest
+//! wait, and whether the answering task changed. The client programs are `tests/testbox/src/{session,websocket,connect,answers}.rs`.
 
 use std::process::Command;
 use std::time::Duration;

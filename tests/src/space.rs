@@ -1,5 +1,4 @@
-//! The namespaces of one test node, client or switch (network, mounts, processes). When their first process is killed,
-//! everything in them ends.
+//! The network, mount and PID namespaces of one test node, client or switch. Killing their first process ends everything in them.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};

@@ -1,8 +1,7 @@
-//! Runs tests in order on a shared cluster, and always removes the cluster at the end. Also selects tests by the command line, and
-//! prints failures.
+//! A test runner that runs tests in order on a shared cluster, prints failures, and always removes the cluster at the end.
 //!
-//! libtest never drops statics, so a shared cluster would outlive its tests there. The output looks like libtest's; arguments
-//! are substrings of the names to run.
+//! libtest cannot do this, because it never drops statics, so the cluster would outlive the tests. The output imitates libtest.
+//! Command-line arguments select tests by substrings of their names.
 
 use std::fs::OpenOptions;
 use std::io::Write;

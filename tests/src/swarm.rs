@@ -1,5 +1,5 @@
-//! What tests and demos do with a swarm through the stock docker CLI: form it, wait for nodes and replicas, find a
-//! service's containers, its VIP, and the addresses of a name.
+//! Helpers that tests and demos use to drive a swarm through the docker CLI. They form the swarm and wait for nodes and replicas. They
+//! also look up a service's containers, its virtual IP, and the addresses of a DNS name.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

@@ -1,4 +1,4 @@
-//! Waits until something becomes true, at most until a deadline. The error says what was waited for, and the last answer.
+//! Waits until a condition is true or a deadline passes. The timeout error names the condition and shows the last result.
 
 use std::time::{Duration, Instant};
 

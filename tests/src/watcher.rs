@@ -1,5 +1,5 @@
-//! Finds out which nodes answer ARP for an address, and for how long two of them did at the same time. See `tests/testbox/src/arp.rs`
-//! for the program that listens.
+//! Finds out which nodes answer ARP for an address, and measures how long two nodes answered at the same time. The listening program
+//! is in `tests/testbox/src/arp.rs`.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

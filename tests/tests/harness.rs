@@ -1,5 +1,5 @@
-//! Tests the test harness itself: nodes behave like separate machines, can be cut off, paused and killed, and nothing is left
-//! of them after a run.
+//! Tests the test harness itself. Nodes must behave like separate machines that can be cut off, paused and killed. A run must leave
+//! nothing behind.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,5 +1,4 @@
-//! Pure functions for WireGuard devices: `core/device.rs` finds what has to change, `core/text.rs` writes it
-//! for a device in user space.
+//! Pure functions for WireGuard devices. `core/device.rs` computes changes, and `core/text.rs` encodes them for a user-space device.
 
 pub mod device;
 pub mod text;

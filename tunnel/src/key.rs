@@ -1,5 +1,4 @@
-//! WireGuard key pairs (X25519): makes private keys, and the public key of each. See `agent/src/network/core/tunnel.rs` for when a
-//! node's keys are replaced.
+//! Generates WireGuard key pairs (X25519). `agent/src/network/core/tunnel.rs` decides when a node's keys are replaced.
 
 use std::fmt;
 

@@ -1,15 +1,13 @@
-//! WireGuard devices for encrypted networks. They are kernel devices, or one process per device if the kernel lacks WireGuard. See
-//! `agent/src/network/core/tunnel.rs` for which peers and keys a device gets.
+//! WireGuard devices for encrypted networks. If the kernel lacks WireGuard, each device runs in its own user-space process.
+//! `agent/src/network/core/tunnel.rs` decides which peers and keys a device gets.
 //!
-//! In reading order:
-//! - [`key`]: key pairs;
-//! - [`device`]: what a device should be, what it is, and the difference;
-//! - [`kernel`]: devices of the kernel;
-//! - [`process`]: `skep tunnel`, one device in user space;
-//! - [`control`]: talking to it, in WireGuard's own configuration protocol;
-//! - [`tun`]: the kernel's side of such a device.
-//!
-//! Nothing here knows of nodes, networks or managers.
+//! This crate knows nothing of nodes, networks or managers. In reading order:
+//! - [`key`] generates key pairs.
+//! - [`device`] compares a device's actual state with the desired state.
+//! - [`kernel`] configures kernel devices.
+//! - [`process`] runs one user-space device (`skep tunnel`).
+//! - [`control`] configures a user-space device with WireGuard's own protocol.
+//! - [`tun`] connects a user-space device to the kernel.
 
 mod core;
 mod io;

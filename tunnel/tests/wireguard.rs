@@ -1,5 +1,4 @@
-//! Tests kernel WireGuard devices, if the kernel supports them. Needs root, and makes a network namespace of its own, which ends with
-//! the test.
+//! Tests kernel WireGuard devices, if the kernel supports them. The test needs root, and runs in a temporary network namespace.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,5 +1,5 @@
-//! Compiles the agent's dependencies while packages are installed and the eBPF programs are built, because those two steps keep at most
-//! one core busy. Saves a minute or two on a new machine.
+//! Compiles the agent's dependencies early, while packages are installed and the eBPF programs are built. Those two steps use at most
+//! one core, so this saves a minute or two on a new machine.
 
 use crate::step;
 

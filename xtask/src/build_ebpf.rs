@@ -1,8 +1,8 @@
-//! `cargo xtask build-ebpf`: compiles the eBPF programs that `ebpf/loader` embeds, and the one for measuring them. Also finds
-//! the compiler, and checks that bpf-linker has the same LLVM.
+//! `cargo xtask build-ebpf`: compiles the eBPF programs that `ebpf/loader` embeds, and a helper program for benchmarks. Also finds the
+//! compiler, and checks that bpf-linker uses the same LLVM version.
 //!
-//! rustup's stable has no `core` for `bpfel-unknown-none`. Debian's rustc-web includes a prebuilt `core`. With rustup's rust-src,
-//! `core` can be compiled as part of the build. Either works, as long as bpf-linker was built with the same LLVM.
+//! rustup's stable toolchain has no `core` for `bpfel-unknown-none`. Debian's rustc-web includes a prebuilt `core`. With rustup's
+//! rust-src, `core` can be compiled as part of the build. Either works, as long as bpf-linker was built with the same LLVM.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

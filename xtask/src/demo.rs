@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: starts three nodes, shows a demo and removes them, or leaves them running (`--keep`) and says how to
-//! use them. The steps are in `demo/points.rs`, those of `demo ingress` and `demo gateway` in files of their own.
+//! `cargo xtask demo`: starts three nodes, runs a demo, and removes the nodes. With `--keep`, the nodes keep running, and the command
+//! explains how to use them. The steps are in `demo/points.rs`, `demo/ingress.rs` and `demo/gateway.rs`.
 
 mod gateway;
 mod ingress;

@@ -1,4 +1,4 @@
-//! `cargo xtask files`: lists the files of this repository with what each is for, so that a newcomer finds the right one.
+//! `cargo xtask files`: lists the files of this repository and the purpose of each, so that a newcomer can find the right one.
 
 use std::process::Command;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `cargo xtask lint`: checks the project's own rules (`lint/tidy.rs`), dependencies between crates (`lint/arrows.rs`), import cycles
-//! (`lint/circles.rs`), formatting, clippy, and the licences of dependencies. Needs no network once `setup` has run.
+//! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's own rules
+//! (`lint/tidy.rs`), crate dependencies (`lint/arrows.rs`) and import cycles (`lint/circles.rs`). It works offline after `setup`.
 
 mod arrows;
 mod circles;

@@ -1,5 +1,5 @@
-//! The commands of `cargo xtask` and their options. They are the only way to build and test. Each command is implemented in the file
-//! of the same name.
+//! Defines the commands of `cargo xtask` and their options. All building and testing goes through these commands. Each command is
+//! implemented in the file of the same name.
 
 mod ahead;
 mod bench;

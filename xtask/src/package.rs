@@ -1,7 +1,6 @@
-//! `cargo xtask package`: makes the Debian package, and, from the same files, an archive with `install.sh` for other distributions.
-//! This file generates the files that the repository does not contain: man pages, completions, licence texts (`package/licences.rs`).
-//! `agent/Cargo.toml` lists all files and dependencies (`package.metadata.deb`). `packaging/` has the steps for installation and
-//! removal.
+//! `cargo xtask package`: builds the Debian package, and an archive with `install.sh` for other distributions. Both contain the same
+//! files. This command generates the man pages, completions and licence texts (`package/licences.rs`). `agent/Cargo.toml` lists all
+//! files and dependencies (`package.metadata.deb`). `packaging/` has the steps for installation and removal.
 
 mod licences;
 

@@ -1,7 +1,6 @@
-//! `cargo xtask setup`: installs what a command needs and this machine does not have yet. Here is the list of all packages
-//! and tools for building, tests, demos and benchmarks.
+//! `cargo xtask setup`: installs missing packages and tools. This file lists the requirements of builds, tests, demos and benchmarks.
 //!
-//! It checks for the program or file itself, not for its package, so it does not matter how that was installed.
+//! The command looks for each program or file itself, not for its package. So a tool may also be installed in any other way.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Prints each step of a command with the time it took. Runs programs and shows their last lines if they fail. Can run steps side by
-//! side; each output line then names its step.
+//! Prints each step of a command with its duration. If a step's program fails, shows the program's last lines of output. Steps can run
+//! in parallel; each output line then names its step.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};

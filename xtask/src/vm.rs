@@ -1,10 +1,8 @@
-//! `cargo xtask vm`: runs the eBPF and node tests on the distribution's cloud kernel, in a virtual machine. Also says which
-//! tests are left out there.
+//! `cargo xtask vm`: runs the eBPF and node tests in a virtual machine, on the distribution's cloud kernel. This file also lists the
+//! tests that are skipped there. On Debian 12, the kernel is Linux 6.1, the oldest that Skep supports. It has WireGuard but no tcx.
 //!
-//! On Debian 12, that kernel is Linux 6.1, the oldest version that Skep supports. It has WireGuard but no tcx.
-//!
-//! The guest's root folder is this machine's root folder, read through virtiofs; the guest's writes stay in its memory. Without KVM
-//! the guest is slow: the tests then show whether things work, but not how fast they are.
+//! The guest reads this machine's root folder through virtiofs, and keeps its own writes in memory. Without KVM, the guest is slow.
+//! The tests then show whether things work, but not how fast they are.
 
 mod kernel;
 mod machine;

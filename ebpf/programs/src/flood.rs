@@ -1,10 +1,8 @@
-//! Decides when a SYN flood begins and ends, and how long a client is admitted at once after it has finished a handshake.
-//! `bin/datapath/flood.rs` drops a client's first SYN during a flood.
+//! Detects the start and end of a SYN flood. During a flood, `bin/datapath/flood.rs` drops each client's first SYN.
 //!
 //! An attacker sends each SYN only once, with a false source address. A real client that gets no answer sends its SYN again after a
-//! second (RFC 6298, 2.1). So during a flood, a first SYN is dropped and a second one let in. This costs one look-up in a table,
-//! whereas a task's answer costs the node twenty times as much. A client that finished a handshake lately, such as a load balancer,
-//! need not wait.
+//! second (RFC 6298, 2.1). That second SYN is let in. The check costs one table look-up, whereas a task's answer costs the node twenty
+//! times as much. After a client has finished a handshake, it is admitted at once for a while. This helps load balancers, for example.
 //!
 //! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a share of the table: [`Opened`].
 

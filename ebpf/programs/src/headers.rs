@@ -1,5 +1,5 @@
-//! What the programs know about an IP packet, and the protocol numbers. Decides which packets can open a connection. See `parse.rs`
-//! for reading the headers.
+//! The parsed headers of an IP packet, and the IP protocol numbers. Also decides which packets can open a connection. `parse.rs` reads
+//! the headers from the packet.
 
 use skep_ebpf_common::state::Segment;
 pub use skep_ebpf_common::state::{TCP, TCP_ACK, TCP_FIN, TCP_RST, TCP_SYN};

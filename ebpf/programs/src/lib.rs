@@ -1,10 +1,10 @@
 //! The logic of the eBPF programs, without the kernel, so that it can be tested anywhere. The programs themselves are in
 //! `bin/datapath/`, with one file for each place where packets come in.
 //!
-//! In reading order: [`packet`] is access to a packet, [`headers`] is what is known about a packet, [`family`] is what IPv4 and IPv6
-//! do differently, [`parse`] reads headers, [`checksum`] and [`translate`] change them, [`answer`] and [`neighbour`] build replies,
-//! [`suspect`] finds invalid packets, [`mesh`] chooses a task, [`flood`] tells real clients from a SYN flood, [`pace`] chooses the
-//! packets for `skep flows`. [`sockets`] is about the node's own sockets, before there is a packet.
+//! Begin with [`packet`], which gives access to a packet. [`parse`] reads a packet into [`headers`], and [`family`] covers the
+//! differences between IPv4 and IPv6. [`checksum`] and [`translate`] change headers. [`answer`] and [`neighbour`] build replies.
+//! [`suspect`] finds invalid packets, and [`flood`] detects SYN floods. [`mesh`] chooses a task. [`pace`] samples packets for
+//! `skep flows`. [`sockets`] has the rules for the node's own sockets.
 #![no_std]
 
 pub mod answer;

@@ -1,5 +1,4 @@
-//! Reads and writes the messages of IPv6 neighbour discovery (RFC 4861). See `bin/datapath/neighbour.rs` for which questions of
-//! containers are answered.
+//! Reads and writes the messages of IPv6 neighbour discovery (RFC 4861). `bin/datapath/neighbour.rs` decides which ones to answer.
 
 use skep_ebpf_common::Address;
 

@@ -1,5 +1,5 @@
-//! The functions by which all packet code reads and changes a packet. They are implemented in `bin/datapath/skb.rs` for the kernel's
-//! packets, and here for packets in tests.
+//! The interface for reading and changing a packet, with an implementation for tests. `bin/datapath/skb.rs` implements the interface
+//! for the kernel's packets.
 
 use skep_ebpf_common::Address;
 

@@ -1,5 +1,6 @@
-//! Decides which connections of a node's own processes lead to a published port, and which ports these processes may not bind. DNS
-//! resolvers and older listeners keep their ports. The programs in `bin/datapath/sockets.rs` apply these rules.
+//! The rules for sockets of a node's own processes: which connections go to a published port, and which ports cannot be bound. DNS
+//! resolvers keep their ports, and so do listeners that existed before a port was published. `bin/datapath/sockets.rs` applies the
+//! rules.
 
 use skep_ebpf_common::{Address, DIALED_SLOTS, Dialed, DialedValue, LocalAddressValue};
 

@@ -1,5 +1,6 @@
-//! Finds packets that are invalid whoever sent them: packets from or to a loopback address, from a multicast address or from an
-//! address to itself, and fragments that overwrite the TCP header. `bin/datapath/container.rs` checks containers for forged senders.
+//! Detects packets that are always invalid, such as packets from or to a loopback address. Other examples are a multicast source,
+//! equal source and destination, and fragments that overwrite the TCP header. `bin/datapath/container.rs` checks for forged source
+//! addresses.
 
 use skep_ebpf_common::DropReason;
 

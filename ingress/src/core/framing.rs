@@ -1,5 +1,6 @@
-//! Refuses requests that two programs could read in two ways (request smuggling): `Content-Length` beside `Transfer-Encoding`, more
-//! than one length, unknown codings, targets that are no path, a missing or double `Host`. Such requests get 400.
+//! Prevents request smuggling: a request that two programs could parse differently gets status 400. Examples are `Content-Length`
+//! together with `Transfer-Encoding`, several lengths, or an unknown transfer coding. A target that is not a path, and a missing or
+//! duplicate `Host`, are refused too.
 
 use std::borrow::Cow;
 

@@ -1,7 +1,8 @@
-//! Reads the labels of a service: `traefik.*` as Traefik's provider for Swarm does, and `skep.http.*`, which has the same grammar.
+//! Parses the labels of a service. The `traefik.*` labels mean the same as in Traefik's Swarm provider. The `skep.http.*` labels have
+//! the same grammar.
 //!
-//! [`Asked`] holds what one service asks for. `table/` combines that with the other services. `labels/sort.rs` reports "there is no
-//! such label", and `labels/v1.rs` handles labels of Traefik v1.
+//! [`Asked`] holds the result for one service, and `table/` combines the results of all services. `labels/sort.rs` reports unknown
+//! labels ("there is no such label"), and `labels/v1.rs` handles labels of Traefik v1.
 
 mod names;
 mod options;

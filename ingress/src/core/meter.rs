@@ -1,5 +1,5 @@
-//! Counts the requests of each router: how they were answered, how long that took, and how many bytes went in and out. The gateway
-//! reports what was counted since its last report, and the agent adds it up.
+//! Counts each router's requests, with their results, durations and sizes in both directions. Each report to the agent contains only
+//! the counts since the previous report. The agent adds the reports up.
 
 use std::collections::HashMap;
 use std::sync::Arc;

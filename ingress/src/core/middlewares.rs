@@ -1,7 +1,7 @@
-//! What happens to requests on their way to a service: passwords, redirects, changed headers and paths, limits. Each kind, or family of
-//! kinds, has its own file; [`KINDS`] lists them all. They behave as in Traefik's `pkg/middlewares`.
+//! Middlewares check or change a request on its way to a service. Examples are password checks, redirects and rate limits. Related
+//! kinds share a file, and [`KINDS`] lists all kinds. They behave as in Traefik's `pkg/middlewares`.
 //!
-//! An invalid middleware closes the routes that name it, so no route is served without its authentication.
+//! An invalid middleware disables every route that uses it, so no route is served without its authentication.
 
 mod allow_list;
 mod basic_auth;

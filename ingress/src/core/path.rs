@@ -1,11 +1,11 @@
 //! Normalizes the path of a request, so that nobody gets around a rule with `/%61dmin`, `//admin`, `/x/../admin`, `/x/..%2fadmin` or
 //! `/ADMIN`.
 //!
-//! Traefik decodes needlessly encoded characters, then resolves `..`, `.` and `//`. Rules and tasks both see the result
-//! (`pkg/server/server_entrypoint_tcp.go`: `normalizePath`, `sanitizePath`). [`clean`] does the same. Traefik goes no further, so a
-//! path with an encoded slash or in upper case bypasses the router of `/admin`. A server that reads this path as `/admin` then answers
-//! without a password. Here, [`clean`] refuses `..` after an encoded slash. In addition, a router that guards its service matches
-//! every path that some server might read as a guarded path ([`Reading::loose`]).
+//! Traefik decodes needlessly encoded characters, then resolves `..`, `.` and `//` (`pkg/server/server_entrypoint_tcp.go`:
+//! `normalizePath`, `sanitizePath`). [`clean`] does the same, and both rules and tasks see the result. In Traefik, a path with an
+//! encoded slash or in upper case still bypasses the router for `/admin`. A server that reads this path as `/admin` then answers
+//! without a password. To prevent that, [`clean`] refuses `..` after an encoded slash. In addition, a router with access control
+//! matches every path that some server might read as the protected path ([`Reading::loose`]).
 
 use std::borrow::Cow;
 use std::cell::OnceCell;

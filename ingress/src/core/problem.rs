@@ -1,4 +1,4 @@
-//! What is wrong with a label, in words for users. `skep gateway ls` shows it.
+//! Describes mistakes in labels, in the words that `skep gateway ls` shows to users.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,4 @@
-//! What `skep gateway ls` shows: each router and what became of it, what is wrong with labels, and the names that certificates are
-//! wanted for.
+//! The data for `skep gateway ls`: the state of each router, mistakes in labels, and the host names that need certificates.
 
 use serde::{Deserialize, Serialize};
 

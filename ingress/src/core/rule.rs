@@ -1,6 +1,6 @@
 //! The rule of a router, such as ``Host(`shop.example.com`) && PathPrefix(`/api`)``, in the syntax of Traefik v3.
 //!
-//! `rule/syntax.rs` reads and writes it, `rule/translate.rs` turns Traefik v2's forms into v3's, `rule/matcher.rs` compares a request
+//! `rule/syntax.rs` parses and prints rules. `rule/translate.rs` converts Traefik v2 rules to v3. `rule/matcher.rs` compares a request
 //! with one matcher.
 
 mod matcher;

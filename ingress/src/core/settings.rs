@@ -1,4 +1,4 @@
-//! The gateway's own settings: labels `skep.gateway.*` of its service.
+//! Reads the gateway's own settings from the `skep.gateway.*` labels of the gateway's service.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

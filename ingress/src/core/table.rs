@@ -1,6 +1,6 @@
-//! Builds the table of routers, and finds the router that a request goes to. `table/memory.rs` reads the services' labels,
-//! `table/merge.rs` resolves names that several services define, and `table/link.rs` decides whether a router serves or is closed.
-//! `table/index.rs` keeps look-ups fast.
+//! Builds the table of routers, and finds the router for a request. `table/memory.rs` reads the services' labels. `table/merge.rs`
+//! resolves names that several services define. `table/link.rs` decides whether a router can serve requests. `table/index.rs` keeps
+//! look-ups fast.
 
 mod index;
 mod link;

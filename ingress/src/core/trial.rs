@@ -1,4 +1,4 @@
-//! For tests: requests written in one line, and feeds made of labels.
+//! Test helpers that build a request in one line, and build the gateway's configuration (the feed) from labels.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Takes connections and serves them: limits first, then TLS, then one request after the other (HTTP/1) or many at once (HTTP/2).
+//! Accepts connections, applies the limits, performs the TLS handshake, and then serves HTTP/1 or HTTP/2 requests.
 
 use std::net::SocketAddr;
 use std::pin::pin;

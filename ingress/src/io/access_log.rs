@@ -1,5 +1,5 @@
-//! The access log: one line of JSON on stdout for each request (setting `skep.gateway.access-log`). It never keeps a request waiting:
-//! if nobody reads fast enough, lines are dropped, and the next line says how many (`dropped`).
+//! Writes the access log to stdout, one JSON line per request (setting `skep.gateway.access-log`). Logging never delays a request. If
+//! the reader is too slow, lines are dropped, and the next line gives their number in `dropped`.
 
 use std::io::Write;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! Sends the gateway's own requests over reused connections. They go to authentication services (`forwardauth`) and to services that
-//! provide error pages (`errors`).
+//! Sends the gateway's own requests to authentication services (`forwardauth`) and to services that provide error pages (`errors`).
+//! Connections are reused.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Holds the certificates from the feed, and chooses the certificate for a host name.
+//! Holds the certificates that the agent sent, and chooses the certificate for a host name.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Wraps a client's connection for pingora, and adds the timeouts that pingora lacks. They cover the whole head of a request
-//! (slow-header attacks, slowloris), a client that does not read its answer, and the time between requests.
+//! Wraps a client's connection for pingora, and adds three timeouts that pingora lacks. They limit the time to send a request's head
+//! (against slowloris attacks), the time to read an answer, and the time between requests.
 //!
 //! The connection also keeps requests apart: pingora sees the bytes of one request at a time, and pipelined bytes wait. An idle
 //! connection has no buffers.

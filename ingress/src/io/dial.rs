@@ -1,9 +1,9 @@
-//! Connections to tasks. They are reused, and a task may close a connection just as a request is sent on it. The gateway must then
-//! know whether the task may have seen the request. If not, the request may be sent again, whatever its method.
+//! Opens and reuses connections to tasks. A task may close a reused connection just as the gateway sends a request on it. If the task
+//! cannot have seen the request, the gateway may send the request again, whatever its method.
 //!
-//! TCP has the answer. The segment that closes a connection (FIN) acknowledges all that had arrived before it. If it acknowledges
-//! nothing of the request, the task had closed the connection before the request came. A reset (RST) proves nothing: the task may have
-//! been killed after it read the request.
+//! TCP shows whether the task can have seen the request. The task's FIN acknowledges all data that had arrived. If the FIN
+//! acknowledges no byte of the request, the task closed the connection before the request came. A reset (RST) proves nothing: the task
+//! may have been killed after it read the request.
 
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};

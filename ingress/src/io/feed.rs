@@ -1,8 +1,8 @@
 //! The connection to the node's agent. The agent sends routes, tasks and certificates, and receives the gateway's counters.
 //!
-//! Whenever something changes, the agent sends a four-byte length (big-endian) and then a [`Feed`] as JSON. The gateway answers with a
-//! [`Word`] once it has applied the feed, and sends further words with its counters in between. While the agent is away, the gateway
-//! keeps its last feed.
+//! Whenever something changes, the agent sends a four-byte length (big-endian) and then a [`Feed`] as JSON. The gateway applies the
+//! feed and confirms it with a [`Word`] message. Between feeds, the gateway sends its counters in further `Word` messages. While the
+//! agent is down, the gateway keeps the last feed.
 
 use std::convert::Infallible;
 use std::io;

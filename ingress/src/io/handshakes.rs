@@ -1,5 +1,5 @@
-//! Shares the processor among the TLS handshakes of different clients. Otherwise, a new client would wait behind all the handshakes
-//! that one greedy client has begun, and each of those costs a key exchange and a signature.
+//! Shares CPU time fairly among the TLS handshakes of different clients. Each handshake costs a key exchange and a signature. Without
+//! this, a new client would wait behind all the handshakes of one greedy client.
 
 use std::future::poll_fn;
 use std::num::NonZero;

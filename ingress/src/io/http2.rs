@@ -1,5 +1,5 @@
-//! Gives each HTTP/2 request its place in the gateway's memory, and ends requests whose client stops in the middle of the body.
-//! pingora has a time limit for bodies only in HTTP/1.
+//! Counts each HTTP/2 request against the gateway's memory budget. Also ends a request if its client stalls while sending the body,
+//! because pingora has that timeout only for HTTP/1.
 
 use std::pin::pin;
 use std::sync::Arc;

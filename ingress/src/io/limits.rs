@@ -1,5 +1,5 @@
-//! Limits against slow and greedy clients: connections and HTTP/2 requests per address, timeouts, and the total memory for all clients
-//! (see [`super::room`]).
+//! Limits that protect the gateway from slow or greedy clients. They cover timeouts, the connections and HTTP/2 requests per address,
+//! and the total memory for all clients (see [`super::room`]).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

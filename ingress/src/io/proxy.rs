@@ -1,6 +1,6 @@
-//! Handles a request, in the order of pingora's callbacks: checks and forwarding headers, the router and its middlewares, the task,
-//! the answer, the counters and the access log. The gateway uses Traefik's status codes: 404 if no router matches, 503 if there is no
-//! task, 502 if the task refuses or breaks off, and 504 if the task is too slow.
+//! Handles a request in pingora's callbacks. They check the request, set forwarding headers, and run the router's middlewares. Then
+//! they call a task, return its answer, and update the counters and the access log. As in Traefik, the status is 404 if no router
+//! matches, and 503 if there is no task. It is 502 if the task refuses or breaks off, and 504 if the task is too slow.
 
 use std::os::fd::RawFd;
 use std::sync::Arc;

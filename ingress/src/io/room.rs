@@ -1,5 +1,5 @@
-//! Plans the memory of all connections and requests together. Each of them has a [`Place`], and declares the memory that it needs at
-//! the moment ([`Load`]). Newcomers are never refused or delayed. When the total is too large, some places are evicted
+//! The memory budget for all connections and requests. Each connection or request holds a [`Place`], and declares how much memory it
+//! currently needs ([`Load`]). New arrivals are never refused or delayed. When the total exceeds the budget, some places are evicted
 //! ([`share::evict`]).
 
 use std::collections::HashMap;

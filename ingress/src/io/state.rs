@@ -1,5 +1,5 @@
-//! The state that all threads of a worker share: the limits, and the data built from the last feed. That data is replaced as a whole
-//! and read without a lock.
+//! The state that all threads of a worker share: the limits, and the configuration that the agent sent last. The configuration is
+//! replaced as a whole and read without a lock.
 
 use std::collections::HashMap;
 use std::sync::Arc;

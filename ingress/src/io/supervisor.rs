@@ -1,5 +1,5 @@
-//! Process 1 of the gateway's container: opens the listening sockets, and keeps a worker running that serves them. The sockets
-//! stay open while workers come and go, so no connection is refused ("connection refused") during a crash or an upgrade.
+//! PID 1 of the gateway's container. It opens the listening sockets and keeps a worker process running to serve them. The sockets stay
+//! open while a worker is replaced, so no client sees "connection refused" during a crash or an upgrade.
 
 use std::ffi::OsString;
 use std::io;

@@ -1,4 +1,4 @@
-//! The tasks behind the gateway: how many requests each has open, which ones refuse connections, and which one gets the next request.
+//! Tracks the open requests and refused connections of each task behind the gateway, and chooses the task for the next request.
 
 use std::collections::HashMap;
 use std::fmt::Write;

@@ -1,8 +1,8 @@
 //! Detects a body that is stuck in the gateway because the client or the task stops reading, and reserves memory for that body.
 //!
-//! pingora goes on reading until its queues are full, and does not say what is in them. So each part of a body is tracked until it is
-//! dropped. If a part is still there after the sender has had its turn, the queues are filling up. A quiet WebSocket or stream of
-//! events has no such part, and costs little.
+//! pingora keeps reading until its queues are full, and does not reveal what they hold. So this file tracks each chunk of a body until
+//! the chunk is dropped. If a chunk still exists after the sending side has had a chance to run, the queues are filling up. A quiet
+//! WebSocket or event stream has no waiting chunks, so it needs little memory.
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,8 +1,7 @@
-//! The process that serves clients: takes the sockets from the supervisor, follows the agent's feed, and runs one thread for each
-//! core, each with its own runtime and its own connections to tasks, so that threads do not wait for each other.
+//! The process that serves clients. It gets its sockets from the supervisor and its routes from the agent. It runs one thread per
+//! core. Each thread has its own runtime and its own connections to tasks, so threads never wait for each other.
 //!
-//! On SIGTERM, the worker stops accepting connections, closes each connection after its current request, and exits when the last one is
-//! closed.
+//! On SIGTERM, the worker stops accepting, closes each connection after its current request, and then exits.
 
 use std::io::Write;
 use std::os::fd::{AsRawFd, OwnedFd};

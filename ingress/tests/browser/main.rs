@@ -1,5 +1,5 @@
-//! The gateway between a real browser and real applications: Chromium, PHP, Django under gunicorn, and a WebSocket server. This
-//! file starts the gateway; `run.mjs` starts the others, and the cases are in `cases.mjs`.
+//! Tests the gateway between Chromium and real applications (PHP, Django under gunicorn, and a WebSocket server). This file starts the
+//! gateway, and `run.mjs` starts the other programs. The test cases are in `cases.mjs`.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 #[path = "../gateway/stage.rs"]

@@ -1,4 +1,4 @@
-//! Attacks from the internet, each against a real worker. In all of them, an ordinary client is served meanwhile.
+//! Tests attacks from the internet against a real gateway process. An ordinary client must still be served during each attack.
 
 use std::convert::Infallible;
 use std::time::Duration;

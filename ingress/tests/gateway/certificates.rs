@@ -1,4 +1,4 @@
-//! Certificates: which one a name gets, and the answers to ACME servers.
+//! Tests which certificate the gateway presents for a host name, and how the gateway answers ACME challenges.
 
 use std::sync::Arc;
 

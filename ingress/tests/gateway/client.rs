@@ -1,4 +1,4 @@
-//! Clients of the gateway.
+//! The clients that these tests use to send requests to the gateway.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The gateway reports each request to its agent once, by router.
+//! Tests that the gateway counts each request exactly once, under the right router, in its reports to the agent.
 
 use bytes::Bytes;
 use http::{Request, StatusCode};

@@ -1,5 +1,5 @@
-//! What clients share: the gateway's memory, its queue for passwords, and its connections to tasks. Greedy clients take all they
-//! can, and the others are still served.
+//! Tests that greedy clients cannot lock out other clients. The greedy clients try to use up the gateway's memory, its queue for
+//! password checks, and its connections to tasks.
 
 use std::collections::HashSet;
 

@@ -1,5 +1,5 @@
-//! What real clients and applications do beyond plain requests: cookies in many headers, unencoded targets, pages that stream,
-//! HTTP/1.0, upgrades to other protocols.
+//! Tests unusual behaviour of real clients and applications. Examples are cookies split over many headers, unencoded targets, streamed
+//! pages, HTTP/1.0, and protocol upgrades.
 
 use std::io::Write;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The gateway as its clients and its tasks see it: a real supervisor with real workers. A small agent supplies the routes. Tasks are
-//! HTTP servers on loopback addresses of their own.
+//! Tests the gateway from the outside, with a real supervisor and real workers. A small fake agent supplies the routes. Each task is
+//! an HTTP server on its own loopback address.
 //!
-//! Gateways are separate processes, which run this test program: see `supervisor` and `worker` in `stage.rs`.
+//! Each gateway process runs this test program again: see `supervisor` and `worker` in `stage.rs`.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 mod attacks;

@@ -1,4 +1,4 @@
-//! Middlewares that need the network or a lot of time: authentication services, pages of other services, passwords.
+//! Tests the middlewares that are slow or need the network: authentication services, custom error pages and password checks.
 
 use http::StatusCode;
 use http_body_util::BodyExt;

@@ -1,4 +1,4 @@
-//! What passes between clients and tasks: headers, bodies of any size, streams, WebSocket, gRPC.
+//! Tests that headers, bodies of any size, streams, WebSocket and gRPC pass between clients and tasks.
 
 use std::convert::Infallible;
 use std::time::Duration;

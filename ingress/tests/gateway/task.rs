@@ -1,4 +1,4 @@
-//! The tasks of these tests: HTTP servers that report the requests they receive. Each has its own loopback address.
+//! HTTP servers that play the role of tasks in these tests. Each has its own loopback address, and reports the requests it receives.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Which task gets a request, and what happens if that task refuses the request.
+//! Tests which task gets a request, and what happens if that task refuses the request.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Finds the rules in iptables' chain `DOCKER-USER`, and reads the option `--allow` that replaces them.
+//! Finds the firewall rules in the iptables chain `DOCKER-USER`, and parses the option `--allow` that replaces them.
 //!
 //! Traffic to Skep's published ports bypasses that chain, so a port that such a rule blocks would be open after the migration.
 

@@ -1,4 +1,4 @@
-//! Notes for users about what a migration loses, leaves uncertain or changes. Notes name objects, and never contain a secret's data.
+//! Notes that tell users what a migration loses, changes or leaves uncertain. A note names objects, but never contains secret data.
 
 /// Each note is a phrase that begins with its subject, such as `service web: ...`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,5 @@
-//! The text of `skep migrate plan`: what moves, which stacks belong together, where data lies, and what differs.
+//! Writes the output of `skep migrate plan`. It lists what will move or change, which stacks belong together, and where data is
+//! stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Builds Skep's state from the old swarm, and keeps the ids. Every object goes through the same checks and `apply` as an API request,
-//! so all invariants hold and refused objects are reported. Also finds this host among the old nodes. Services are in
-//! `translate/services.rs`.
+//! Builds Skep's state from the old Docker swarm, keeping all ids. Every object passes the same checks and `apply` as an API request.
+//! So all invariants hold, and refused objects are reported. This file also finds the local host among the old nodes.
+//! `translate/services.rs` translates the services.
 //!
-//! The result is the input of `skep restore`. This host is the only manager, and waits for all other nodes
+//! `skep restore` takes the result. The local host is then the only manager, and waits for the other nodes
 //! (`swarm/src/core/awaited.rs`).
 
 mod builder;

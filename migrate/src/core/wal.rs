@@ -1,4 +1,4 @@
-//! Reads etcd's file formats: the write-ahead log, and the frame around a snapshot. The contents stay sealed.
+//! Reads etcd's file formats: the write-ahead log, and the wrapper around a snapshot. This file does not decrypt the contents.
 //!
 //! A log is a series of length-prefixed records, followed by zeros. Each record has the CRC-32C of all records so far. See etcd's
 //! server/storage/wal/decoder.go and server/etcdserver/api/snap/snapshotter.go.

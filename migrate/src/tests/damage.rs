@@ -1,4 +1,4 @@
-//! Wrong keys, rotated keys, damaged files, and changes that were never committed.
+//! Tests the migration with wrong keys, rotated keys, damaged files, and changes that were never committed.
 
 use super::*;
 use crate::core::seal::KeyError;

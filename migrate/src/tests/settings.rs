@@ -1,4 +1,5 @@
-//! Compares the translation with what Docker's API said of the same swarm, and checks that nothing is dropped without a note.
+//! Compares the migrated state with what Docker's API reported for the same swarm. No setting may be dropped without a note to the
+//! user.
 
 use prost::encoding::{bytes, uint64};
 use serde_json::{Value, from_value, json};

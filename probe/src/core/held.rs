@@ -1,5 +1,5 @@
-//! Records an ingress address's holder, with the time and the reason. Users see the reason as text: "first holder", "lease of ...
-//! ended", "handed over by ...". See `lease/owner.rs` for who gets an address.
+//! Records which node holds an ingress address, since when, and why. Users see the reason as text, such as "first holder", "lease of
+//! ... ended" or "handed over by ...". `lease/owner.rs` decides which node gets an address.
 
 use std::fmt::{self, Display, Formatter};
 

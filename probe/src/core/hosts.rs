@@ -1,8 +1,8 @@
-//! Distinguishes dead nodes from silent ones whose host still runs. On a running host, only the agent was killed or is being replaced,
-//! and the tasks continue. Decides how long a sign of a running host stays valid.
+//! Distinguishes a dead host from a host whose agent is down. If only the agent is down, the host's tasks keep running.
 //!
-//! A host's kernel refuses a datagram to a port on which nobody listens (ICMP port unreachable). A host that is shutting down briefly
-//! does the same. The host therefore counts as running for a longer time only after several refusals in a row.
+//! A running kernel refuses a datagram to a port on which nobody listens (ICMP port unreachable). But a host that is shutting down
+//! also does this for a moment. So after the first refusals, the host counts as running only briefly. After several refusals in a row,
+//! it counts as running for longer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,13 +1,13 @@
-//! Decides which nodes are dead. Sets how often nodes are probed, how they vote, and how long their reports stay valid.
-//! `judge/patience.rs` decides how long a node may be silent.
+//! The failure detector, which decides which nodes are dead. It sets how often nodes are probed, how they vote, and how long their
+//! reports stay valid. `judge/patience.rs` decides how long a node may be silent. All times are durations since an arbitrary fixed
+//! moment.
 //!
-//! Times are durations since any fixed moment.
+//! A peer is *heard* when it first acknowledges a recent datagram from this node. That takes a round trip. So both sides treat a
+//! one-way link as broken, and a replayed datagram proves nothing. A peer is *missed* when it has not been heard for longer than its
+//! [`Patience`]. Nodes tell each other which peers they miss.
 //!
-//! A peer is *heard* when it acknowledges a recent datagram from this node for the first time. This takes a round trip, so a link that
-//! works in one direction only counts as broken on both sides, and a replayed datagram proves nothing. A peer that was not heard for
-//! longer than its [`Patience`] is *missed*; nodes tell each other whom they miss. Each peer has observers, which probe it. This node
-//! *marks* a peer as not alive when a majority misses the peer. Only the observers that this node hears count for the majority. If
-//! this node probes the peer itself, it must miss the peer too.
+//! The nodes that probe a peer are its *observers*. This node *marks* a peer as dead when a majority of the observers miss the peer.
+//! Only observers that this node hears are counted. If this node is an observer itself, it must miss the peer too.
 
 pub mod observers;
 pub mod patience;

@@ -1,29 +1,29 @@
 //! Leases of ingress addresses, which ensure that only one node holds an address at a time. `lease/observer.rs` sets how long a lease
 //! lasts. `lease/owner.rs` decides which node gets an address and when another node takes over.
 //!
-//! Nodes agree on the holder without the managers. Time and messages are arguments.
+//! Nodes agree on the holder without the managers. The functions here take the time and the messages as arguments.
 //!
-//! A holder claims its address again and again. An observer grants it to one node at a time, for [`LEASE`] from the receipt of a
-//! claim. A node holds an address while a majority of the observers has unexpired grants to that node. The holder counts the lease
-//! from the *sending* of its claims, minus [`MARGIN`]. It therefore stops holding before the grants expire, even if packets are lost
-//! or late. Two majorities share an observer, so two nodes never hold the address at once. Clocks need not show the same time, only
-//! run at the same speed.
+//! The holder keeps sending claims to the *observers*, the nodes that vote on the address. An observer grants the address to one node
+//! at a time. A grant lasts for [`LEASE`] from the receipt of the claim. A node holds the address while it has unexpired grants from a
+//! majority of the observers. The holder counts its lease from the *sending* of its claims, and subtracts [`MARGIN`]. It therefore
+//! lets go before the grants expire, even if packets are lost or late. Any two majorities share an observer, so two nodes never hold
+//! the address at once. Clocks need not show the same time, but must run at the same speed.
 //!
-//! An observer that restarts has forgotten its grants. For one lease period, it grants only to a node that renews one of this
-//! observer's unexpired grants. An observer that is newly appointed also waits for one lease period, because the old observers' grants
-//! may still be in force. It grants at once only to a node that holds the address.
+//! An observer forgets its grants when it restarts. For one lease period, it then accepts only claims that renew a still valid grant
+//! from before the restart. A newly appointed observer also waits for one lease period, because grants of the old observers may still
+//! be valid. During that period, it grants the address only to the current holder.
 //!
-//! **Two observers** have no majority when one is gone. A node that misses the other one holds the address alone if the outside world
-//! confirms that this node is still connected ([`World::may_hold`]). If both nodes hold it, the worse-ranked node gives up as soon as
+//! With only **two observers**, there is no majority when one is gone. The remaining node may then hold the address alone, if it can
+//! confirm that it is still connected ([`World::may_hold`]). If both nodes hold the address, the lower-ranked node gives up as soon as
 //! they hear each other.
 //!
-//! A change of observers is safe when majorities of the old and the new set share an observer. It is also safe when the
-//! old holder and the new claimant reach a common node, because every node adopts a newer epoch that it hears of.
+//! Changing the observers is safe if the majorities of the old and the new set share an observer. It is also safe if the old holder
+//! and the new claimant both reach some node. The reason is that every node adopts the newest configuration (epoch) that it hears of.
 //!
-//! - [`observer`]: whom an observer has granted an address to;
-//! - [`owner`]: claims, candidacy and hand-over of a node that may hold it;
-//! - [`known`]: who holds it, for everybody;
-//! - [`address`]: the three together, for one address.
+//! - [`observer`] records which node an observer has granted an address to.
+//! - [`owner`] claims an address and hands it over, on a node that may hold it.
+//! - [`known`] tracks the current holder, on every node.
+//! - [`address`] combines the three for one address.
 
 pub mod address;
 pub mod known;

@@ -1,10 +1,10 @@
-//! The format of a probe packet: its fields, version, signature and largest size. See `message/part.rs` for the optional parts.
+//! Defines the format and the maximum size of a probe packet. See `message/part.rs` for the optional parts.
 //!
-//! A datagram is an envelope, parts of several kinds, and an HMAC-SHA256 over all of it.
+//! A packet consists of a header, the parts, and an HMAC-SHA256 (32 bytes) over both. Numbers are in network byte order.
 //!
-//! Layout, numbers in network order: magic and version (4 bytes), sender u32, receiver u32, boot u64, sequence u64,
-//! acknowledged boot u64, acknowledged sequence u64, hold in microseconds u32, the parts, tag (32 bytes).
-//! Each part: kind u8, length of its body u16, body. Every datagram is a probe, whatever its parts.
+//! The header has these fields: magic and version (4 bytes), sender u32, receiver u32, boot u64, sequence u64, acknowledged boot u64,
+//! acknowledged sequence u64, hold time in microseconds u32. Each part has a kind (u8), a body length (u16) and a body. Every packet
+//! counts as a probe, whatever its parts.
 
 pub mod part;
 

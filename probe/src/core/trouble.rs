@@ -1,5 +1,6 @@
-//! Detects network faults between two nodes from their probe packets: packets pass in one direction only, NAT changes their source
-//! address, or two hosts send as the same node. See `judge.rs` for how long a node must be silent before this is reported.
+//! Detects three network faults between two nodes from their probe packets. Packets may pass in one direction only, NAT may change
+//! their source address, or two hosts may claim to be the same node. `judge.rs` sets how long a node must be silent before a fault is
+//! reported.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! What the agent asks the probes to watch: the other nodes and their addresses, who may hold each ingress
-//! address, and this node's ended tasks. Only data.
+//! The data that the agent gives to the probes. It lists the other nodes and their addresses, the nodes that may hold each ingress
+//! address, and this node's ended tasks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

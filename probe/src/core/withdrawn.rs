@@ -1,5 +1,5 @@
-//! Nodes tell each other which of their tasks have ended, so that the others can skip them before the managers do. This file splits
-//! these lists into packets and reassembles them.
+//! Splits lists of ended tasks into packets, and reassembles them. Nodes exchange these lists so that they can stop sending traffic to
+//! an ended task before the managers react.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Sends and receives the probes' UDP packets. Packets that have arrived can be read even before the async runtime has noticed them,
-//! so that a process that was stopped for a moment does not consider other nodes dead. See `socket.rs` for the port.
+//! Sends and receives the probes' UDP packets. Waiting packets can be read even before the async runtime has noticed them. Otherwise,
+//! a process that was paused for a moment would consider other nodes dead. See `socket.rs` for the port.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Finds out whether the host of a silent node still runs, by sending a byte to its probe port. If only the agent is away, the host's
-//! kernel refuses the byte. `core/hosts.rs` interprets the refusals.
+//! Checks whether the host of a silent node is still up, by sending one byte to its probe port. If only the agent is down, the host's
+//! kernel refuses the datagram. `core/hosts.rs` interprets the refusals.
 //!
 //! The byte is sent from a separate socket, because a pending refusal makes the next call on the socket fail, whatever its target.
 

@@ -1,4 +1,4 @@
-//! Gives the probes' thread the highest scheduling priority where that is allowed, so that a busy node is not mistaken for a dead one.
+//! Gives the probes' thread the highest scheduling priority, if permitted. Otherwise, a busy node could be mistaken for a dead one.
 
 use std::io;
 

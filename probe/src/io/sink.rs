@@ -1,7 +1,5 @@
-//! The callbacks that run at once when a node is marked as dead or an ingress address changes its holder.
-//! `agent/src/ingress/io/sink.rs` implements them.
-//!
-//! The calls come on the probes' own thread.
+//! Callbacks that run as soon as a node is marked as dead or an ingress address changes its holder. They run on the probes' own
+//! thread. `agent/src/ingress/io/sink.rs` implements them.
 
 use crate::core::held::Held;
 

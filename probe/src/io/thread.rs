@@ -1,5 +1,5 @@
-//! Runs the probes: receives packets, has them judged, sends what is due and publishes the results. Logs that "this node stood still".
-//! See `core/judge.rs` for how often nodes are probed, and when one is dead.
+//! The main loop of the probes. It processes incoming packets, sends the packets that are due, and publishes the results. It also logs
+//! the warning "this node stood still". `core/judge.rs` decides how often nodes are probed, and when a node is dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

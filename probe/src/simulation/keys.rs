@@ -1,5 +1,5 @@
-//! The probes' key is replaced in steps, as the managers do it (`skep_swarm::core::probe_key`). Each step begins when every node that
-//! is not down has completed the previous step.
+//! Tests the rotation of the probes' key, in the same steps as the managers use (`skep_swarm::core::probe_key`). A step begins when
+//! all running nodes have completed the previous step.
 
 use std::time::Duration;
 

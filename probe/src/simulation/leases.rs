@@ -1,4 +1,4 @@
-//! What leases promise: quick take-over, hand-over without a gap, giving up, and the rule for two nodes.
+//! Tests that an ingress address is taken over quickly, handed over without a gap, and given up in time. Also tests two-node swarms.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Who is marked, when, and by whom.
+//! Tests which nodes are marked as dead, how soon, and by which peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Nodes in a simulated network: virtual time, clocks that drift apart, delays, lost and duplicated datagrams, cut
-//! links, stops and deaths. Everything follows from a seed.
+//! Simulates nodes and their network in virtual time. Clocks drift, links are cut, and nodes pause or die. Datagrams are delayed, lost
+//! or duplicated. A seed determines the whole run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Which addresses count as one client, and which clients count as one network.
+//! Groups IP addresses into clients, and clients into networks.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

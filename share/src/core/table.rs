@@ -1,8 +1,7 @@
-//! Decides which place is evicted when a client has used up its share, or when all places are taken.
+//! Chooses the place (such as a connection) to evict when a client has used up its share, or when all places are taken.
 //!
-//! The newcomer is always admitted. The table finds the network with the most places, then that network's client with the most places,
-//! and evicts that client's oldest place. Idle connections therefore keep nobody out, and a flood pushes out its own connections
-//! first.
+//! The newcomer is always admitted. The table finds the network with the most places, and the client with the most places in that
+//! network. That client loses its oldest place. So idle connections keep nobody out, and a flood evicts its own connections first.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

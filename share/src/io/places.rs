@@ -1,4 +1,5 @@
-//! Places that async tasks hold. A task ends when its place is given to somebody else. `core/table.rs` chooses the place to evict.
+//! Limits the number of async tasks. Each task holds a *place*, and ends when it is evicted. `core/table.rs` chooses the place to
+//! evict.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! The items that tell a node about its tasks, networks and services, the other nodes and the ingress addresses. `core/assign.rs`
-//! selects each node's items, which are streamed as one COMPLETE set and then INCREMENTAL changes. This file also defines the modes of
-//! published ports (`skep.ingress.mode`).
+//! The records (*items*) that managers send to a node. They describe tasks, networks, services, other nodes and ingress addresses.
+//! `core/assign.rs` selects each node's items. A node first gets the COMPLETE set, and then INCREMENTAL changes. This file also
+//! defines the modes of published ports (`skep.ingress.mode`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

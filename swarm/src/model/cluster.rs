@@ -1,7 +1,7 @@
-//! The settings of the swarm (`docker swarm update`) with their default values: task history limit, snapshot interval,
-//! heartbeat, certificate expiry, log driver and autolock.
+//! The settings of `docker swarm update`, and their defaults. They cover the task history limit, snapshot interval, heartbeat,
+//! certificate expiry, log driver and autolock.
 //!
-//! In Docker: moby api/types/swarm/swarm.go Spec.
+//! Docker's equivalent is `Spec` in moby api/types/swarm/swarm.go.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! The container options of a service, as in the API and as stored: environment, mounts, capabilities, ulimits, DNS, health check and
-//! so on. A new option begins here. Resources, restart policy and placement are in `model/spec.rs`.
+//! The container options of a service, such as environment, mounts and health check. Both the API and the storage use these types. Add
+//! new options here first. Resources, restart policy and placement are in `model/spec.rs`.
 
 use bytes::Bytes;
 use prost::{Enumeration, Message};

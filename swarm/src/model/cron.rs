@@ -1,5 +1,5 @@
-//! The stored state of a scheduled service: which scheduled times have been handled, and the results of the last runs. Also defines
-//! the change that starts or ends a run. `core/cron.rs` interprets the labels.
+//! The stored state of a service with a cron schedule. It records the scheduled times that were handled, and the results of the last
+//! runs. This file also defines the command that starts or ends a run. `core/cron.rs` interprets the labels.
 
 use prost::{Enumeration, Message};
 

@@ -1,5 +1,5 @@
-//! Network flows, which a node's eBPF programs report while somebody watches. `GET /skep/flow` returns this node's flows, one [`Flow`]
-//! as JSON per line. `GET /skep/flows` returns the flows of all nodes. Other versions of Skep may send more or fewer fields.
+//! The network flows that a node's eBPF programs report while `skep flows` runs. `GET /skep/flow` returns this node's flows, one
+//! [`Flow`] as JSON per line. `GET /skep/flows` returns the flows of all nodes. Other versions of Skep may send more or fewer fields.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! The stored form of an ingress address: address, interface, constraints, and the nodes that may hold it or grant its lease.
-//! `core/plan/ingress.rs` chooses these nodes.
+//! The stored settings of an ingress address. They include the interface, the constraints, and the nodes that may hold the address or
+//! grant its lease. `core/plan/ingress.rs` chooses these nodes.
 //!
 //! An ingress address outlives the node that holds it. The current holder is not stored: the nodes agree on it among themselves.
 

@@ -1,5 +1,5 @@
-//! What is stored about a join token of `skep swarm token`: role, expiry and uses left. The two tokens of
-//! `docker swarm join-token` do not expire; they are stored in `Cluster` (`model/object.rs`).
+//! The stored role, expiry and remaining uses of a join token from `skep swarm token`. The two tokens of `docker swarm join-token`
+//! never expire, and are stored in `Cluster` (`model/object.rs`).
 
 use prost::Message;
 

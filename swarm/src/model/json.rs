@@ -1,5 +1,5 @@
-//! Writes options as the API's JSON: omits empty members, uses words such as `on-failure`, and encodes data as base64. Returns errors
-//! for unknown words and invalid base64. `api/core/json.rs` parses the JSON of requests.
+//! Helpers for the API's JSON format. They omit empty members, write enums as words such as `on-failure`, and encode data as base64.
+//! Unknown words and invalid base64 are errors. `control/src/api/core/json.rs` parses the JSON of requests.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;

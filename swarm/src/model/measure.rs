@@ -1,5 +1,5 @@
-//! The measurements of a node and its tasks (`GET /skep/measure`). Counters start with the host or the container, and only grow. A
-//! client computes rates by comparing two answers. Other versions of Skep may send more or fewer fields.
+//! The measurements of a node and its tasks (`GET /skep/measure`). Each counter runs from the start of the host or container, and only
+//! grows. A client computes rates by comparing two answers. Other versions of Skep may send more or fewer fields.
 
 use std::collections::BTreeMap;
 

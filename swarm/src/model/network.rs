@@ -1,7 +1,7 @@
-//! The options of `docker network create`, as in the API and as stored: driver, subnets, `--internal`, `--attachable`,
-//! `--aux-address` and so on. Also the names of the driver options for MTU and VNI.
+//! The options of `docker network create`, such as the driver, the subnets and `--internal`. Both the API and the storage use these
+//! types. This file also names the driver options for MTU and VNI.
 //!
-//! In Docker: the body of `/networks/create` (moby api/types/network CreateRequest).
+//! Docker's equivalent is the body of `/networks/create` (`CreateRequest` in moby api/types/network).
 
 use prost::Message;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! Secrets and configs, together called payloads: what is stored about them. How a service refers to them: `payload/references.rs`.
-//! Limits for names and sizes: `core/payload.rs`.
+//! The stored form of secrets and configs, which together are called payloads. `payload/references.rs` defines how a service refers to
+//! them. `core/payload.rs` limits their names and sizes.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! The networks `host` and `bridge`, which every node has and services can use (`--network host`). They are not stored: their
 //! ids are the same in every swarm, and nothing is allocated for them.
 //!
-//! In Docker: moby daemon/libnetwork/cnmallocator, `PredefinedNetworks`.
+//! Docker's equivalent is `PredefinedNetworks` in moby daemon/libnetwork/cnmallocator.
 
 use std::collections::BTreeMap;
 

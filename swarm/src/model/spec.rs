@@ -1,8 +1,8 @@
-//! The options of services and nodes, as in the API and as stored: resources, restart policy, placement, networks, published ports,
-//! role and availability. The container's options: `model/container.rs`. The options of updates: `model/update.rs`.
+//! The options of services and nodes, such as resources, placement, published ports and role. Both the API and the storage use these
+//! types. Container options are in `model/container.rs`, and update options are in `model/update.rs`.
 //!
-//! The options are read from the body of a request, stored, and shown again unchanged, without defaults. Empty members are left out
-//! where moby's Go structs leave them out, because tools compare what they read with what they sent.
+//! The API returns the options exactly as it received them, without adding defaults. Empty members are omitted wherever moby's Go
+//! structs omit them, because tools compare what they read with what they sent.
 
 use prost::{Enumeration, Message};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Tests that a spec loses no member in the API's JSON or on disk. Both forms use the same type.
+//! Tests that a spec keeps all its fields when it is converted to the API's JSON or stored on disk.
 
 use prost::Message;
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! The list of managers that nodes keep, and the point in the swarm's history at which such a list or a certificate was made.
-//! `core/trust.rs` uses both to decide which managers to accept.
+//! The list of managers that each node keeps. Such lists and certificates record the point in the swarm's history at which they were
+//! made. `core/trust.rs` uses this data to decide which managers to accept.
 
 use prost::Message;
 

@@ -1,5 +1,5 @@
-//! The tree of files that all test machines share: which distribution it is (`SKEP_MACHINES`), and which packages it has. It is
-//! made once, by mmdebstrap, and kept in `target/machines`.
+//! Builds the root file system that all test machines share, and chooses its packages. `SKEP_MACHINES` selects the distribution.
+//! mmdebstrap creates the file system once, in `target/machines`.
 
 use std::fs;
 use std::path::PathBuf;

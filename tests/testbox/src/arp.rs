@@ -1,7 +1,7 @@
-//! `skep-testbox arp`: prints who answers ARP for an address, or announces it.
+//! `skep-testbox arp`: prints which hosts answer ARP requests for an address, or announce that address.
 //!
-//! The command is for a machine whose kernel drops every ARP packet that comes in. Such a kernel asks again and again (each
-//! `retrans_time_ms`), and this program hears every answer and announcement.
+//! Run this command on a machine whose kernel drops all incoming ARP packets. Such a kernel repeats its request every
+//! `retrans_time_ms`, and this program sees every answer and announcement.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};

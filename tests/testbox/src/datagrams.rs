@@ -1,4 +1,4 @@
-//! The UDP half of the test server (`serve.rs`). It answers from the address that was asked.
+//! The UDP half of the test server (`serve.rs`). Each reply is sent from the address to which the request was sent.
 //!
 //! On a machine with several addresses, an unbound socket would answer from the interface's first address.
 

@@ -1,5 +1,5 @@
-//! `skep-testbox get`, `udp` and `stream`: sends requests at fixed times, and prints a JSON line for each. Decides after how
-//! many failures a command stops.
+//! `skep-testbox get`, `udp` and `stream`: these commands send requests at fixed intervals, and print one JSON line per request. This
+//! file also sets the number of failures after which a command stops.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};

@@ -1,8 +1,8 @@
-//! `skep-testbox init`: the first process of a test node. It gives the node its own `/run`, `/sys`, files and host name, and
-//! ends everything in the node when it is killed.
+//! `skep-testbox init`: the first process of a test node. It gives the node its own `/run`, `/sys`, files and host name. Killing this
+//! process ends everything in the node.
 //!
-//! Its standard input is the life line: when the harness dies, however it dies, the pipe closes and the node ends. A node that is
-//! meant to outlive the harness gets /dev/null and `--detached`.
+//! Its standard input is a pipe from the test harness (the *life line*). When the harness dies for any reason, the pipe closes and the
+//! node ends. A node that should outlive the harness gets /dev/null and `--detached` instead.
 
 use std::fs;
 use std::io::{ErrorKind, Read};

@@ -1,4 +1,4 @@
-//! The values in the JSON lines that commands print: strings, times, and the names of errors (timeout, refused, reset).
+//! Formats strings, times and error names (timeout, refused, reset) for the JSON lines that the commands print.
 
 use std::io::ErrorKind;
 use std::time::SystemTime;

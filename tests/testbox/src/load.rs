@@ -1,5 +1,5 @@
-//! `skep-testbox load`: sends as much traffic as the target can handle, and prints amount, CPU time and percentiles. Streams, requests
-//! and connections are in `load/talk.rs`, UDP in `load/flood.rs`, DNS queries in `load/questions.rs`, the server in `load/target.rs`.
+//! `skep-testbox load`: sends as much traffic as the target can handle, and prints throughput, CPU time and latency percentiles.
+//! `load/talk.rs` sends TCP, `load/flood.rs` sends UDP, and `load/questions.rs` sends DNS queries. The server is in `load/target.rs`.
 
 pub mod cpu;
 mod flood;

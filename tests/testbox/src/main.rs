@@ -1,7 +1,5 @@
-//! `skep-testbox`, the one static program inside test nodes and test images: starts the command that is asked for. Each command has a
-//! file of its own. See `arguments.rs` for all options.
-//!
-//! It is linked statically so that it runs in an image that holds nothing else.
+//! `skep-testbox`, the helper program inside test nodes and test images. It is linked statically, so that it runs in an otherwise
+//! empty image. Each command has its own file. See `arguments.rs` for all options.
 
 mod answers;
 mod arguments;

@@ -1,4 +1,4 @@
-//! `skep-testbox overhear`: counts the frames that pass, and those in which a given text can be read.
+//! `skep-testbox overhear`: counts all passing Ethernet frames, and the frames that contain a given text.
 
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! `skep-testbox registry`: an image registry with a password, from which `docker pull` can read (Registry HTTP API v2,
-//! distribution docs/content/spec/api.md).
+//! `skep-testbox registry`: a password-protected image registry for `docker pull`. It follows the Registry HTTP API v2
+//! (docs/content/spec/api.md in the `distribution` project).
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Write};

@@ -1,7 +1,7 @@
-//! `skep-testbox resolve` and `names`: a DNS client that can print each change of a name's addresses, and a name server with
-//! a fixed table (RFC 1035 and RFC 3596, UDP).
+//! A DNS client and a DNS server over UDP (RFC 1035, RFC 3596). `skep-testbox resolve` is the client, and can print each change of a
+//! name's addresses. `skep-testbox names` is the server, and answers from a fixed table.
 //!
-//! Written by hand because libc's resolver does not work in a static program and hides what the server said.
+//! libc's resolver is not used, because it does not work in a static program and hides the server's exact answer.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};

@@ -1,7 +1,5 @@
-//! `skep-testbox session`: opens many long connections to a test server, and prints how each of them fared. See `session/flow.rs` for
-//! what a single connection sends and expects.
-//!
-//! One thread serves them all, so that a thousand idle ones cost nothing.
+//! `skep-testbox session`: opens many long-lived connections to a test server, and prints the result of each. One thread serves all
+//! connections, so a thousand idle ones cost nothing. `session/flow.rs` defines what a single connection sends and expects.
 
 mod flow;
 

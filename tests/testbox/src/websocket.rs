@@ -1,5 +1,5 @@
-//! `skep-testbox websocket`: keeps WebSocket sessions open, and prints how each fared. Also the test server's side: it sends every
-//! message back.
+//! `skep-testbox websocket`: keeps WebSocket sessions open, and prints the result of each. This file also has the server side, which
+//! echoes every message.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};

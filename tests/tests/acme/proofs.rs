@@ -1,5 +1,5 @@
-//! Answers the ACME server's challenges from a gateway's feed, over HTTP (http-01, RFC 8555, 8.3) and over TLS (tls-alpn-01, RFC
-//! 8737).
+//! Answers the ACME server's challenges in place of a gateway, using the data that a gateway would receive. Supports HTTP (http-01,
+//! RFC 8555, 8.3) and TLS (tls-alpn-01, RFC 8737).
 
 use std::net::SocketAddr;
 use std::sync::Arc;

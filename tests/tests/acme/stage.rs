@@ -1,4 +1,4 @@
-//! A swarm of one manager in this process, a simulated node that receives the gateway's assignments, and an ACME server.
+//! The test set-up: a manager in this process, an ACME server, and a simulated node that receives the gateway's assignments.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

@@ -1,7 +1,7 @@
-//! Managers join, leave, change their roles, are killed, move and are restored at random, over slow and lossy links and with a
-//! large state. After each round the swarm must have a leader without help, and must have kept every write.
+//! A chaos test for managers. At random, managers join, leave, change roles, move, are killed or are restored. The links are slow and
+//! lossy, and the state is large. After each round, the swarm must have elected a leader by itself and kept every write.
 //!
-//! Runs only on request: `SKEP_CHAOS_MINUTES=60 cargo test --workspace --test chaos`. `SKEP_CHAOS_SEED` repeats the choices.
+//! The test runs only on request: `SKEP_CHAOS_MINUTES=60 cargo test --workspace --test chaos`. Set `SKEP_CHAOS_SEED` to repeat a run.
 
 mod acts;
 mod world;

@@ -1,4 +1,4 @@
-//! What the test knows of its swarm, and what must be true of the swarm after each round.
+//! Tracks the expected state of the swarm in the chaos test, and checks the invariants after each round.
 
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;

@@ -1,6 +1,6 @@
-//! Tests `skep alert`: the user's server gets one alert when a fault begins and one when it ends, also if the leader changes in
-//! between. If the server refuses an alert, the failure is shown and the alert is sent again. Nobody can read the server's address.
-//! All other places that show a fault use the same words as the alert.
+//! Tests `skep alert`. The user's webhook must get one alert when a fault begins and one when it ends, even if the leader changes. If
+//! the webhook refuses an alert, the failure must be shown and the alert sent again. The webhook's address must stay secret. Every
+//! other report of a fault must use the same words as the alert.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

@@ -1,8 +1,9 @@
-//! Provokes each alert, and waits until Prometheus fires its rule (`packaging/prometheus/skep.rules.yml`) and `skep alert` tells the
-//! webhook. Before the first cause, no alert fires; at the end, all alerts have ended. See `causes/made.rs` for the faults.
+//! Provokes each alert, and waits until both Prometheus and `skep alert` report it. No alert may fire before the first fault, and all
+//! alerts must have ended when the test ends. The faults are in `causes/made.rs`, and the rules in
+//! `packaging/prometheus/skep.rules.yml`.
 //!
-//! The rules run as they are shipped, but their minutes are seconds (`causes/watch.rs`). With the real durations, the rules must stay
-//! silent while nothing is wrong. `causes/quiet.yml` has `promtool` test that with a deploy, a reboot and similar events.
+//! The test uses the shipped rules, but shortens their durations from minutes to seconds (`causes/watch.rs`). With the real durations,
+//! harmless events such as a deploy or a reboot must fire no rule. `promtool` checks that with `causes/quiet.yml`.
 
 mod made;
 mod watch;

@@ -1,5 +1,5 @@
-//! Tests a swarm of three nodes when something breaks: a killed container is replaced, an agent restarts or crashes, a
-//! manager is cut off, a node dies and comes back. Requests must not fail meanwhile.
+//! Tests that no request fails while a swarm of three nodes suffers faults. The tests kill a container, restart or crash an agent, and
+//! cut off a manager. They also kill a node and bring it back.
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -1,6 +1,6 @@
-//! Tests one node from `swarm init` to `swarm leave`, on a cluster of its own: its address changes, its agent dies, a volume driver is
-//! added and hangs, a client hangs up in the middle of a leave. Nothing is left afterwards. The last test turns on Docker's
-//! `userns-remap`.
+//! Tests one node from `swarm init` to `swarm leave`, on a separate cluster. In between, the node's address changes, its agent dies,
+//! and a new volume driver hangs. A client also disconnects in the middle of `swarm leave`. Nothing may be left afterwards. The last
+//! test turns on Docker's `userns-remap`.
 
 mod boot;
 mod plugins;

@@ -1,5 +1,6 @@
-//! Tests the error messages of the docker CLI: a name or port in use, an unknown image, a constraint that no node meets, an
-//! overlapping subnet, a wrong join token, a missing capability. Nothing may change.
+//! Tests the error messages for users' mistakes in the docker CLI. The cases include a name or port in use, an unknown image, and an
+//! impossible constraint. Others are overlapping subnets, a wrong join token and a missing capability. A refused command must change
+//! nothing.
 
 use std::io::{ErrorKind, Read};
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};

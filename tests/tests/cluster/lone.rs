@@ -1,5 +1,5 @@
-//! Tests locked managers (`--autolock`, `swarm unlock`), a lost quorum, `swarm init --force-new-cluster`, and an address pool
-//! without a free subnet. On a cluster of its own.
+//! Tests locked managers (`--autolock`, `swarm unlock`), a lost quorum, and `swarm init --force-new-cluster`. Also tests an exhausted
+//! address pool. These tests use a separate cluster.
 
 use std::io::Write;
 use std::process::Stdio;

@@ -1,7 +1,6 @@
-//! Basic tests on three nodes with the stock docker CLI. They share one swarm and run in order: `points` (first service), `users`,
-//! `limits` (errors), `relay` (plain docker commands), `doctor`, `reach` (faults of the network between hosts), `alerts`, `restarts`
-//! of agents, `faults`, `causes` of alerts. `lone` (locked managers, a lost quorum, then `recovery`), `life` (one node) and `rescue`
-//! (from Docker Swarm) have clusters of their own. `tests/tests/swarm/` has more tests, sorted by topic.
+//! Basic tests on three nodes with the stock docker CLI. Most tests share one swarm and run in a fixed order, beginning with `points`
+//! (the first service). Three groups have their own clusters: `lone` with `recovery` (locked managers, a lost quorum), `life` (one
+//! node) and `rescue` (migration from Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
 
 mod alerts;
 mod causes;

@@ -1,5 +1,5 @@
-//! Tests the main job: three managers form a swarm, tasks are spread over the nodes, every node answers the published port,
-//! and names and VIPs lead to all tasks. At the end, removing all services leaves nothing.
+//! Tests the basics. Three managers form a swarm, and a service's tasks are spread over the nodes. Every node must answer on the
+//! published port, and DNS names and virtual IPs must reach all tasks. Removing the services must leave nothing behind.
 
 use std::collections::BTreeSet;
 

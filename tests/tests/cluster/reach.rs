@@ -1,5 +1,5 @@
-//! Tests faults of the network between hosts: a closed port, a smaller MTU on the way, a subnet that is used twice. Each fault is
-//! reported on the hosts concerned until it is repaired. New tasks avoid a node that most other nodes cannot reach.
+//! Tests network faults between hosts, such as a closed port, a smaller MTU on the path, or a duplicate subnet. The affected hosts
+//! must report each fault until it is repaired. New tasks must avoid a node that most other nodes cannot reach.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

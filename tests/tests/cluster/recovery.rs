@@ -1,5 +1,5 @@
-//! Tests the steps of docs/recovery.md for new addresses and lost hosts: `skep swarm reconnect`, `skep backup` and `restore`, and a
-//! copy of the state directory on another host. Goes on with the cluster of `lone`.
+//! Tests the procedures in docs/recovery.md for changed addresses and lost hosts. Covers `skep swarm reconnect`, `skep backup` and
+//! `restore`, and copying the state directory to another host. These tests reuse the cluster of `lone.rs`.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

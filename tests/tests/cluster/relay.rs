@@ -1,5 +1,5 @@
-//! Tests the socket that plain docker commands use after `skep docker-socket take`: Skep answers there. While the agent is stopped,
-//! the Docker Engine answers, but requests about the swarm get an error.
+//! Tests the Docker socket after `skep docker-socket take`. Skep must answer plain docker commands on that socket. While the agent is
+//! stopped, the Docker Engine must answer instead, and requests about the swarm must get an error.
 
 use std::fs;
 use std::os::fd::OwnedFd;

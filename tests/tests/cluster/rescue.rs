@@ -1,4 +1,4 @@
-//! Tests `skep migrate plan`, `rescue` and `status` with a real Docker swarm of two managers, on a cluster of its own.
+//! Tests `skep migrate plan`, `rescue` and `status` against a real Docker swarm with two managers. Uses a separate cluster.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

@@ -1,6 +1,6 @@
-//! Tests that open connections survive when agents are restarted, killed for some seconds, or told to attach their programs in another
-//! way (`--attach`). Also limits how long a connection may pause, and tests that a service's only task gets new connections while its
-//! agent is away.
+//! Tests that open connections survive, with only a short pause, when agents are restarted or killed for some seconds. The same must
+//! hold when agents change how they attach their eBPF programs (`--attach`). A service's only task must still get new connections
+//! while its agent is down.
 
 use std::thread::sleep;
 use std::time::Duration;

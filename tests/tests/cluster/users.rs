@@ -1,5 +1,5 @@
-//! Tests what users do besides services: plain containers on attachable networks, `docker run`, `logs` and `attach` through Skep,
-//! updates, names and addresses outside, large packets, a VIP without tasks.
+//! Tests everyday use: plain containers on attachable networks, and `docker run`, `logs` and `attach` through Skep. Also covers
+//! service updates, access to outside names and addresses, large packets, and a virtual IP without tasks.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! Tests that the holder of an ingress address gives it up when it is cut off or its agent stands still, and that two nodes never
-//! answer for it at once. See `holder.rs` for a holder that is killed.
+//! Tests that a node gives up its ingress address when the node is cut off or its agent is frozen. Two nodes must never answer for the
+//! address at once. `holder.rs` tests what happens when the node is killed.
 
 use std::time::Duration;
 

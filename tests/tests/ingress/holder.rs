@@ -1,5 +1,5 @@
-//! Tests that an ingress address answers again after its holder is killed, also together with the leader or just after
-//! scaling. Only connections to tasks on dead nodes may end.
+//! Tests that an ingress address answers again after the node that holds it is killed. In some cases the leader dies too, or the
+//! service has just been scaled. Only connections to tasks on dead nodes may end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

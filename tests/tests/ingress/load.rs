@@ -1,5 +1,5 @@
-//! Opens many connections through an ingress address for these tests, and judges them: which must survive, which must end
-//! with a reset, and how long one may pause.
+//! Opens many connections through an ingress address, and checks their results. Decides which connections must survive, which must end
+//! with a reset, and how long a connection may pause.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Tests ingress addresses on a swarm of five nodes, and on one of two: what must survive the death of a node, and what must
-//! never happen. The order of the tests is here; each topic has its own file.
+//! Tests ingress addresses on swarms of five and of two nodes, mainly when nodes die. This file sets the order of the tests, and each
+//! topic has its own file.
 //!
-//! The tests of a swarm share it and run in order; each leaves all nodes alive. They print how long things took, and fail
-//! only for what must never happen.
+//! The tests share their swarm, so each test must leave all nodes running. The tests print timings, but fail only if a guarantee is
+//! broken.
 
 mod allow;
 mod alone;

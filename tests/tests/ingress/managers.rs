@@ -1,5 +1,5 @@
-//! Tests a swarm without a quorum of managers: services, names and published ports go on, a dead container leaves the tables,
-//! and an ingress address still moves.
+//! Tests a swarm whose managers have lost their quorum. Services, DNS names and published ports must keep working. A dead container
+//! must stop getting traffic, and an ingress address must still be able to move.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! Tests the labels of published ports: `skep.ingress.mode` (mesh, local, dsr) and `skep.ingress.address`, with the errors for invalid
-//! values and for networks where dsr does not work. Also tests ports in host mode.
+//! Tests the labels `skep.ingress.mode` (mesh, local, dsr) and `skep.ingress.address`, and ports in host mode. Also checks the errors
+//! for invalid values, and for networks on which dsr does not work.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

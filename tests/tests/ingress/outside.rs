@@ -1,4 +1,4 @@
-//! Tests a router in front of nodes that all have the same address (ECMP): a node dies, and no connection is lost.
+//! Tests nodes that share one address behind a router (ECMP). When a node dies, no connection may be lost.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Tests ingress addresses in a swarm of two nodes, which have no majority without each other: who holds the address if one
-//! node dies or loses its gateway, or if the two cannot reach each other.
+//! Tests ingress addresses in a swarm of two nodes, where neither node has a majority alone. Checks which node holds the address when
+//! one node dies or loses its default gateway, or when the nodes cannot reach each other.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Tests that an ingress address moves without a lost packet or connection: by `skep ingress move`, when its holder's agent
-//! is stopped, and when its node is drained.
+//! Tests that a planned move of an ingress address loses no packet or connection. The tests cause the move by running
+//! `skep ingress move`, stopping the holder's agent, or draining the holder.
 
 use std::time::Duration;
 

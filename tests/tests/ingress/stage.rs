@@ -1,5 +1,5 @@
-//! The swarm that the ingress tests share: builds it, moves addresses, creates services, and repairs it after a failed test.
-//! Also tests that a new address gets a holder, and that wrong addresses are refused.
+//! Builds the swarm that the ingress tests share, and repairs it after a failed test. Has helpers to move addresses and create
+//! services. Also tests that a node takes each new address, and that invalid addresses are refused.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,5 @@
-//! What a machine has: files, interfaces, firewall rules, mounts, units, kernel settings. Two inventories show what a package
-//! left behind.
+//! Lists a machine's files, interfaces, firewall rules, mounts, units and kernel settings. Comparing two such lists shows what a
+//! package left behind.
 
 use std::collections::BTreeSet;
 

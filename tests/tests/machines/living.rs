@@ -1,5 +1,5 @@
-//! Tests the life of a swarm of real machines. Three commands create it. Its tasks and clients do not notice restarts of Docker and
-//! Skep, upgrades and downgrades. Machines come back after a reboot and a power cut.
+//! Tests a swarm of real machines, which is set up with three commands. Tasks and clients must not notice when Docker or Skep
+//! restarts, or when Skep is upgraded or downgraded. Machines must come back after a reboot and after a power cut.
 
 use std::time::{Duration, Instant};
 

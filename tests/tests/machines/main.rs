@@ -1,9 +1,9 @@
-//! Tests on three real Debian machines with systemd, apt and plain `docker`. They tell one story, as docs/move.md does, so they
-//! run in order: a host in Docker's own Swarm mode moves to Skep (`moving`), a swarm is made, restarts, upgrades and power cuts
-//! (`living`), removal (`moving` again).
+//! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow docs/move.md and run in order. First, a
+//! host moves from Docker Swarm to Skep (`moving`). Then a swarm goes through restarts, upgrades and power cuts (`living`). Finally,
+//! Skep is removed (`moving` again).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as an older version,
-//! and knows only the swarm's previous level.
+//! and supports only the previous feature level (docs/upgrade.md).
 
 mod firewall;
 mod inventory;

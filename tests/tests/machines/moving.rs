@@ -1,5 +1,5 @@
-//! Tests the way from Docker's own Swarm mode to Skep, and back, with the commands of docs/move.md: nothing changes before the user
-//! says so, secrets, configs and the files of a volume survive, and a purge leaves nothing behind.
+//! Tests moving from Docker Swarm to Skep and back, with the commands in docs/move.md. Nothing may change before the user asks for it.
+//! Secrets, configs and volume data must survive. Purging the package must leave nothing behind.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;

@@ -1,7 +1,6 @@
-//! Runs a node's network without a swarm, for the tests in `main.rs`. Networks, endpoints and published ports come as lines
-//! on standard input, with one answer line each.
-//!
-//! The test program starts itself with `alone` inside a node's namespaces.
+//! Runs a node's network without a swarm, for the tests in `main.rs`. The test program starts itself inside the node's namespaces,
+//! with the argument `alone`. Each line on standard input describes networks, endpoints or published ports, and gets one line in
+//! reply.
 
 use std::io::{BufRead, Write};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Tests that a node makes room in a full flow table by itself, and says so. `ebpf/programs/tests/ebpf/pressure.rs` tests which flows
+//! Tests that a node evicts flows from a full flow table, and reports this. `ebpf/programs/tests/ebpf/pressure.rs` tests which flows
 //! are evicted.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tests that nobody on the wire can read an encrypted network between two nodes, also while keys are replaced and the agent is
-//! killed. Prints how fast it is compared with a plain network.
+//! Tests that traffic on an encrypted network cannot be read on the wire, even while keys are replaced or the agent is killed. Also
+//! prints the speed of the encrypted network compared with a plain network.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! The two nodes that these tests share, with dockerd and only Skep's network. Defines their initial networks and addresses, and the
-//! commands that tests send them.
+//! The two nodes that these tests share. Each node runs dockerd and only the network part of Skep. This file defines their initial
+//! networks and addresses, and the commands that tests send to them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};

@@ -1,5 +1,5 @@
-//! Tests that only the holder of an ingress address has it on its interface and answers ARP, and that the ingress hook is
-//! called when it moves.
+//! Tests that only the holder of an ingress address configures it on an interface and answers ARP for it. Also tests that the ingress
+//! hook is called when the address moves.
 
 use anyhow::{Result, ensure};
 use skep_tests::{Node, until};

@@ -1,5 +1,5 @@
-//! Tests a node's network with a real kernel and dockerd: interfaces, routes and firewall rules, refused `docker run` and
-//! `network create`, names, VIPs, published ports, and that nothing is left when the node leaves.
+//! Tests a node's network with a real kernel and dockerd. Covers interfaces, routes, firewall rules, DNS, virtual IPs and published
+//! ports. Also checks which `docker run` and `network create` commands are refused, and that a leaving node cleans up.
 
 mod alone;
 mod crowded;

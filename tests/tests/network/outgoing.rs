@@ -1,4 +1,4 @@
-//! Tests that containers get the answers to their outgoing connections, also if they send from a port that a service publishes.
+//! Tests that containers get replies on outgoing connections, even if their source port is also a published port.
 
 use anyhow::{Result, ensure};
 use skep_tests::client::replies;

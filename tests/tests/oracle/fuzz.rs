@@ -1,8 +1,8 @@
 //! Sends random API requests, many of them invalid, to Docker's Swarm and to Skep. Skep may answer 5xx only where Swarm does. It must
 //! not hang, cut a connection, or change anything when it rejects a request.
 //!
-//! The requests follow the API's own schema (`schema.json`: the swarm paths of version 1.41). Some are made in `maker.rs` and
-//! name objects that exist; schemathesis makes the others.
+//! The requests follow the API's schema (`schema.json`, the swarm paths of version 1.41). `maker.rs` generates requests that name
+//! existing objects, and schemathesis generates the rest.
 //!
 //! Every run makes the same requests, so that a new failure comes from a change of the code. `SKEP_FUZZ_SEED` selects other requests,
 //! and `SKEP_FUZZ_SECONDS` lets `maker.rs` make more.

@@ -1,4 +1,4 @@
-//! Sends raw HTTP requests to the API of Docker's Swarm or Skep, for comparison. Also sets the timeout that counts as a hang.
+//! Sends raw HTTP requests to the API of Docker's Swarm or Skep. Also sets the timeout after which a request counts as hung.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;

@@ -1,8 +1,7 @@
-//! Reads `differences.txt`, the list of what may differ between Docker's Swarm and Skep, and finds lines in it that are no
-//! longer needed.
+//! Reads `differences.txt`, which lists the allowed differences between Docker's Swarm and Skep. Also finds lines that are obsolete.
 //!
-//! - `purpose STEP PATH REASON`: at this step (`*` stands for anything) this part of the answer differs on purpose;
-//! - `unbuilt STEP FEATURE`: Skep has no such feature yet, the step may differ in anything, but it must differ.
+//! - `purpose STEP PATH REASON` means that this part of the step's answer differs on purpose. `*` is a wildcard.
+//! - `unbuilt STEP FEATURE` means that Skep lacks the feature so far. The step's answer must differ, and may differ in any way.
 
 use std::collections::BTreeSet;
 

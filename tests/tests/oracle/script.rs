@@ -1,9 +1,9 @@
-//! Reads the scripts in `scripts/`: one step per line, `LABEL: KIND ...`. Empty lines and lines that begin with `#` are ignored.
+//! Parses the scripts in `scripts/`. Each line is one step, `LABEL: KIND ...`. Empty lines and lines that begin with `#` are ignored.
 //!
-//! - `cli ARGUMENTS`: `docker ARGUMENTS`, quoted as in a shell; exit code, output and errors are compared;
-//! - `api METHOD PATH [BODY]`: a request; a path that begins with `/v` is sent as it is, others at version 1.41;
-//! - `wait TEXT == ARGUMENTS`: until `docker ARGUMENTS` prints TEXT (lines joined by blanks);
-//! - `let NAME = ARGUMENTS`: `${NAME}` is from now on what `docker ARGUMENTS` printed, on each side its own.
+//! - `cli ARGUMENTS` runs `docker ARGUMENTS`, with shell quoting. The exit code, output and errors are compared.
+//! - `api METHOD PATH [BODY]` sends a request. It uses API version 1.41 unless the path begins with `/v`.
+//! - `wait TEXT == ARGUMENTS` waits until `docker ARGUMENTS` prints TEXT. Output lines are joined with spaces.
+//! - `let NAME = ARGUMENTS` stores the output of `docker ARGUMENTS` in `${NAME}`. Each of the two clusters has its own value.
 
 use anyhow::{Context, Result, bail, ensure};
 

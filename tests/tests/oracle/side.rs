@@ -1,4 +1,4 @@
-//! One of the two clusters that are compared, Docker's Swarm or Skep: runs a script's steps on it, and removes what a script left.
+//! Runs a script's steps on one of the two compared clusters, Docker's Swarm or Skep. Afterwards, removes what the script created.
 //! Also sets the timeout of a step.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,4 @@
-//! Tests what clients of the Docker API see: `api` (versions, filters, events, `info`), `logs` (`docker service logs`),
-//! `sockets` (builds, copies, terminals), `elsewhere` (the same in tasks of other nodes), `forward` (their ports), `tools`
-//! (Ansible, Prometheus, SDKs), `metrics`, `attachments` (plain containers on overlay networks).
+//! Tests Skep as clients of the Docker API see it. Each topic, such as logs, metrics or third-party tools, has a file in `clients/`.
 
 pub mod api;
 pub mod attachments;

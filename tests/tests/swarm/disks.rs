@@ -1,5 +1,5 @@
-//! Tests a state directory that is full, read-only or damaged, and a Docker Engine that is away: the node says so, new tasks go
-//! elsewhere, and running tasks go on.
+//! Tests a node whose state directory is full, read-only or damaged, or whose Docker Engine is down. The node must report the problem.
+//! New tasks must go to other nodes, and running tasks must continue.
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;

@@ -1,5 +1,5 @@
-//! Tests that nobody on the wire can read an encrypted network while nodes join, agents restart, keys change (`skep net rekey`) or
-//! WireGuard is taken away. Also tests `skep swarm encrypt always`.
+//! Tests that traffic on an encrypted network is never readable on the wire. Meanwhile, nodes join, agents restart, keys change
+//! (`skep net rekey`), and WireGuard becomes unavailable. Also tests `skep swarm encrypt always`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Tests networks with IPv4 and IPv6 (`docker network create --ipv6`) with their names and VIPs, and published ports that
-//! answer IPv6 clients.
+//! Tests DNS names and virtual IPs on dual-stack networks (`docker network create --ipv6`), and IPv6 clients of published ports.
 
 use std::collections::BTreeSet;
 

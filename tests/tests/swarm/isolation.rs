@@ -1,4 +1,4 @@
-//! Tests that containers of one network reach nothing in another network, also without the node's firewall rules and after a
+//! Tests that containers cannot reach anything in another network. This must hold even without the node's firewall rules, and after a
 //! restart of dockerd.
 
 use std::net::Ipv4Addr;

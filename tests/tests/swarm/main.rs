@@ -1,8 +1,8 @@
-//! Tests what Swarm mode does, on three managers with the stock docker CLI. Each topic has its own file; the order of the tests
-//! is here.
+//! Tests the features of Swarm mode on three managers, with the stock docker CLI. This file sets the order of the tests, and each
+//! topic has its own file.
 //!
-//! The tests share the swarm and run in order; each test leaves the swarm as it found it. They print how long things took, and fail
-//! only for what must never happen. Tests that break a swarm are in `tests/tests/cluster/`.
+//! The tests share the swarm, so each test must leave it unchanged. The tests print timings, but fail only if a guarantee is broken.
+//! Tests that break a swarm are in `tests/tests/cluster/`.
 
 mod clients;
 mod cron;

@@ -1,5 +1,5 @@
-//! Tests `docker node promote` and `demote`, the settings of `swarm update`, join tokens (also those that expire: `skep swarm
-//! token`), and a new root certificate (`swarm ca --rotate`).
+//! Tests `docker node promote` and `demote`, the settings of `swarm update`, and the rotation of the root certificate
+//! (`swarm ca --rotate`). Also tests join tokens, including the expiring tokens of `skep swarm token`.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

@@ -1,4 +1,4 @@
-//! Tests global services and jobs, and which state and error `docker service ps` shows for tasks that end.
+//! Tests global services and jobs. Also checks the state and error that `docker service ps` shows for ended tasks.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;

@@ -1,5 +1,5 @@
-//! Tests which names containers can resolve: first the swarm's names, then those of the container's own DNS servers (`--dns`), then
-//! those of the node's servers. Also tests aliases, and containers that join a network later.
+//! Tests DNS resolution in containers. A name is looked up first in the swarm, then at the container's own DNS servers (`--dns`), then
+//! at the node's servers. Also tests aliases, and containers that join a network later.
 
 use std::net::Ipv4Addr;
 

@@ -1,5 +1,5 @@
-//! Tests `docker network create` with several subnets, an MTU, reserved addresses and a full subnet. Also tests a replaced ingress
-//! network, other networks for a running service, and services on host, bridge and macvlan networks.
+//! Tests `docker network create` with several subnets, an MTU, reserved addresses and a full subnet. Also tests replacing the ingress
+//! network, changing the networks of a running service, and services on host, bridge and macvlan networks.
 
 use std::net::Ipv4Addr;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Tests secrets and configs: files in containers with owner and mode, only in memory and only on nodes that need them,
-//! templates, and stacks that bring them.
+//! Tests secrets and configs, including templates and stack files. The files in containers must have the right owner and mode. The
+//! data must be kept only in memory, and only on the nodes that need it.
 
 use std::path::PathBuf;
 

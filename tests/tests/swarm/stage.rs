@@ -1,4 +1,5 @@
-//! The swarm of three managers that these tests share: creates and removes services on it, and repairs it after a failed test.
+//! The swarm of three managers that these tests share. Has helpers to create and remove services, and to repair the swarm after a
+//! failure.
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::suite::Test;

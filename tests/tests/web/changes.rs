@@ -1,6 +1,6 @@
-//! Tests that no request through the gateway fails while a service is updated, a process of the gateway dies, the gateway itself is
-//! updated, or the agent restarts. Measures the outage when ports move from another service to the gateway. Also tests that a client's
-//! rate limit does not grow with the number of nodes.
+//! Tests that no request through the gateway fails during an update of a service or of the gateway. The same must hold when a gateway
+//! process dies or the agent restarts. One test measures the outage when ports move from another service to the gateway. Another
+//! checks that a client's rate limit does not grow with the number of nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tests the live page (`skep ui`) as a browser uses it: a link made on one manager is opened on another one, the stream shows a service
-//! that is scaled, nothing secret can be read, and `off` ends it all.
+//! Tests the live page (`skep ui`) with the requests of a browser. A link from one manager must work on another manager. The event
+//! stream must show when a service is scaled. No secret may be readable, and `skep ui off` must end all access.
 
 use std::fs::{self, File};
 

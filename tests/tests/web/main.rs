@@ -1,7 +1,7 @@
-//! Tests the HTTP gateway on a swarm of three nodes, with the stock docker CLI and curl. The order of the tests is here; each topic
-//! has its own file.
+//! Tests the HTTP gateway on a swarm of three nodes, with the stock docker CLI and curl. This file sets the order of the tests, and
+//! each topic has its own file.
 //!
-//! The tests share the swarm and run in order. They print how long things took, and fail only for what must never happen.
+//! The tests share the swarm. They print timings, but fail only if a guarantee is broken.
 
 mod certificates;
 mod changes;

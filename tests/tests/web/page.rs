@@ -1,5 +1,5 @@
-//! Tests the live page on this swarm: a browser opens a link of `skep ui` and scales a service. See `tests/tests/pages/` for what the
-//! pages show.
+//! Tests the live page on a real swarm. A browser opens a link from `skep ui` and scales a service. `tests/tests/pages/` tests the
+//! contents of the pages.
 
 use anyhow::{Result, ensure};
 use rcgen::{CertificateParams, KeyPair};

@@ -1,4 +1,4 @@
-//! Tests that labels make a route on every node, what a task sees of the client, and what becomes public.
+//! Tests that labels create a route on every node, that tasks learn who the client is, and that only labelled services become public.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

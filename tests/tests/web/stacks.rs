@@ -1,6 +1,7 @@
-//! Deploys stack files as people write them for Traefik, unchanged, and runs the checks in their first lines:
-//! `# ask URL [OPTIONS OF CURL] = STATUS [TEXT]`. With `always` in place of `ask`, the answer must come several times in a row,
-//! through all nodes. `# list TEXT` must appear in the output of `skep gateway ls`. See `stacks/` for the files.
+//! Deploys the unchanged Traefik stack files in `stacks/`, and runs the checks at the top of each file.
+//! - `# ask URL [OPTIONS OF CURL] = STATUS [TEXT]` sends a request and checks the answer.
+//! - `# always ...` is like `ask`, but requires that answer several times in a row, through all nodes.
+//! - `# list TEXT` requires TEXT in the output of `skep gateway ls`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

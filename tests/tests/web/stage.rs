@@ -1,5 +1,5 @@
-//! The swarm that these tests share, with the gateway on. Sends requests as a browser would, through any node. Also tests that
-//! switching the gateway off leaves nothing.
+//! The swarm that these tests share, with the gateway enabled. Has helpers that send requests through any node, as a browser would.
+//! Also tests that disabling the gateway leaves nothing behind.
 
 use std::time::Duration;
 

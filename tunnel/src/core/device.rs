@@ -1,5 +1,5 @@
-//! Compares a WireGuard device with what it should be (key, port, peers), and says what to change. Contains the
-//! interval of keepalive packets.
+//! Compares a WireGuard device's key, port and peers with the desired state, and computes the changes. Also sets the keepalive
+//! interval.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! WireGuard's configuration protocol as text, for devices in user space: writes changes and reads answers.
+//! Encodes changes and parses answers in the text protocol that configures user-space WireGuard devices.
 //!
 //! See <https://www.wireguard.com/xplatform/#configuration-protocol>.
 

@@ -1,5 +1,5 @@
-//! Reads and changes a WireGuard device in user space (`skep tunnel`) over its socket, and can end its process. Decides how long the
-//! process may take to answer. See `kernel.rs` for devices of the kernel.
+//! Reads and configures a user-space WireGuard device (`skep tunnel`) through its socket, with a timeout. Can also end the device's
+//! process. See `kernel.rs` for kernel devices.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,5 @@
-//! Reads and changes WireGuard devices of the kernel, and finds out whether the kernel has WireGuard. See `control.rs` for devices in
-//! user space.
-//!
-//! It uses generic netlink. All functions work in the network namespace of the calling thread.
+//! Reads and configures kernel WireGuard devices through generic netlink, and detects whether the kernel has WireGuard. All functions
+//! work in the network namespace of the calling thread. See `control.rs` for user-space devices.
 
 use std::io;
 use std::net::IpAddr;

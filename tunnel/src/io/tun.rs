@@ -1,5 +1,4 @@
-//! Makes a TUN device, by which a WireGuard device in user space exchanges packets with the kernel, and reads and
-//! writes these packets.
+//! Creates, reads and writes a TUN device. A user-space WireGuard device exchanges packets with the kernel through this TUN device.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};

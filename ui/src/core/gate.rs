@@ -1,5 +1,5 @@
-//! Decides which of the page's requests reach the API. Only the requests listed here pass. Join tokens (`/swarm`), unlock keys,
-//! secrets, `exec` and files of containers are not listed.
+//! The allow list of API requests that the live page may send. The list deliberately excludes join tokens (`/swarm`), unlock keys,
+//! secrets, `exec` and the files of containers.
 
 use serde_json::{Value, json};
 

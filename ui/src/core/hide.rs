@@ -1,5 +1,5 @@
-//! Removes values that may contain a secret and that no page needs: commands and their arguments, health checks, and the values of
-//! environment variables, labels and drivers' options. A container's specification shows only the fields that are listed here.
+//! Removes possibly secret values from API answers before the live page gets them. Commands, arguments and health checks are removed.
+//! So are the values of environment variables, labels and driver options. A container spec keeps only the fields listed here.
 
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
-//! Limits how the page may change a service. The page may set the number of tasks and the tag or digest of the image, and may force an
-//! update. The page sends the whole specification, but only these parts are used. A link that allows changes therefore gives no access
-//! to the hosts or to the service's secrets: that would need a mount or another image.
+//! Limits how the live page may change a service. The page may set the number of tasks, set the image's tag or digest, and force an
+//! update. The page sends the whole spec, but all other parts are ignored. So a link with write access cannot add a mount or switch to
+//! another image. Either change would expose the hosts or the service's secrets.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Asks the API of this node. An answer may be a stream: it ends when the browser disconnects or its session ends.
+//! Sends requests to this node's API. A streamed answer ends when the browser disconnects or the browser's session ends.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Tests which certificate a browser gets, and which connections stay, with real handshakes.
+//! Tests which certificate a browser gets, and which connections stay open. The tests use real TLS handshakes.
 
 use std::net::Ipv4Addr;
 

@@ -1,5 +1,5 @@
-//! Decides how long a connection to the live page may stay, and how many there may be. A connection without a valid token is closed
-//! after seconds. A connection with a valid token has a place that strangers cannot take.
+//! Limits the number and lifetime of connections to the live page. A connection without a valid token is closed after a few seconds.
+//! Such connections can never evict a connection that has a valid token.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Chooses the agent for a benchmark: a release build of these sources, a debug build (`--debug`), or another program (`--agent`),
-//! such as an older build to compare with.
+//! Chooses the agent binary for a benchmark. The default is a release build of these sources, and `--debug` selects a debug build.
+//! `--agent` names another binary, such as an older build to compare with.
 
 use std::fmt;
 use std::path::PathBuf;

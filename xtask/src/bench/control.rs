@@ -1,5 +1,5 @@
-//! `cargo xtask bench control`: compares how fast Docker's own Swarm mode and Skep do what users ask for, and how they withstand
-//! faults. Its options are here. See `control/figures.rs` for what is measured, and the goals.
+//! `cargo xtask bench control` and its options. The benchmark compares the speed and fault tolerance of the control planes of Docker
+//! Swarm and Skep. `control/figures.rs` lists the measurements and their goals.
 
 mod api;
 mod faults;

@@ -1,5 +1,5 @@
-//! `cargo xtask bench gateway` and its options: compares the gateway with HAProxy, nginx and Caddy. Measures requests per second of
-//! CPU time, latency at half load, and memory. `gateway/work.rs` defines the loads, and `gateway/report.rs` has the goals.
+//! `cargo xtask bench gateway` and its options. The benchmark compares the gateway with HAProxy, nginx and Caddy. It measures requests
+//! per CPU second, latency at half load, and memory. `gateway/work.rs` defines the loads, and `gateway/report.rs` has the goals.
 
 mod configuration;
 mod cost;

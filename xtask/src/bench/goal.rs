@@ -1,4 +1,4 @@
-//! Pure functions that decide whether a measured ratio meets its goal, for the benchmarks that compare Skep with others.
+//! Decides whether a measured ratio meets its goal. The benchmarks that compare Skep with other software use these pure functions.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! `cargo xtask bench ingress`: kills the holder of an ingress address again and again, with Skep and with keepalived in
-//! turn. Measures how long the address is silent and which connections are lost.
+//! `cargo xtask bench ingress`: repeatedly kills the node that holds an ingress address, alternating between Skep and keepalived.
+//! Measures how long the address does not answer, and which connections are lost.
 
 mod keepalived;
 mod marks;

@@ -1,5 +1,5 @@
-//! `cargo xtask bench net`: measures traffic between containers over Skep, over dockerd's own overlay network, and over the kernel's
-//! bridge and VXLAN. Its options are here. See `net/contest.rs` for what is compared with what, and the goals.
+//! `cargo xtask bench net` and its options. The benchmark measures container traffic over Skep, over Docker's overlay network, and
+//! over a plain kernel bridge with VXLAN. `net/contest.rs` lists the comparisons and their goals.
 
 mod alone;
 mod contest;

@@ -1,4 +1,4 @@
-//! The report of a benchmark: tables and notes for people, and files in `target/bench/` for programs.
+//! Writes a benchmark's report as tables and notes for people, and as machine-readable files in `target/bench/`.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,5 +1,4 @@
-//! Percentiles and medians of measurements, with the interval in which the true median lies, and how long the remaining
-//! measurements will take. For all benchmarks. Pure.
+//! Statistics for all benchmarks: percentiles, medians and their confidence intervals. Also estimates a benchmark's remaining time.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The steps of `cargo xtask demo gateway`: a service with the labels of its Traefik stack, the gateway on every node, a certificate from
-//! a local ACME server, an update under load, and the death of a node during downloads and WebSocket sessions.
+//! The steps of `cargo xtask demo gateway`. The demo serves a service with Traefik labels on every node, and gets a certificate from a
+//! local ACME server. It then updates the service under load, and kills a node during downloads and WebSocket sessions.
 
 use std::process::{Child, Stdio};
 use std::thread;

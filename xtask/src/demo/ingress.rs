@@ -1,5 +1,5 @@
-//! The steps of `cargo xtask demo ingress`: add an address, deploy services, kill the node that holds the address while
-//! connections are open, start the node again, move the address by hand.
+//! The steps of `cargo xtask demo ingress`. The demo adds an ingress address, deploys services, and opens connections. It then kills
+//! the node that holds the address, restarts that node, and moves the address by hand.
 
 mod sessions;
 

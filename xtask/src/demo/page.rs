@@ -1,5 +1,5 @@
-//! The live page of a demo that was left running. The demo's nodes have their own network namespaces, so a process forwards a browser's
-//! connections from a port of this machine. That process ends with the node.
+//! Gives a browser access to the live page of a demo that was left running. The demo's nodes have their own network namespaces, so a
+//! helper process forwards a port of this machine to one node. The helper ends with that node.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, copy};

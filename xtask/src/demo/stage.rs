@@ -1,4 +1,4 @@
-//! Shows the demo's commands and their output as a user would see them, and the summary with times at the end.
+//! Prints the demo's commands and their output as a user would see them. At the end, prints a summary with timings.
 
 use std::cell::RefCell;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! `cargo xtask demo --trace`: shows what the eBPF programs decide about each packet of a demo that was left running. See
 //! `ebpf/programs/src/bin/datapath/trace.rs` for what is logged.
 //!
-//! The agents are not involved. The tracing programs are attached in the place of those for `skep flows`, and read the maps in which
-//! the node's programs note what they know about a packet.
+//! The agents are not involved. The tracing programs are attached in place of the programs for `skep flows`. They read the maps in
+//! which the node's programs store their data about the current packet.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,5 +1,5 @@
-//! Checks which crate may depend on which, as in the table in ARCHITECTURE.md. To allow a new dependency, edit
-//! that table and this file.
+//! Checks that crates depend on each other only as the table in ARCHITECTURE.md allows. To allow a new dependency, edit that table and
+//! this file.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Checks that no files of a crate import each other in a circle, so that each crate can be read from its leaves upward.
+//! Checks that there are no import cycles among the files of a crate, so that each crate can be read from the bottom up.
 //!
 //! A file imports another file if it names something that is defined there. `mod child;`, re-exports and tests do not count.
 

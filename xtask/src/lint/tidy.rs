@@ -1,5 +1,5 @@
-//! Checks this project's own rules: every file has a header, `core/` folders are pure, `unsafe` is used only in a few files, no
-//! `todo!`, no path of one developer's machine.
+//! Checks this project's own rules. Every file needs a header, `core/` folders must be pure, and only a few files may use `unsafe`. No
+//! file may contain `todo!` or a path on a developer's machine.
 
 use std::path::Path;
 

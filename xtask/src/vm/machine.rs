@@ -1,5 +1,4 @@
-//! Starts qemu for `cargo xtask vm`, with this machine's files, runs the tests in it and shows what they print. Also sets the guest's
-//! memory and CPU count.
+//! Starts qemu for `cargo xtask vm`, and sets the guest's memory and CPU count. Runs the tests in the guest and shows their output.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

@@ -1,7 +1,6 @@
-//! An eBPF program for measurements only (`cargo xtask bench net`): it gives the program under test another packet each time.
+//! An eBPF program for benchmarks only (`cargo xtask bench net`). It gives the measured program a different packet on each run.
 //!
-//! BPF_PROG_TEST_RUN alone would repeat the packet as the program has rewritten it, and its flow would always be in the
-//! processor's cache.
+//! BPF_PROG_TEST_RUN alone would reuse the packet that the previous run rewrote. That packet's flow would always be in the CPU cache.
 #![no_std]
 #![no_main]
 

@@ -1,5 +1,5 @@
-//! Reads, writes and changes IPv4 headers, and finds malformed ones. Decides type and code of IPv4's ICMP errors, and which addresses
-//! are loopback, multicast or broadcast. See `bin/datapath/reply.rs` for when an ICMP error is sent.
+//! Reads and writes IPv4 headers, and detects malformed ones. Chooses the type and code of ICMP errors. Recognizes loopback, multicast
+//! and broadcast addresses. `bin/datapath/reply.rs` decides when an ICMP error is sent.
 
 use skep_ebpf_common::Address;
 

@@ -1,5 +1,5 @@
-//! Reads, writes and changes IPv6 headers, and limits their extension headers. Decides type and code of ICMPv6 errors, and which
-//! addresses are loopback or multicast. See `bin/datapath/reply.rs` for when an ICMP error is sent.
+//! Reads and writes IPv6 headers, and limits their extension headers. Chooses the type and code of ICMPv6 errors. Recognizes loopback
+//! and multicast addresses. `bin/datapath/reply.rs` decides when an ICMP error is sent.
 
 use skep_ebpf_common::Address;
 

@@ -1,5 +1,5 @@
-//! Tests which addresses lead a node's own processes to a published port, which ports they cannot bind, and that a socket
-//! remembers what it dialed.
+//! Tests the rules for sockets of a node's own processes. Covers connecting to published ports, binding these ports, and remembering
+//! the address that was dialed.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,5 +1,5 @@
-//! Tests address translation: a packet that is translated there and back is the same, every checksum stays right, and broken
-//! packets do no harm.
+//! Tests address translation. Translating a packet and reversing the translation must give the original packet. Checksums must stay
+//! correct, and broken packets must do no harm.
 
 extern crate std;
 

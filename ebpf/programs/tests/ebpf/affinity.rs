@@ -1,5 +1,5 @@
-//! Tests ports with affinity: a client reaches one task on all ports and through all nodes, and open connections go on when the
-//! affinity is switched on and off.
+//! Tests published ports with client affinity. A client must reach the same task on every port and through every node. Open
+//! connections must survive when affinity is switched on or off.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

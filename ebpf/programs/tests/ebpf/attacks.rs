@@ -1,5 +1,5 @@
-//! Tests that packets of attackers are dropped and counted with the right reason: forged IP, MAC and ARP senders, overlapping
-//! fragments, containers at the control ports of nodes, VXLAN packets from strangers.
+//! Tests that attack packets are dropped and counted with the right reason. The attacks include forged IP, MAC and ARP senders, and
+//! overlapping fragments. Containers also try to reach the nodes' control ports, and unknown hosts send VXLAN packets.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::thread::sleep;

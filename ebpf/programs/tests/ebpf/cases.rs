@@ -1,6 +1,6 @@
-//! Tests single packets between containers, to VIPs, to published ports and to the outside: where each goes, how it is changed, which
-//! answer or drop reason it gets. Also limits the size of the programs for the kernel's verifier. See `ingress_cases.rs` for ingress
-//! addresses.
+//! Sends single packets to containers, virtual IPs, published ports and the outside. Each test checks the packet's destination and
+//! contents, and any answer or drop reason. One test limits the size of the programs for the kernel's verifier. See `ingress_cases.rs`
+//! for ingress addresses.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,5 +1,5 @@
-//! Tests encrypted networks and published ports: packets take only the tunnel, nothing is sent without it or without a key,
-//! and unencrypted packets are dropped.
+//! Tests encryption of networks and published ports. Packets must use only the encrypted tunnel, and nothing may be sent if the tunnel
+//! or the key is missing. Unencrypted packets must be dropped.
 
 use std::io::ErrorKind;
 use std::net::IpAddr;

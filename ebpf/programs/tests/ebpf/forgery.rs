@@ -1,5 +1,6 @@
-//! Tests what strangers can do to the flow tables with forged packets, over IPv4 and IPv6: handshakes without the task's sequence
-//! number, resets and FINs for other clients' connections, and masses of datagrams. See `pressure.rs` for a full table.
+//! Tests attacks on the flow tables with forged IPv4 and IPv6 packets. The attacker fakes handshakes without knowing the task's
+//! sequence number. The attacker also sends resets and FINs for other clients' connections, and floods of datagrams. See `pressure.rs`
+//! for tests with a full table.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! Tests real connections to an ingress address: it moves, its holder dies, a task's node dies, replies leave directly (mode `dsr`),
-//! several nodes have the address. See `ingress_cases.rs` for single packets.
+//! Tests real connections to an ingress address while the address moves, its holder dies, or a task's node dies. Also covers direct
+//! replies (mode `dsr`), and an address that several nodes have. See `ingress_cases.rs` for single packets.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! Tests single packets to ingress addresses: who answers ARP and ping, ports that are not published, dedicated addresses, the modes
-//! `local` and `dsr`, and through which node replies leave. See `ingress.rs` for real connections.
+//! Tests single packets to ingress addresses. Checks which node answers ARP and ping, and through which node replies leave. Also
+//! covers unpublished ports, dedicated addresses, and the modes `local` and `dsr`. See `ingress.rs` for real connections.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tests IPv6 with real traffic: between containers, to VIPs and published ports, large datagrams, packets that are too big,
-//! forged router advertisements and neighbours.
+//! Tests IPv6 with real traffic to containers, virtual IPs and published ports. Also covers large datagrams, packets that exceed the
+//! MTU, and forged router advertisements and neighbour messages.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};

@@ -1,4 +1,4 @@
-//! Tests that an agent which restarts with the same build and constants loads no program, and that any other agent loads them all.
+//! Tests that a restarted agent reuses the loaded eBPF programs if its build and constants are unchanged, and otherwise reloads them.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Removes what a killed run of these tests left: namespaces, and mounts with pins.
+//! Cleans up after a killed test run: removes its namespaces and its mounts with pinned eBPF objects.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Tests the data plane from start to removal: attach, sync, a new agent, another layout of the maps, interfaces that vanish, a port
-//! that cannot be published. See `restarts.rs` for what happens to traffic meanwhile.
+//! Tests how the eBPF programs are attached, synchronized, taken over by a new agent, and removed. Also covers a changed map layout,
+//! vanishing interfaces, and a port that cannot be published. See `restarts.rs` for the effect on traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};

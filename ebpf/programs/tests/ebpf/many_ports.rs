@@ -1,5 +1,5 @@
-//! Tests very many published ports and tasks: they need little memory, an update reaches all of them, and a port without a table
-//! chooses the task that its table would name.
+//! Tests a very large number of published ports and tasks. They must need little memory, and an update must reach all of them. A port
+//! must choose the same task with or without a precomputed table.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, AsRawFd};

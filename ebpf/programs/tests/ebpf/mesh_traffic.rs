@@ -1,5 +1,5 @@
-//! Tests published ports with real traffic over three nodes: TCP, UDP, fragments, ports without a task, a dead node, a task
-//! that drains, connections that are older than the service's last scaling.
+//! Tests published ports on three nodes with real TCP, UDP and fragmented traffic. Covers ports without a task, a dead node and a
+//! draining task. Also covers connections that were opened before the service was scaled.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};

@@ -1,5 +1,5 @@
-//! Tests a client or load balancer that uses one port of its own towards several nodes at once. The task must see several
-//! connections, and each must get its own replies.
+//! Tests a client or load balancer that connects to several nodes at once from the same source port. The task must see separate
+//! connections, and each connection must get its own replies.
 
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};

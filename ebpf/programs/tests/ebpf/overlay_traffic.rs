@@ -1,5 +1,5 @@
-//! Tests real traffic between containers of a network, on one node and on two: VIPs, UDP, several subnets, tasks that are
-//! withdrawn or whose node is dead, forged senders, containers with a wrong MTU.
+//! Tests real traffic between containers of one network, on the same node and across two nodes. Covers virtual IPs, UDP and several
+//! subnets. Also covers withdrawn tasks, dead nodes, forged senders, and containers with a wrong MTU.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};

@@ -1,5 +1,5 @@
-//! Tests that the sender of a packet that is too large is told which size fits: containers, clients of published ports,
-//! tasks, and nodes on networks with different MTUs.
+//! Tests path MTU discovery: the sender of an oversized packet must be told which size fits. The senders are containers, clients of
+//! published ports, tasks, and nodes on networks with different MTUs.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;

@@ -1,5 +1,5 @@
-//! Servers and clients that run inside the containers of these tests: a server that says whom it sees, ping, large transfers,
-//! a connection that must be refused at once.
+//! Servers and clients that run inside the containers of these tests. One server reports the client address that it sees. The clients
+//! ping, transfer large amounts of data, or check that a connection is refused at once.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};

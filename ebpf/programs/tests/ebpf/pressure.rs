@@ -1,5 +1,5 @@
-//! Tests full or flooded flow tables. Open connections continue, except that the greediest client's are evicted. New connections get
-//! in, possibly with their second SYN. Also tests idle timeouts and the memory per flow. `syn_flood.rs` tests a flood over the wire.
+//! Tests full or flooded flow tables. Only the greediest client may lose open connections. New connections must get in, possibly with
+//! their second SYN. Also tests idle timeouts and the memory per flow. `syn_flood.rs` tests a flood over the wire.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! A second implementation of what the programs should decide about each IPv4 packet, for the random packets of
-//! `malformed.rs`. It works on whole tables and packets, and shares no code with the programs.
+//! A reference implementation of the eBPF programs' verdicts on IPv4 packets. `malformed.rs` uses it to check random packets. It works
+//! on whole tables and packets, and shares no code with the programs.
 //!
 //! The programs may have evicted a flow or fragment in the meantime, so the result is a set of possible verdicts.
 

@@ -1,5 +1,5 @@
-//! Tests that connections stay with their task while the service is scaled, nodes get the new tables one by one, and the
-//! ingress address moves or its holder dies.
+//! Tests that connections stay with their task while the service is scaled and the nodes get the new tables one by one. The same must
+//! hold when the ingress address moves or its holder dies.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};

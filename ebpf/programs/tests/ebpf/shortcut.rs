@@ -1,5 +1,5 @@
-//! Tests that small VXLAN packets and UDP are unpacked before the tunnel's device, that this shortcut keeps packets in order, and that
-//! it drops forged packets too.
+//! Tests the shortcut that unpacks VXLAN without the VXLAN device, for small packets and for UDP. The shortcut must keep packets in
+//! order, and must drop forged packets.
 
 use std::net::Ipv4Addr;
 use std::thread::sleep;

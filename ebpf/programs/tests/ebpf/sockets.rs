@@ -1,5 +1,5 @@
-//! Tests how a node's own processes reach published ports: through the loopback, the node's addresses and ingress addresses. Also
-//! tests that they cannot bind such a port, and what works on a machine without cgroup2.
+//! Tests that a node's own processes reach published ports through the loopback, the node's addresses and ingress addresses. The
+//! processes must not be able to bind such a port. Also tests a machine without cgroup2.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};

@@ -1,5 +1,4 @@
-//! Sends constant traffic for `restarts.rs` and counts what is lost: UDP packets, connections that fail or come late, TCP
-//! segments that were sent again.
+//! Sends constant traffic for `restarts.rs`. Counts lost UDP packets, failed or late connections, and retransmitted TCP segments.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};

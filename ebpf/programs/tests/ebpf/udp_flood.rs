@@ -1,4 +1,4 @@
-//! Tests that one sender's flood of new UDP flows does not evict the flows of others that wait for their first answer.
+//! Tests a flood of new UDP flows from one sender. The flood must not evict other senders' flows that still await their first reply.
 
 use std::net::{Ipv4Addr, UdpSocket};
 

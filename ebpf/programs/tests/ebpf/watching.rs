@@ -1,5 +1,5 @@
-//! Tests what the programs report for `skep flows`: who sent a packet to whom, and why it was dropped. Also tests that they report
-//! nothing while nobody watches.
+//! Tests that the eBPF programs report each packet's sender, receiver and drop reason while `skep flows` runs. At other times, they
+//! must report nothing.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,4 +1,4 @@
-//! The order of middlewares, on the way to a service and back.
+//! Tests the order in which middlewares handle a request and its answer.
 
 use http::{HeaderMap, StatusCode};
 

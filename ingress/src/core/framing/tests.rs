@@ -1,4 +1,4 @@
-//! Targets and hosts in all their spellings. What is refused is tested with raw bytes in `tests/gateway/attacks.rs`.
+//! Tests the normalization of request targets and host names. `tests/gateway/attacks.rs` tests refused requests with raw bytes.
 
 use super::*;
 

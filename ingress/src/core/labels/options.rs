@@ -1,4 +1,4 @@
-//! Values of labels: texts, `true`, numbers, lists and durations, read as in Traefik (`traefik/paerser`: `parser/element_fill.go`).
+//! Parses label values (strings, booleans, numbers, lists, durations) as Traefik does (`traefik/paerser`: `parser/element_fill.go`).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
 //! Reads `traefik.http.routers.NAME.*`, and adds Traefik's defaults (`pkg/provider/configuration.go`). A service without a router gets
-//! one, the default rule uses the service's name, and a router uses the only service if there is just one.
+//! a default router. The default rule uses the service's name. If the labels define only one service, the routers use that service.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! Sorts labels by what they are about, with the help of the list of all labels ([`supported`]), and finds those that are unknown,
-//! unsupported or written twice.
+//! Groups labels by subject, using the list of known labels ([`supported`]). Reports unknown, unsupported and duplicate labels.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Reads `traefik.http.services.NAME.loadbalancer.*`: the port of a service, and how the gateway talks to its tasks.
+//! Reads the labels `traefik.http.services.NAME.loadbalancer.*`. They set a service's port and how the gateway talks to its tasks.
 
 use sha1::{Digest, Sha1};
 

@@ -1,4 +1,4 @@
-//! What labels ask for, with and without Traefik's defaults.
+//! Tests the parsing of labels, with and without Traefik's defaults.
 
 use super::*;
 use crate::core::supported::{self, Support};

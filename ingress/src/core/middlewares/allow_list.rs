@@ -1,4 +1,4 @@
-//! `ipallowlist`, and `ipwhitelist`, its old name: only clients with certain addresses pass; others get 403.
+//! The `ipallowlist` middleware (formerly `ipwhitelist`). Only clients with listed addresses pass; all others get 403.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! `basicauth`: clients need a name and a password (RFC 7617). For the error "is no hash of a password" see `basic_auth/hash.rs`.
+//! The `basicauth` middleware, which requires a user name and a password (RFC 7617). `basic_auth/hash.rs` reports the error "is no
+//! hash of a password".
 
 mod hash;
 

@@ -1,4 +1,4 @@
-//! `compress`, `buffering`, `retry` and others: how the proxy sends a request and its answer.
+//! Middlewares that control how the proxy sends a request and its answer, such as `compress`, `buffering` and `retry`.
 
 use std::sync::Arc;
 

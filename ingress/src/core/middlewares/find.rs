@@ -1,5 +1,5 @@
-//! Finds the middlewares that a label names. A name is looked up first in the service that has the label, then in that service's
-//! stack, then in all other services and the gateway. If several middlewares match, they must behave alike; otherwise the name is
+//! Finds the middlewares that a label names. The search begins in the service that has the label, and continues in that service's
+//! stack. Last come all other services and the gateway. If several middlewares match, they must behave alike; otherwise the name is
 //! ambiguous.
 //!
 //! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware.

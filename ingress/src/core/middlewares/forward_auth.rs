@@ -1,5 +1,5 @@
-//! `forwardauth`: another service, such as Authelia or oauth2-proxy, is asked whether a request may pass. As in Traefik's
-//! `pkg/middlewares/auth/forward.go`.
+//! The `forwardauth` middleware. It asks another service, such as Authelia or oauth2-proxy, whether a request may pass. It follows
+//! Traefik's `pkg/middlewares/auth/forward.go`.
 
 use std::sync::Arc;
 

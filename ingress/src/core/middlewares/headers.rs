@@ -1,5 +1,5 @@
-//! `headers`: headers that requests and answers get or lose, security headers such as `Strict-Transport-Security`, and CORS
-//! (`headers/cors.rs`). As in Traefik's `pkg/middlewares/headers`.
+//! The `headers` middleware, which adds and removes headers of requests and answers. It also handles security headers such as
+//! `Strict-Transport-Security`, and CORS (`headers/cors.rs`). It follows Traefik's `pkg/middlewares/headers`.
 
 mod cors;
 

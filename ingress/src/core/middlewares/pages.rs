@@ -1,4 +1,4 @@
-//! `errors`: replaces the body of an error with a page from another service.
+//! The `errors` middleware, which replaces the body of an error response with a page from another service.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

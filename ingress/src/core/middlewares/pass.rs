@@ -1,4 +1,4 @@
-//! What a middleware is ([`Middleware`]), and what it can see and change while a request or an answer passes it.
+//! The [`Middleware`] trait, and the parts of a request and an answer that a middleware can read and change.
 
 use std::borrow::Cow;
 use std::fmt::Debug;

@@ -1,4 +1,4 @@
-//! `addprefix`, `stripprefix`, `stripprefixregex`, `replacepath`, `replacepathregex`: change the path that the service gets.
+//! Middlewares that rewrite a request's path: `addprefix`, `stripprefix`, `stripprefixregex`, `replacepath` and `replacepathregex`.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! `ratelimit`: limits the requests per second from each source. Further requests get 429. They are counted as in Traefik's
-//! `pkg/middlewares/ratelimiter`, but a request that Traefik would hold back for a moment passes at once.
+//! The `ratelimit` middleware, which limits the requests per second from each source. Excess requests get 429. The counting follows
+//! Traefik's `pkg/middlewares/ratelimiter`. Where Traefik would briefly delay a request, this gateway passes it at once.
 
 use std::collections::HashMap;
 use std::hash::RandomState;

@@ -1,4 +1,4 @@
-//! `redirectscheme` (for example, from HTTP to HTTPS) and `redirectregex` (for example, from www.example.com to example.com).
+//! The middlewares `redirectscheme` (for example, HTTP to HTTPS) and `redirectregex` (for example, www.example.com to example.com).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! All middlewares that labels define. Middlewares in `Feed::settings` correspond to Traefik's `@file`; the others come from the
-//! labels of services. `middlewares/find.rs` resolves the names in a router's label.
+//! Stores all middlewares that labels define. Middlewares from the gateway's settings (`Feed::settings`) correspond to Traefik's
+//! `@file`. The others come from the labels of services. `middlewares/find.rs` looks middlewares up by name.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Identifies the sender of a request: by address, even behind trusted proxies (`ipstrategy`), by header or by host
-//! (`sourcecriterion`). As in Traefik's `pkg/ip/strategy.go` and `pkg/middlewares/extractor.go`.
+//! Identifies the sender of a request by its address (`ipstrategy`), or by a header or the host name (`sourcecriterion`). This follows
+//! Traefik's `pkg/ip/strategy.go` and `pkg/middlewares/extractor.go`.
 //!
-//! `X-Forwarded-For` counts only if the other end of the connection is in the setting `skep.gateway.trusted-ips`: anybody else could
-//! write any address into it.
+//! `X-Forwarded-For` is used only if the connection comes from a proxy in the setting `skep.gateway.trusted-ips`. Anybody else could
+//! write any address into that header.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Tests the middlewares, also with the cases of Traefik's own tests (`pkg/middlewares/*/*_test.go`).
+//! Tests the middlewares. Includes the cases of Traefik's own tests (`pkg/middlewares/*/*_test.go`).
 
 mod access;
 mod answers;

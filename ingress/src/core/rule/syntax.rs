@@ -1,5 +1,5 @@
-//! Reads and writes the text of rules: `Matcher(values)`, `&&`, `||`, `!` and parentheses. Traefik reads them as Go expressions
-//! (`pkg/rules/parser.go`), so strings are Go's: in backticks as they are, in double quotes with escapes.
+//! Parses and prints rules, which consist of `Matcher(values)`, `&&`, `||`, `!` and parentheses. Traefik parses rules as Go
+//! expressions (`pkg/rules/parser.go`). So strings in backticks are raw, and strings in double quotes may contain escapes.
 
 use std::fmt::{self, Display, Formatter, Write};
 

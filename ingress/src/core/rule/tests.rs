@@ -1,4 +1,4 @@
-//! What rules mean, with the cases of Traefik's `pkg/muxer/http/{mux,matcher}_test.go`.
+//! Tests which requests a rule matches. Includes the cases of Traefik's `pkg/muxer/http/{mux,matcher}_test.go`.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 

@@ -1,5 +1,5 @@
-//! Turns the forms of Traefik v2 into those of v3: several values in one matcher, `Headers`, ``Query(`key=value`)``, and
-//! `{name:regexp}`, which v2 takes from gorilla/mux. Traefik's `pkg/muxer/http/matcher_v2.go` has their meaning.
+//! Converts rules from Traefik v2 to v3 syntax. Only v2 has several values in one matcher, `Headers`, ``Query(`key=value`)``, and
+//! `{name:regexp}` (from gorilla/mux). Traefik's `pkg/muxer/http/matcher_v2.go` defines what these forms mean.
 
 use super::syntax::{Call, Expression};
 

@@ -1,7 +1,7 @@
-//! Links a router with its middlewares and its service, and decides whether it serves, is closed, or is dropped.
+//! Connects a router to its middlewares and its service. Decides whether the router serves requests, answers 503, or is dropped.
 //!
 //! A router that Traefik would drop is dropped here too, for example when two services define one name differently. Other routers then
-//! get its requests. But a router that guards its service stays and answers 503; otherwise, a mistake in its labels would expose the
+//! get its requests. But a router with access control stays and answers 503. Otherwise, a mistake in its labels would expose the
 //! service.
 
 use std::sync::Arc;

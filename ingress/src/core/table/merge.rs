@@ -1,8 +1,8 @@
-//! Resolves names of routers and targets that several services define. As in Traefik (`pkg/provider/merge.go`), equal definitions are
-//! merged, and conflicting definitions are all dropped.
+//! Handles routers and load balancers (*targets*) that several services define under the same name. As in Traefik
+//! (`pkg/provider/merge.go`), equal definitions are merged, and conflicting definitions are all dropped.
 //!
-//! Unlike in Traefik, the name of a target belongs to its stack. Two stacks that both call their target `web` share tasks only for a
-//! router that both of them define.
+//! Unlike in Traefik, a target's name is local to its stack. If two stacks both have a target `web`, their tasks are combined only for
+//! a router that both stacks define.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Which router gets a request.
+//! Tests which router gets a request.
 
 mod merging;
 mod names;

@@ -1,7 +1,7 @@
-//! Encodes the targets in the frames from an HTTP/2 client (RFC 9113, 4.1 and 6.2; RFC 7541, 6).
+//! Percent-encodes the request targets in the frames that an HTTP/2 client sends (RFC 9113, 4.1 and 6.2; RFC 7541, 6).
 //!
-//! A `:path` is changed only if it stays out of the compression table. curl and all other users of nghttp2 send it that way. A longer
-//! entry in the table would push out entries that the client still counts on. Whatever is not understood passes unchanged.
+//! A `:path` is changed only if the client keeps it out of the HPACK table, as curl and all other users of nghttp2 do. A longer table
+//! entry would push out entries that the client still relies on. Anything that this code does not understand passes unchanged.
 
 use super::{Line, huffman};
 

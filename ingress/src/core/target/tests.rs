@@ -1,4 +1,4 @@
-//! Tests that only targets change, no matter how the bytes of a connection are split.
+//! Tests that percent-encoding changes only the request targets, no matter how the bytes of a connection are split.
 
 use proptest::prelude::*;
 

@@ -1,7 +1,7 @@
 //! Makes HTTP/2 connections take turns when they bring many requests at once.
 //!
-//! A request is counted against the gateway's memory only when its async task first runs. Before that, a thread may already have
-//! parsed the requests of all its connections. A header of one byte on the wire takes 80 bytes once it is parsed.
+//! A request counts against the memory budget only once its async task runs. Without turns, a thread could first parse the requests of
+//! all its connections. That can take much memory: a header of one byte on the wire takes 80 bytes once it is parsed.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Reads from a client, one request at a time. Limits the size of a request's head, and the time that it may take.
+//! Reads from a client, one request at a time. Limits the size of a request's head, and the time that the client may take to send it.
 
 use std::io;
 use std::mem::MaybeUninit;

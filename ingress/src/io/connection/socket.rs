@@ -1,4 +1,4 @@
-//! A client's socket, with or without TLS, and how it is closed while the client is still sending.
+//! A client's socket, with or without TLS. Also handles closing the socket while the client is still sending.
 
 use std::sync::Arc;
 use std::time::Duration;

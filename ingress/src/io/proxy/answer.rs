@@ -1,5 +1,4 @@
-//! Answers that do not come from the task: replies of middlewares, the gateway's own errors, and error pages of other services
-//! (`errors`).
+//! Sends answers that do not come from a task: replies of middlewares, the gateway's own errors, and custom error pages (`errors`).
 
 use bytes::Bytes;
 use http::header::{

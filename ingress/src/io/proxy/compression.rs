@@ -1,5 +1,5 @@
-//! Compresses answers with gzip. Each part from the task goes to the client at once, so a page that streams still streams.
-//! pingora's own compression keeps text back until there is much of it.
+//! Compresses answers with gzip. Each chunk from the task is sent to the client at once, so streaming keeps working. pingora's own
+//! compression is not used, because it buffers the data until a lot has accumulated.
 
 use std::any::Any;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! Tests the choice of a task when tasks refuse connections, start or end.
+//! Tests which task is chosen while tasks start, end or refuse connections.
 
 use std::net::IpAddr;
 

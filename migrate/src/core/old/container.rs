@@ -1,4 +1,4 @@
-//! Reads the container options of a service, with its registry login.
+//! Reads the container options and the registry credentials of a Docker Swarm service.
 
 use skep_swarm::model::*;
 

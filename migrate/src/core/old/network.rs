@@ -1,4 +1,4 @@
-//! Reads a network. An overlay network keeps the subnets that the old swarm chose, because firewalls and databases name them.
+//! Reads a Docker Swarm network. An overlay network keeps its old subnets, because firewall rules and database settings refer to them.
 
 use skep_swarm::model::*;
 

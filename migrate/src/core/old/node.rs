@@ -1,4 +1,4 @@
-//! Reads a node: labels, role and availability, and enough of its description to recognize its host.
+//! Reads a Docker Swarm node's labels, role and availability. Also reads enough of the node's description to recognize the host.
 
 use std::net::SocketAddr;
 

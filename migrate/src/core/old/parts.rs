@@ -1,4 +1,4 @@
-//! Reads secrets and configs, and the small messages that several kinds of objects contain.
+//! Reads Docker Swarm's secrets and configs, and the small protobuf messages that several kinds of objects share.
 
 use skep_swarm::model::*;
 

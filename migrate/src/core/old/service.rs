@@ -1,4 +1,5 @@
-//! Reads a service: mode, resources, restart policy, placement, updates, networks and ports. Its container: `container.rs`.
+//! Reads a Docker Swarm service's mode, resources, restart policy, placement, update settings, networks and ports. `container.rs`
+//! reads the container options.
 
 use skep_swarm::model::*;
 

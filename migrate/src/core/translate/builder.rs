@@ -1,4 +1,4 @@
-//! Holds the state that the translation has built so far, and checks and applies each command to that state.
+//! Holds the partly built state during a migration. Each command is checked and then applied to that state.
 
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::core::{allow, check};

@@ -1,5 +1,5 @@
-//! Carries over the task history that the planners need: which node has the data of a slot's local volumes, and which tasks have ended
-//! for good. Without that history, a database could start on an empty volume, and a finished job would run again.
+//! Migrates the task history that the planners need. The history shows which node has each slot's local volumes, and which tasks have
+//! ended for good. Without it, a database could start on an empty volume, and a finished job would run again.
 
 use std::collections::BTreeMap;
 

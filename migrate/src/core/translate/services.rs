@@ -1,5 +1,5 @@
-//! Creates the services, with the published ports that the old swarm chose and the previous spec for rollbacks. A service stays on the
-//! nodes that have the data of its local volumes.
+//! Creates the migrated services. Each service keeps its published ports, and its previous spec for rollbacks. A service with local
+//! volumes stays on the nodes that have its data.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Decides which nodes probe which. In a small swarm, all nodes probe each other. In a large swarm, a hash chooses a few observers for
-//! each node. Their number is set here.
+//! Decides which nodes probe each other. In a small swarm, every node probes all others. In a large swarm, a hash chooses a few
+//! observers for each node. This file sets the number of observers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Decides how long a node may be silent before it is missed. The time depends on how regularly the node was heard lately, within a
-//! lower and an upper limit. `core/judge.rs` then holds the vote.
+//! Decides how long a node may be silent before it is suspected to be dead. The timeout adapts to how regularly the node answered
+//! recently, within fixed limits. After the timeout, `core/judge.rs` holds a vote.
 
 use std::time::Duration;
 

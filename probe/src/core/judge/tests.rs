@@ -1,4 +1,4 @@
-//! Tests of a single judge. The simulation tests several together.
+//! Tests the failure detector of a single node. The simulation tests several nodes together.
 
 use proptest::prelude::*;
 

@@ -1,5 +1,5 @@
-//! What this node knows about the holder of an ingress address: who it is, since when, and why. Decides which node to believe if two
-//! claim to hold the address.
+//! Tracks which node holds an ingress address, since when, and why, as far as this node knows. If two nodes claim to hold the address,
+//! this file decides which one to believe.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Grants an ingress address to one node at a time, or denies it. Sets how long a newly started agent grants nothing. `owner.rs` sends
-//! the claims.
+//! Grants or denies claims to an ingress address, so that only one node has the grant at a time. Also sets how long an agent waits
+//! after its start before it grants anything. `owner.rs` sends the claims.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Decides which node takes an ingress address, and when. Sets how long worse-ranked nodes wait, how often a holder renews its claim,
-//! and how soon a returning better-ranked node gets the address back.
+//! Decides which node takes an ingress address, and when. Sets how long lower-ranked nodes wait, and how often the holder renews its
+//! claim. Also sets how soon a higher-ranked node gets the address back after an absence.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

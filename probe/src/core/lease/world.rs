@@ -1,4 +1,4 @@
-//! What the leases need from outside: the time, which nodes are alive, and whether this node can hold an address.
+//! The inputs of the lease logic: the current time, the set of live nodes, and whether this node can hold an address.
 
 use std::time::Duration;
 

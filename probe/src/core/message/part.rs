@@ -1,5 +1,5 @@
-//! What nodes tell each other in probe packets, beyond being alive: whom they miss, which tasks have ended, and
-//! claims and grants of ingress addresses. Encodes each of these, and limits the length of lists.
+//! Encodes the optional parts of a probe packet, and limits the length of their lists. The parts report silent nodes and ended tasks,
+//! and carry the claims and grants for ingress addresses.
 
 use std::time::Duration;
 

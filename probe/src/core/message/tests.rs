@@ -1,4 +1,4 @@
-//! The layout never changes, what was sealed can be opened, and no input causes a panic.
+//! Tests that the packet layout never changes, that a signed packet can be verified and decoded, and that no input causes a panic.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Real sockets on 127.0.0.x. The tests check that things happen, never how fast.
+//! Tests the probes with real sockets on 127.0.0.x. The tests check results, never timing.
 
 mod take_over;
 

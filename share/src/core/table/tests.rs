@@ -1,4 +1,4 @@
-//! Tests who gives way, and that no limit is ever passed.
+//! Tests which client is evicted, and that no limit is ever exceeded.
 
 use std::net::{IpAddr, Ipv6Addr};
 

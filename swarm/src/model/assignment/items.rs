@@ -1,5 +1,5 @@
-//! Lists all kinds of items that a node receives; add new kinds here. The stream of assignments and the node's ledger both use this
-//! form. Also computes the changes between two sets of items. The fields of the items are in `model/assignment.rs`.
+//! Lists all kinds of records (*items*) that managers send to a node; add new kinds here. The node stores its items on disk in the
+//! same form. This file also computes the difference between two sets of items. The fields of the items are in `model/assignment.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! How a service refers to secrets and configs, and the files from which its containers read them (target, UID, GID, mode).
+//! A service's references to secrets and configs. A reference sets the target, UID, GID and mode of the file in the container.
 //!
 //! In JSON, `Secrets` and `Configs` differ in the names of their members (moby api/types/swarm/secret.go SecretReference, config.go
 //! ConfigReference).

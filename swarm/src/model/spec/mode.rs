@@ -1,5 +1,5 @@
-//! The mode of a service: replicated, global or a job, and the default number of replicas or of a job's tasks. Returns the error "must
-//! specify only one service mode".
+//! The mode of a service: replicated, global or job. This file also sets the default task counts, and reports the error "must specify
+//! only one service mode".
 //!
 //! In JSON, `Mode` is an object with a single member, named after the mode (moby api/types/swarm/service.go ServiceMode).
 

@@ -1,4 +1,4 @@
-//! One run of `skep-testbox load`: what is asked for, and what is counted.
+//! The parameters and the results of one run of `skep-testbox load`.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `load --kind stream`, `requests` and `connects`: what is sent over TCP connections, and how it is measured.
+//! Sends and measures the TCP traffic for `load --kind stream`, `requests` and `connects`.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};

@@ -1,5 +1,5 @@
-//! `skep-testbox target`: the server for `skep-testbox load`. It answers as cheaply as it can, so that the network is
-//! measured and not the server, and reports its own CPU time.
+//! `skep-testbox target`: the server for `skep-testbox load`. It does as little work as possible, so that the benchmark measures the
+//! network. It also reports its own CPU time.
 
 use std::io::{ErrorKind, IoSliceMut, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};

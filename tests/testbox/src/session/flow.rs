@@ -1,5 +1,5 @@
-//! One connection of `skep-testbox session` (echo, idle, stream or UDP): what it sends, which answers it expects, how long it
-//! waits, and which error ends it.
+//! Runs one connection of `skep-testbox session` (echo, idle, stream or UDP). Sends the data, checks the answers, and ends the
+//! connection on a timeout or error.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};

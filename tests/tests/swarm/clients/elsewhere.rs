@@ -1,5 +1,5 @@
-//! Tests `skep stats` and `skep volume`, and `docker exec`, `attach`, `cp`, `logs`, `stop` and the like on tasks of other nodes: the
-//! results are the same as on the task's own node. Also tests what is refused, and the events of these commands.
+//! Tests `docker exec`, `attach`, `cp`, `logs`, `stop` and similar commands on tasks of other nodes. The results must be the same as
+//! on the task's own node. Also tests the events and refusals of these commands, as well as `skep stats` and `skep volume`.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

@@ -1,5 +1,5 @@
-//! Tests `docker service logs`: from all nodes, `--follow` through crashes and updates, with a terminal, with a node that is away, and
-//! of ended tasks. Also tests how many containers of a crash loop are kept.
+//! Tests that `docker service logs` shows the output from all nodes, and that `--follow` survives crashes and updates. Also covers
+//! terminals, unreachable nodes, ended tasks, and the number of containers that a crash loop leaves behind.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};

@@ -1,5 +1,5 @@
-//! Tests metrics (`skep metrics on`) with a real Prometheus, which runs as a service would: in a container on an overlay network, while
-//! the nodes' firewalls let only the swarm's ports in, as docs/operations.md says.
+//! Tests metrics (`skep metrics on`) with a real Prometheus. Prometheus runs in a container on an overlay network, like a service. The
+//! nodes' firewalls allow only the swarm's ports, as described in docs/operations.md.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::Load;

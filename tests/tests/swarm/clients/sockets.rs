@@ -1,5 +1,5 @@
-//! Tests the Docker socket inside a task, `docker build`, `cp`, `run --interactive` and `exec -it` through Skep, and how much
-//! CPU many waiting clients cost the leader.
+//! Tests `docker build`, `cp`, `run --interactive` and `exec -it` through Skep, and the use of the Docker socket inside a task. Also
+//! measures the leader's CPU use while many clients are waiting.
 
 use std::io::Write;
 use std::process::Stdio;

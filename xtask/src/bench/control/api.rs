@@ -1,4 +1,4 @@
-//! Calls the Docker API of a node for `bench control`, without the time that the docker CLI takes.
+//! Calls a node's Docker API directly, so that `bench control` does not measure the overhead of the docker CLI.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Measures what happens when a node is killed, a link is cut, or the leader restarts: how soon tasks run elsewhere and
+//! Measures recovery after a node is killed, a link is cut, or the leader restarts. Records how soon tasks run elsewhere, how soon
 //! writes work again, and how many writes are refused.
 
 use std::time::{Duration, Instant};

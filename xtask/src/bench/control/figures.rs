@@ -1,4 +1,4 @@
-//! The list of what `bench control` measures, with the goal of each figure and how often it is measured.
+//! Lists the measurements of `bench control`, each with its goal and its number of repetitions.
 
 use anyhow::Result;
 

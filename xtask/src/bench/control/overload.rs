@@ -1,5 +1,5 @@
-//! Measures the control plane on an overloaded machine (busy CPUs, a busy disk, starting containers): changes of leader, failed
-//! commands, and the slowest writes.
+//! Measures the control plane while the machine is overloaded by CPU work, disk writes or starting containers. Records leader changes,
+//! failed commands and the slowest writes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

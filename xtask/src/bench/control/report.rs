@@ -1,4 +1,4 @@
-//! The table and the JSON of `bench control`. Decides whether each goal is met.
+//! Writes the results of `bench control` as a table and as JSON, and decides whether each goal is met.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! One of the two swarms that `bench control` compares, Docker's or Skep's: creates, removes and counts tasks on it, and reads
-//! how much memory its control plane uses.
+//! Drives one of the two swarms that `bench control` compares, Docker Swarm or Skep. Creates, removes and counts tasks, and reads the
+//! memory use of the control plane.
 
 use std::cell::RefCell;
 use std::path::PathBuf;

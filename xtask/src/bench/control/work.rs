@@ -1,5 +1,5 @@
-//! Measures what users do all day: create, scale, update, remove and list services, with few tasks and with very many. Also
-//! how soon a killed container is replaced, and what many waiting commands cost.
+//! Measures how long it takes to create, scale, update, remove and list services, with few tasks and with very many. Also measures how
+//! soon a killed container is replaced, and the cost of many waiting commands.
 
 use std::time::{Duration, Instant};
 

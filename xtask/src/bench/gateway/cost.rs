@@ -1,4 +1,4 @@
-//! CPU time and memory of a proxy with all its processes.
+//! Reads the CPU time and memory use of a proxy, summed over all its processes.
 
 use std::fs;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Measures the memory of each proxy: when nothing has been asked yet, with 9,000 idle connections, and with 5,000 routes.
+//! Measures the memory of each proxy in three cases: before the first request, with 9,000 idle connections, and with 5,000 routes.
 
 use std::process::{Child, Stdio};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Starts the gateway and its peers, a client and two tasks, in network namespaces on one switch; and sends them requests. Each proxy
-//! runs twice: with ten routes and with 5,000.
+//! Starts the gateway, the other proxies, a client and two tasks in network namespaces on one switch. Then sends requests to the
+//! proxies. Each proxy runs twice, once with ten routes and once with 5,000.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! The figures of `bench gateway` with their goals, its tables and its JSON.
+//! Defines the measurements and goals of `bench gateway`, and writes the results as tables and as JSON.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! The kinds of load for `bench gateway`, and the results that wrk and h2load print.
+//! Defines the kinds of load for `bench gateway`, and parses the output of wrk and h2load.
 
 use std::time::Duration;
 

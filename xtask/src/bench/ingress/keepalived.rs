@@ -1,7 +1,7 @@
 //! Configures and starts keepalived on three nodes, for comparison in `bench ingress`, and kills the holders of its addresses.
 //!
-//! There are two addresses, with adverts of 1 s and 100 ms. Both are mostly on the same node, so that one kill measures both; under
-//! load the address with the short interval moves now and then even though nobody died.
+//! There are two addresses, with advertisement intervals of 1 s and 100 ms. Both are usually on the same node, so one kill measures
+//! both. Under load, the address with the short interval sometimes moves even though no node died.
 
 use std::fs;
 use std::net::Ipv4Addr;

@@ -1,5 +1,5 @@
-//! Reads in the agents' logs when a dead node was marked, when another node took over the address, and which living nodes
-//! were marked by mistake.
+//! Searches the agents' logs for the times at which a dead node was detected and another node took over its address. Also finds live
+//! nodes that were wrongly marked as dead.
 
 use std::fs;
 

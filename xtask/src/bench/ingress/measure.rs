@@ -1,5 +1,5 @@
-//! Sends queries, sessions and new connections from the outside client to an address while its holder is killed, and records the
-//! results. Skep and keepalived get the same traffic.
+//! Sends traffic from the outside client to an ingress address while its holder is killed, and records the results. The traffic
+//! consists of queries, long sessions and new connections. Skep and keepalived get the same traffic.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

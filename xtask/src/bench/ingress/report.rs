@@ -1,4 +1,4 @@
-//! The table and the JSON of `bench ingress`. Decides which silence of the address was caused by the kill.
+//! Writes the results of `bench ingress` as a table and as JSON. Also decides which gap in the answers was caused by killing the node.
 
 use serde_json::{Value, json};
 use skep_tests::Session;

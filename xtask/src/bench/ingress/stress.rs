@@ -1,5 +1,5 @@
-//! Measures the failure detector on a machine without a free core: how many living nodes are marked as dead, and how late a dead one
-//! is marked. See `bench/stress.rs` for starting stress-ng.
+//! Measures the failure detector while all CPU cores are busy. Counts the live nodes that are wrongly marked as dead, and times the
+//! detection of a dead node. `bench/stress.rs` starts stress-ng.
 
 use std::time::Duration;
 

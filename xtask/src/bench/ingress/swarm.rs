@@ -1,5 +1,5 @@
-//! The swarm of Skep for `bench ingress`. Decides which node is killed in each variant (the leader, a node with a task, just
-//! after scaling), and which connections count as lost.
+//! Runs the Skep swarm for `bench ingress`, and decides which connections count as lost. Depending on the variant, the killed node is
+//! the leader, runs a task, or dies just after the service was scaled.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

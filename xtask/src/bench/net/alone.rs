@@ -1,5 +1,5 @@
-//! Figures that are measured only for Skep, with their goals: how soon a VIP without a task refuses a client, and how much memory a
-//! node's eBPF maps take.
+//! Measurements that apply only to Skep, and their goals. One is the time until a virtual IP without tasks refuses a client. The other
+//! is the memory of a node's eBPF maps.
 
 use std::collections::BTreeMap;
 use std::fs;

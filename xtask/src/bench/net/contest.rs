@@ -1,5 +1,5 @@
-//! What `bench net` compares with what (Swarm's overlay, the kernel's bridge, wireguard-go, docker-proxy), and the goals. See
-//! `figures.rs` for the kinds of traffic.
+//! Lists the comparisons of `bench net` and their goals. Skep is compared with Swarm's overlay network, the kernel's bridge,
+//! wireguard-go and docker-proxy. See `figures.rs` for the kinds of traffic.
 
 use std::cell::OnceCell;
 use std::path::PathBuf;

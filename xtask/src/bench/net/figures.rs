@@ -1,5 +1,5 @@
-//! The kinds of traffic that `bench net` sends (streams, requests, new connections, datagrams, name queries), and which figures are
-//! shown of each. See `contest.rs` for the goals.
+//! Defines the kinds of traffic that `bench net` sends, and the results shown for each kind. The kinds are streams, requests, new
+//! connections, datagrams and DNS queries. See `contest.rs` for the goals.
 
 use serde::Deserialize;
 

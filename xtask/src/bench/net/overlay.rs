@@ -1,5 +1,4 @@
-//! Builds a Docker swarm and a Skep swarm of two nodes each for `bench net`, with the services, networks and published ports to
-//! measure.
+//! Builds a two-node Docker swarm and a two-node Skep swarm for `bench net`, with the services, networks and ports to measure.
 
 use std::path::PathBuf;
 use std::time::Duration;

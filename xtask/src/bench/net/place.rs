@@ -1,5 +1,4 @@
-//! Starts the servers for `bench net` and runs one measurement from a client to a server. Also sets their priority relative to the
-//! rest of the machine.
+//! Starts the servers for `bench net`, and runs one measurement from a client to a server. Also sets the scheduling priority of both.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;

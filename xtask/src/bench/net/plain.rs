@@ -1,5 +1,5 @@
-//! Paths without Docker, for comparison in `bench net`: a bare cable, and the kernel's bridge and VXLAN, put together as
-//! libnetwork does.
+//! Builds the baselines for `bench net`, without Docker. One is a direct link. The other is a kernel bridge with VXLAN, set up as
+//! libnetwork does it.
 
 use std::path::PathBuf;
 

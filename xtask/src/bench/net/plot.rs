@@ -1,5 +1,4 @@
-//! Draws the ratios that `bench net` measured as a picture (SVG): a dot for each side, with its interval, on an axis by
-//! powers of two. Pure.
+//! Plots the ratios that `bench net` measured as an SVG image. Each ratio is a dot with its confidence interval, on a log2 axis.
 
 use crate::bench::statistics::Median;
 

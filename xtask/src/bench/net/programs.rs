@@ -1,5 +1,5 @@
-//! Shows how much time the eBPF programs need for each packet, with few and with many services, beside the goals. See
-//! `ebpf/programs/tests/ebpf/figures.rs` for the measurement itself.
+//! Shows the eBPF programs' time per packet, with few and with many services, and compares it with the goals.
+//! `ebpf/programs/tests/ebpf/figures.rs` takes the measurement.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The tables, the JSON and the plots of `bench net`. Decides whether each goal is met.
+//! Writes the results of `bench net` as tables, JSON and plots, and decides whether each goal is met.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! Measures WireGuard in user space between two nodes, without any overlay: `skep tunnel` compared with wireguard-go, in the same
-//! network namespaces.
+//! Compares two user-space WireGuard implementations, `skep tunnel` and wireguard-go. Both run between the same two network
+//! namespaces, without an overlay network.
 
 use std::path::Path;
 

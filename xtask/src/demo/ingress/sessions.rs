@@ -1,4 +1,4 @@
-//! The connections through the address in `demo ingress`: starts them and prints the table of how each fared.
+//! Opens the connections to the ingress address in `demo ingress`, and prints a table of their results.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

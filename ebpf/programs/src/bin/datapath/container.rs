@@ -1,6 +1,6 @@
-//! Decides what happens to packets from a container. Checks for forged IP and MAC senders and enforces internal networks. Handles
-//! packets to the outside, to control ports of nodes, to the resolver and to containers on other nodes. `vip.rs` handles packets to a
-//! VIP, and `mesh.rs` replies to clients of published ports.
+//! Handles packets from containers. Drops packets with a forged IP or MAC source, and keeps internal networks closed to the outside.
+//! `vip.rs` handles packets to a virtual IP, and `mesh.rs` handles replies to clients of published ports. This file handles packets to
+//! the outside, to the nodes' control ports, to the DNS resolver and to containers on other nodes.
 
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_VIP, NETWORK_ENCRYPTED, NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS,

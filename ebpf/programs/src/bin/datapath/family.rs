@@ -1,5 +1,5 @@
-//! What the programs do differently for IPv4 and IPv6 in tables, routes and neighbours. For example, containers reach the outside only
-//! over IPv4. See `src/family/` for headers and ICMP errors.
+//! The differences between IPv4 and IPv6 in table, route and neighbour look-ups. For example, containers reach the outside only over
+//! IPv4. See `src/family/` for headers and ICMP errors.
 
 use aya_ebpf::bindings::bpf_fib_lookup as FibLookup;
 use skep_ebpf_common::{

@@ -1,5 +1,5 @@
-//! Decides during a SYN flood whether a client's first packet to a published port is let in, or dropped until the client sends it
-//! again. Also counts the UDP flows of each sender. See `src/flood.rs` for limits and times.
+//! Protects published ports from floods. During a SYN flood, a client's first packet may be dropped, so that the client must send it
+//! again. This file also counts the UDP flows of each sender. See `src/flood.rs` for the limits and times.
 
 use skep_ebpf_common::hash::{client_hash, flow_hash};
 use skep_ebpf_common::{Address, HEARD_GROUPS, SENDER_GROUPS};

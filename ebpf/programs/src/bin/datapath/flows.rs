@@ -1,5 +1,5 @@
-//! Finds, opens and updates flows in the flow tables, and finds the ports of later fragments. Decides which table holds a flow.
-//! `ebpf/common/src/state.rs` has the state changes, and `ebpf/loader/src/core/room.rs` chooses the flows to evict from a full table.
+//! Tracks connections (flows) in the flow tables, and chooses the table for each flow. Also looks up the ports of IP fragments.
+//! `ebpf/common/src/state.rs` defines the state changes. `ebpf/loader/src/core/room.rs` chooses the flows to evict from a full table.
 
 use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::maps::LruHashMap;

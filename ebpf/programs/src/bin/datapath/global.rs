@@ -1,4 +1,4 @@
-//! Declares global functions, which keep the time to load the programs short.
+//! Declares global eBPF functions, which make the programs load faster.
 //!
 //! The kernel's verifier walks through an ordinary function once for each path that leads to a call. The verifier checks a global
 //! function only once, and assumes nothing about its result. A function should be global if it has many branches and many paths lead

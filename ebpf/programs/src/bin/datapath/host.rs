@@ -1,5 +1,5 @@
-//! Handles packets of a node's own processes to published ports, and drops all other packets that the node sends through its own veth
-//! pair. See `sockets.rs` for which connections come here.
+//! Handles packets that the node's own processes send to published ports. These packets arrive through the node's own veth pair. All
+//! other packets on that pair are dropped. `sockets.rs` decides which connections are sent here.
 
 use skep_ebpf_common::{ASKED, DropReason, ORIGIN_HOST, is_stand_in};
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, ETHERTYPE_IPV4};

@@ -1,5 +1,5 @@
-//! The eBPF programs on network interfaces, each with the file that decides: `from_container` (`container.rs`), `from_uplink`
-//! (`uplink.rs`), `from_overlay` (`overlay.rs`), `from_host` (`host.rs`). See `sockets.rs` for programs on sockets.
+//! The entry points of the eBPF programs on network interfaces. The logic of `from_container` is in `container.rs`, and likewise for
+//! `from_uplink`, `from_overlay` and `from_host`. See `sockets.rs` for the programs on sockets.
 #![no_std]
 #![no_main]
 #![feature(asm_experimental_arch)]

@@ -1,5 +1,5 @@
-//! The eBPF maps and how many entries each can hold (networks, endpoints, nodes, published ports, flows), and the constants that the
-//! loader sets. See `ebpf/common/src/tables.rs` for the layout of the entries.
+//! Declares the eBPF maps (networks, endpoints, nodes, published ports, flows) and their capacities. Also declares the constants that
+//! the loader sets. See `ebpf/common/src/tables.rs` for the layout of the entries.
 
 use aya_ebpf::Global;
 use aya_ebpf::bindings::BPF_F_NO_PREALLOC;

@@ -1,6 +1,6 @@
-//! Translates packets of published ports and brings them to their task, and the replies back to the client. Decides through which node
-//! a reply leaves: the holder of the ingress address, the client's entry node, or the task's own node (mode `dsr`). See `src/mesh.rs`
-//! for the choice of the task.
+//! The routing mesh: translates packets for published ports, delivers them to a task, and returns the replies to the client. A reply
+//! leaves through the node that holds the ingress address, or the node that the client contacted. In mode `dsr`, the reply leaves
+//! directly from the task's node. `src/mesh.rs` chooses the task.
 
 use skep_ebpf_common::hash::{fingerprint, flow_hash};
 use skep_ebpf_common::{

@@ -1,5 +1,5 @@
-//! Answers the IPv6 neighbour discovery of containers, and drops forged neighbours, router advertisements and redirects. See
-//! `src/neighbour.rs` for the bytes of the messages. See `arp.rs` for IPv4.
+//! Answers IPv6 neighbour discovery requests from containers. Drops forged neighbour messages, router advertisements and redirects.
+//! See `src/neighbour.rs` for the message format, and `arp.rs` for IPv4.
 
 use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, SIDE_V6, SourceKey};
 use skep_ebpf_programs::neighbour::{

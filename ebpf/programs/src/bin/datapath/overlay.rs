@@ -1,6 +1,6 @@
-//! Handles packets from other nodes (VXLAN). Drops a packet if the sender is unknown, if its source is not on the sending node, or if
-//! its network is not on this node. Also drops packets of an encrypted network that arrive outside the tunnel.
-//! `mesh.rs` handles packets of published ports.
+//! Handles VXLAN packets from other nodes. A packet is dropped if the sending node is unknown or does not have the source address.
+//! Packets for a network that is not on this node are dropped too. So are packets of an encrypted network that arrive outside the
+//! tunnel. `mesh.rs` handles packets of published ports.
 
 use aya_ebpf::bindings::bpf_tunnel_key;
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;

@@ -1,5 +1,5 @@
-//! Tells `src/mesh.rs` which tasks of a published port are on live nodes, and which task has the packet's connection. Also chooses a
-//! substitute client port if the client's real port is taken.
+//! Looks up the facts that `src/mesh.rs` needs to choose a task: which tasks are on live nodes, and which task already has the
+//! connection. Also chooses a substitute client port if the client's real port is taken.
 
 use skep_ebpf_common::hash::{STAND_IN_PORTS, fingerprint, stand_in_port};
 use skep_ebpf_common::state::{is_over, still_hears};

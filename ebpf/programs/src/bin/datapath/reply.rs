@@ -1,6 +1,6 @@
-//! Answers a refused packet with a TCP reset, an ICMP "port unreachable", or the packet size that fits. Also answers pings to VIPs and
-//! ingress addresses. Decides which packets get no answer, and how much of a packet an ICMP error quotes. See `src/answer.rs` for the
-//! bytes of headers.
+//! Answers a refused packet with a TCP reset or an ICMP error ("port unreachable", "packet too big"). Also answers pings to virtual
+//! IPs and ingress addresses. This file decides which packets get no answer, and how much of a packet an ICMP error quotes.
+//! `src/answer.rs` builds the headers.
 
 use skep_ebpf_common::{DropReason, MeshHeader};
 use skep_ebpf_programs::answer::{icmp_error, reset};

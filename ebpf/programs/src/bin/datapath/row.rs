@@ -1,6 +1,6 @@
-//! Finds the row of a packet to a published port. The row's number is a hash of the connection, or of the client alone
-//! (`skep.ingress.affinity`). The row is read from the port's table, or computed from its tasks. See `ebpf/loader/src/core/slots.rs`
-//! for which ports have a table.
+//! Finds the ranked list of tasks (the *row*) for a packet to a published port. A hash of the connection selects the row. With
+//! `skep.ingress.affinity`, only the client's address is hashed. The row is read from the port's table, or computed from the port's
+//! tasks if there is no table. `ebpf/loader/src/core/slots.rs` decides which ports have a table.
 
 use core::ffi::c_void;
 

@@ -1,5 +1,5 @@
-//! Sends packets into a container, out of an interface, or to another node. Decides when a packet is too big for the path (MTU),
-//! and that packets of encrypted networks take only the tunnel.
+//! Sends packets into a container, out of an interface, or to another node. Checks that each packet fits the path's MTU. Packets of
+//! encrypted networks are sent only through the encrypted tunnel.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer};

@@ -1,10 +1,9 @@
-//! Packs and unpacks VXLAN packets in the programs. This bypasses the tunnel's device and the node's network stack, which cause most
-//! of the cost of a small packet. Sets the size limit for incoming packets on this shortcut, and how long a stream avoids the shortcut
-//! after a larger packet.
+//! A shortcut that adds and removes VXLAN headers directly in eBPF. It bypasses the VXLAN device and the node's network stack, which
+//! cause most of the cost of a small packet.
 //!
-//! Large incoming packets go through the device, because the kernel then merges the segments of a stream (GRO), which saves more than
-//! the shortcut does. Packets never overtake each other: after a large packet, the small packets of that stream go through the device
-//! for a while, too.
+//! Incoming packets above a size limit still go through the device. There the kernel merges the segments of a stream (GRO), which
+//! saves more than the shortcut does. After a large packet, the small packets of that stream also use the device for a while. This
+//! keeps the packets in order.
 
 use aya_ebpf::bindings::{BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as FibLookup};
 use aya_ebpf::helpers::{bpf_fib_lookup, bpf_get_hash_recalc, bpf_get_prandom_u32, bpf_ktime_get_coarse_ns};

@@ -1,5 +1,5 @@
-//! Reads and changes the kernel's packet (`__sk_buff`) with the kernel's helper functions: bytes, size, checksums, room for tunnel
-//! headers. `src/packet.rs` defines the interface that the packet code uses.
+//! Implements the packet interface of `src/packet.rs` for the kernel's `__sk_buff`. Uses eBPF helper functions to read and write
+//! bytes, resize the packet, update checksums and make room for tunnel headers.
 
 use core::mem::MaybeUninit;
 

@@ -1,9 +1,9 @@
-//! Programs on the sockets of a node's own processes. They redirect connections to published ports, show the process the address that
-//! it dialed, and refuse to bind such a port ("address in use"). See `src/sockets.rs` for the rules.
+//! eBPF programs on the sockets of a node's own processes. They redirect connections to published ports. They also stop processes from
+//! binding a published port ("address in use"). See `src/sockets.rs` for the rules.
 //!
 //! The programs run for every process of the machine, so they first check whether the socket is in this node's network namespace. If
-//! the socket dials a published port, the mesh address replaces the destination. `from_host` then handles the packets like those of
-//! bridged containers. Replies and getpeername(2) show the address that was dialed.
+//! the socket dials a published port, the routing mesh's address replaces the destination. The program `from_host` then handles the
+//! packets like those of bridged containers. Replies and getpeername(2) still show the address that was dialed.
 
 use core::ptr::{read_volatile, write_volatile};
 

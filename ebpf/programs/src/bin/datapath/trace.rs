@@ -1,5 +1,5 @@
-//! Logs what the programs decided about each packet, for their developers (`cargo xtask demo --trace`). This code is built only with
-//! the feature `trace`, never for an agent. The tracer loads these programs in place of those for `skep flows`.
+//! Logs what the eBPF programs decided about each packet, for debugging (`cargo xtask demo --trace`). This code is built only with the
+//! feature `trace`, never for an agent. The tracing programs are loaded in place of the programs for `skep flows`.
 
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;

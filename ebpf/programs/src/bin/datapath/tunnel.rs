@@ -1,4 +1,4 @@
-//! Sends packets to other nodes at the end of a program, either directly (`shortcut.rs`) or through a VXLAN device.
+//! The last step for a packet to another node: sends the packet either directly (`shortcut.rs`) or through a VXLAN device.
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_ZERO_CSUM_TX, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_set_tunnel_key;

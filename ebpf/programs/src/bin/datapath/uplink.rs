@@ -1,5 +1,5 @@
-//! Handles packets from outside to the node's addresses and to ingress addresses. Each packet goes to a published port (`mesh.rs`),
-//! goes to the node itself, or is refused. Also drops packets from outside to a container's own address.
+//! Handles packets that arrive from outside for the node's addresses or for ingress addresses. Each packet goes to a published port
+//! (`mesh.rs`), goes to the node itself, or is refused. Packets from outside to a container's own address are dropped.
 
 use aya_ebpf::bindings::BPF_EXIST;
 use skep_ebpf_common::{

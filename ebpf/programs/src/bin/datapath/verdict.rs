@@ -1,4 +1,4 @@
-//! Tells the kernel what becomes of a packet (passed on, redirected, dropped) and counts it, with the reason if it was dropped. See
+//! Tells the kernel whether to pass, redirect or drop a packet, and counts the packet. Drops are counted by reason. See
 //! `ebpf/common/src/drop_reason.rs` for the reasons and their texts.
 
 use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};

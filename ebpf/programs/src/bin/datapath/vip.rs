@@ -1,5 +1,5 @@
-//! Handles packets from containers to a service's virtual IP (VIP): chooses a task, keeps the connection with it, and refuses the
-//! client if there is no task. Also translates the replies back, and lets a task call its own service.
+//! Load-balances connections from containers to a service's virtual IP (VIP). Each connection stays with one task. If the service has
+//! no task, the client is refused. This file also translates the replies, and lets a task call its own service.
 
 use skep_ebpf_common::hash::{flow_hash, scale};
 use skep_ebpf_common::state::is_over;

@@ -1,9 +1,9 @@
-//! Reports to user space who sends packets to whom, and which packets are dropped, while `skep flows` runs. Decides which node reports
-//! a packet that passes several nodes. See `src/pace.rs` for how many packets are reported.
+//! Reports traffic and dropped packets to user space while `skep flows` runs. If a packet passes several nodes, this file decides
+//! which node reports it. See `src/pace.rs` for how many packets are reported.
 //!
-//! These programs are loaded only while somebody watches. At other times, the tail call to them leads nowhere and costs nothing. While
-//! somebody watches, every packet comes here. A packet that is not reported causes no call of a kernel helper, because such a call
-//! would cost more than all the rest.
+//! These programs are loaded only while `skep flows` runs. At other times, the tail call to them leads nowhere and costs nothing. Once
+//! they are loaded, they see every packet. They call no kernel helper for an unreported packet, because one such call would cost more
+//! than all their other work.
 
 use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;

@@ -1,4 +1,4 @@
-//! What a program knows about the current packet. This is kept in a map, because a program's stack is too small for it.
+//! Scratch data about the current packet. The data is kept in a map, because it does not fit on an eBPF program's stack.
 
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use skep_ebpf_common::ranking::Ranking;

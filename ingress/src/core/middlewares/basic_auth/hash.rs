@@ -1,5 +1,4 @@
-//! Hashes of passwords as `htpasswd` and `openssl passwd` write them: MD5 with salt (`$apr1$`, `$1$`), SHA-1 (`{SHA}`), and bcrypt
-//! (`$2y$`).
+//! Password hashes from `htpasswd` and `openssl passwd`: salted MD5 (`$apr1$`, `$1$`), SHA-1 (`{SHA}`) and bcrypt (`$2y$`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,5 @@
-//! `headers.accesscontrol*`: which other sites' scripts may read answers (CORS, https://fetch.spec.whatwg.org/#http-cors-protocol).
+//! The CORS options (`headers.accesscontrol*`), which let scripts of other sites read answers. See
+//! https://fetch.spec.whatwg.org/#http-cors-protocol.
 
 use http::header::{self, HeaderName, ORIGIN, VARY};
 use http::{HeaderValue, Method, StatusCode};

@@ -1,4 +1,4 @@
-//! `headers` and `errors`: what becomes of answers.
+//! Tests how the middlewares `headers` and `errors` change answers.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 

@@ -1,4 +1,4 @@
-//! Names that several services define (Traefik's `pkg/provider/merge.go`).
+//! Tests what happens when several services define the same name (compare Traefik's `pkg/provider/merge.go`).
 
 use super::*;
 

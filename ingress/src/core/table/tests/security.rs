@@ -1,4 +1,4 @@
-//! Nothing internal becomes public, and no route opens without its authentication.
+//! Tests that no internal service becomes public, and that no route is served without its authentication.
 
 use super::*;
 

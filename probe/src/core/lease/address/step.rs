@@ -1,5 +1,5 @@
-//! Advances one ingress address in time. Ends leases, claims a free address, repeats hand-over offers to the next holder, and gives
-//! the address up if this node may not keep it. `core/lease/owner.rs` has the waiting times and ranks.
+//! Runs the timed actions for one ingress address. Expires leases, claims the address if it is free, and repeats hand-over offers.
+//! Gives up the address if this node may not keep it. `core/lease/owner.rs` has the waiting times and ranks.
 
 use std::time::Duration;
 

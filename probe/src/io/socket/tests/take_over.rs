@@ -1,5 +1,5 @@
-//! Leases over real sockets and threads: who takes over from a killed holder, and when. Times are printed; the tests
-//! allow them to vary widely.
+//! Tests which node takes over an ingress address when its holder is killed, using real sockets and threads. The tests print the
+//! take-over times, but allow them to vary widely.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
