@@ -1,7 +1,7 @@
 //! Starts and stops the loops that run only on the leading manager, most with a file in `leader/`. Decides how long
 //! a leader that has lost its quorum keeps its sessions with the nodes.
 //!
-//! Each loop reads the applied state and writes by proposals; none calls another.
+//! Each loop reads the applied state and writes by proposals; none calls another. Tests: `run/tests/terms.rs`.
 //!
 //! | loop | reads | writes |
 //! |---|---|---|
@@ -69,6 +69,16 @@ pub struct Lead {
     pub audit: Arc<Audit>,
 }
 
+/// Ends the sessions of a term, even if the manager stops during the term. A session that waits for room in the queue of reports
+/// would otherwise keep the stopped manager in memory forever.
+struct Sessions<'a>(&'a Dispatcher);
+
+impl Drop for Sessions<'_> {
+    fn drop(&mut self) {
+        self.0.end();
+    }
+}
+
 impl Lead {
     pub fn new(proposer: Arc<Proposer>, pulses: Arc<Pulses>) -> Lead {
         let group = proposer.group().clone();
@@ -105,10 +115,11 @@ impl Lead {
             }
             tracing::info!(raft_id = own, "this manager leads");
             self.dispatcher.begin(&mut *self.news.lock().await);
+            let sessions = Sessions(&self.dispatcher);
             let mut loops = self.start_loops();
             self.until_lost().await;
             loops.shutdown().await;
-            self.dispatcher.end();
+            drop(sessions);
             tracing::info!(raft_id = own, "this manager no longer leads");
         }
     }

@@ -548,4 +548,5 @@ mod pieces;
 mod port;
 mod restore;
 mod roles;
+mod terms;
 mod versions;

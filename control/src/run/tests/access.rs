@@ -114,7 +114,7 @@ impl Node {
         }
     }
 
-    async fn join_worker(&self) -> Identity {
+    pub(super) async fn join_worker(&self) -> Identity {
         let (_, _, joined) = self.join_as(&self.cluster().worker_token).await;
         joined.unwrap().identity
     }

@@ -76,7 +76,7 @@ impl FakeNode {
     }
 }
 
-fn service_spec(replicas: u64) -> ServiceSpec {
+pub(super) fn service_spec(replicas: u64) -> ServiceSpec {
     ServiceSpec {
         name: "web".to_string(),
         labels: BTreeMap::new(),

@@ -1,0 +1,284 @@
+//! The terms of a leader (`leader.rs`): sessions and loops begin and end with a term, and nothing of one term reaches the next.
+//! The tests play the nodes' side at the dispatcher, so no client reconnects by itself.
+
+use tokio::sync::{Mutex, mpsc};
+
+use super::leading::service_spec;
+use super::*;
+use crate::leader::dispatcher::{Dispatcher, News, Opened};
+use crate::leader::reports;
+use crate::rpc::hello::Reach;
+use crate::rpc::wire::{Beat, ManagerWord, NodeWord, Report};
+
+/// A node's session with one manager.
+struct Session<'a> {
+    manager: &'a Node,
+    node_id: &'a str,
+    opened: Opened,
+}
+
+impl Session<'_> {
+    async fn say(&self, word: NodeWord) {
+        let dispatcher = self.manager.dispatcher();
+        dispatcher.hear(self.node_id, self.opened.id, word).await;
+    }
+
+    async fn greet(&self, message: &str) {
+        let message = message.to_string();
+        self.say(NodeWord::Hello(Hello { message, ..hello() })).await;
+    }
+
+    /// Greets, and waits until the swarm's state holds the greeting.
+    async fn record(&self, message: &str) {
+        self.greet(message).await;
+        until(message, || self.manager.message_of(self.node_id) == message).await;
+    }
+
+    async fn ends(&self) {
+        until("the session ends", || self.opened.ended.is_cancelled()).await;
+    }
+}
+
+impl Node {
+    fn dispatcher(&self) -> &Dispatcher {
+        &self.running.lead.dispatcher
+    }
+
+    fn message_of(&self, node_id: &str) -> String {
+        self.record(node_id).message.clone()
+    }
+
+    fn is_in_term(&self) -> bool {
+        self.dispatcher().since().is_some()
+    }
+
+    fn session<'a>(&'a self, node_id: &'a str) -> Option<Session<'a>> {
+        let opened = self.dispatcher().open(node_id, None, hello()).unwrap()?;
+        Some(Session {
+            manager: self,
+            node_id,
+            opened,
+        })
+    }
+
+    /// Returns when the term of `other` has ended and the term of this manager has begun.
+    async fn take_lead_from(&self, other: &Node) {
+        let end = Instant::now() + PATIENCE;
+        while !self.leads() || !self.is_in_term() || other.is_in_term() {
+            assert!(Instant::now() < end, "the lead changes hands");
+            other.running.proposer.hand_over().await;
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    async fn create(&self, spec: ServiceSpec) {
+        let id = object_id(rand::random());
+        let create = Change::CreateService(CreateService { id, spec });
+        self.running.manager.propose(create).await.unwrap();
+    }
+
+    /// Waits for a task that is to run on the node, and returns its id.
+    async fn task_on(&self, node_id: &str, except: &str) -> String {
+        let find = || {
+            let is_wanted = |task: &&Arc<Task>| task.desired_state == TaskState::Running as i32;
+            let state = self.running.manager.state().borrow().clone();
+            let mut wanted = state.tasks.values().filter(is_wanted);
+            let found = wanted.find(|task| task.node_id == node_id && task.id != except);
+            found.map(|task| task.id.clone())
+        };
+        until("a task is planned", || find().is_some()).await;
+        find().unwrap()
+    }
+}
+
+/// A leader in its term. No node goes down during a test, so only the test ends sessions and changes the state.
+async fn calm_leader() -> Node {
+    let one = first().await;
+    let spec = ClusterSpec {
+        dispatcher: DispatcherConfig {
+            heartbeat_period: 600_000_000_000,
+        },
+        ..Default::default()
+    };
+    let update = Change::UpdateCluster(UpdateCluster {
+        spec: Some(spec),
+        ..Default::default()
+    });
+    one.running.manager.propose(update).await.unwrap();
+    until("the term begins", || one.is_in_term()).await;
+    one
+}
+
+fn failed(task_id: &str) -> Vec<TaskReport> {
+    vec![TaskReport {
+        task_id: task_id.to_string(),
+        status: TaskStatus {
+            state: TaskState::Failed as i32,
+            ..Default::default()
+        },
+    }]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_and_planning_move_with_the_lead() {
+    let one = calm_leader().await;
+    let (two, worker) = (one.join_manager().await, one.join_worker().await.node_id);
+    assert!(two.session(&worker).is_none());
+    let mut old = one.session(&worker).unwrap();
+    two.take_lead_from(&one).await;
+    old.ends().await;
+    let last = std::iter::from_fn(|| old.opened.words.try_recv().ok()).last();
+    assert!(matches!(last, Some(ManagerWord::Redirect(_))));
+    assert!(one.session(&worker).is_none());
+    two.session(&worker).unwrap().record("with the next leader").await;
+    two.create(service_spec(1)).await;
+    two.task_on(&worker, "").await;
+    stop_all([one, two]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() {
+    let one = calm_leader().await;
+    let (two, worker) = (one.join_manager().await, one.join_worker().await.node_id);
+    let dispatcher = one.dispatcher();
+    let knows = || {
+        let pulse = dispatcher.pulse(&worker);
+        [
+            pulse.heard.is_some(),
+            pulse.said.is_some(),
+            dispatcher.clocks().contains_key(&worker),
+            dispatcher.reach().contains_key(&worker),
+            dispatcher.tables().contains_key(&worker),
+        ]
+    };
+    let old = one.session(&worker).unwrap();
+    let (now, reach) = (Clock::default().now(), Some(Reach::default()));
+    old.say(NodeWord::Heartbeat(Beat { now })).await;
+    old.say(NodeWord::Hello(Hello { reach, ..hello() })).await;
+    assert_eq!(knows(), [true; 5]);
+    two.take_lead_from(&one).await;
+    one.take_lead_from(&two).await;
+    assert_eq!(knows(), [false; 5]);
+
+    // The stream of the old session speaks and ends only after the node has opened a new session.
+    let new = one.session(&worker).unwrap();
+    old.say(NodeWord::Heartbeat(Beat { now })).await;
+    dispatcher.close(&worker, old.opened.id);
+    assert!(dispatcher.clocks().is_empty() && !new.opened.ended.is_cancelled());
+    new.record("in the new term").await;
+    one.create(service_spec(1)).await;
+    one.task_on(&worker, "").await;
+    stop_all([one, two]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_ends_its_sessions_and_never_records_what_waited() {
+    let one = calm_leader().await;
+    let two = one.join_manager().await;
+    let (worker, other) = (one.join_worker().await.node_id, one.join_worker().await.node_id);
+    let old = one.session(&worker).unwrap();
+    old.record("before").await;
+    two.running.cut_off(true);
+    until("the quorum is lost", || {
+        one.running.manager.leader().borrow().is_none()
+    })
+    .await;
+    old.greet("waits for a leader").await;
+    sleep(Duration::from_millis(100)).await;
+    old.greet("waits in the queue").await;
+    old.ends().await;
+    assert!(one.session(&worker).is_none());
+    two.running.cut_off(false);
+    one.take_lead_from(&two).await;
+    // The loop starts a batch only after the batch before has been recorded.
+    let new = one.session(&other).unwrap();
+    new.record("first batch").await;
+    new.record("second batch").await;
+    assert_eq!(one.message_of(&worker), "before");
+    stop_all([one, two]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manager_that_stops_in_its_term_ends_its_sessions() {
+    let one = calm_leader().await;
+    let worker = one.join_worker().await.node_id;
+    let ended = one.session(&worker).unwrap().opened.ended;
+    let lead = one.running.lead.clone();
+    stop_all([one]).await;
+    until("the session ends", || ended.is_cancelled()).await;
+    assert_eq!(lead.dispatcher.since(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_greeting_ends_only_its_own_session() {
+    let one = calm_leader().await;
+    let worker = one.join_worker().await.node_id;
+    let (known, unknown) = (one.session(&worker).unwrap(), one.session("removed").unwrap());
+    unknown.ends().await;
+    known.record("still heard").await;
+    stop_all([one]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn greetings_of_one_batch_are_recorded_in_their_order() {
+    let one = calm_leader().await;
+    let worker = one.join_worker().await.node_id;
+    let (sender, news) = mpsc::channel(8);
+    for message in ["b", "c", "a"] {
+        let message = message.to_string();
+        let report = Hello { message, ..hello() }.report(&worker);
+        assert!(sender.try_send(News::Node(Box::new(report))).is_ok());
+    }
+    drop(sender);
+    let (proposer, dispatcher) = (one.running.proposer.clone(), one.running.lead.dispatcher.clone());
+    reports::propose(proposer, dispatcher, Arc::new(Mutex::new(news))).await;
+    assert_eq!(one.message_of(&worker), "a");
+    stop_all([one]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
+    let one = calm_leader().await;
+    let proposer = one.running.proposer.clone();
+    // Every proposal fails from now on.
+    one.running.stop().await;
+    let (greeter, mut greetings) = mpsc::channel(8);
+    let dispatcher = Arc::new(Dispatcher::new(greeter, proposer.group().clock().clone()));
+    dispatcher.begin(&mut greetings);
+    let open = |node_id: &str| dispatcher.open(node_id, None, hello()).unwrap().unwrap();
+    let (lost, replaced, newer) = (open("a"), open("b"), open("b"));
+    let (sender, news) = mpsc::channel(8);
+    for (node_id, session) in [("a", lost.id), ("b", replaced.id)] {
+        let tasks = News::Tasks {
+            node_id: node_id.to_string(),
+            session,
+            reports: failed("task"),
+        };
+        assert!(sender.try_send(tasks).is_ok());
+    }
+    drop(sender);
+    reports::propose(proposer, dispatcher.clone(), Arc::new(Mutex::new(news))).await;
+    assert!(lost.ended.is_cancelled());
+    assert!(
+        !newer.ended.is_cancelled(),
+        "a new session repeats all reports by itself"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
+    let one = calm_leader().await;
+    let worker = one.join_worker().await.node_id;
+    let session = one.session(&worker).unwrap();
+    let mut spec = service_spec(1);
+    spec.task.restart = Some(RestartPolicy {
+        delay: Some(500_000_000),
+        ..Default::default()
+    });
+    one.create(spec).await;
+    let task_id = one.task_on(&worker, "").await;
+    let reports = failed(&task_id);
+    session.say(NodeWord::Report(Report { reports })).await;
+    one.task_on(&worker, &task_id).await;
+    stop_all([one]).await;
+}
