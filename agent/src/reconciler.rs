@@ -94,31 +94,11 @@ fn parallel_starts() -> usize {
 
 /// Runs until shutdown; stops no container then.
 pub async fn run(setup: Setup) {
-    let worker = Worker {
-        engine: setup.engine,
-        files: setup.files,
-        sockets: setup.sockets,
-        view: setup.view,
-        turns: Turns::new(parallel_starts(), LONGEST_TURN),
-        pulls: Pulls::default(),
-        own_images: Mutex::new(true),
-        gateway: setup.gateway,
-        calls: TaskTracker::new(),
-    };
-    let (shutdown, calls) = (worker.view.shutdown.clone(), worker.calls.clone());
-    let reconciler = Reconciler {
-        inspections: Inspections::new(worker.engine.clone()),
-        desired: worker.view.desired.subscribe(),
-        worker: Arc::new(worker),
-        observed: Observed::default(),
-        backoffs: BTreeMap::new(),
-        started: Instant::now(),
-        // As many results as there can be tasks under way; a full queue only delays a worker.
-        results: mpsc::channel(1024),
-        made: BTreeSet::new(),
-        search: JoinSet::new(),
-        tidy: true,
-    };
+    let reconciler = Reconciler::new(setup);
+    let (shutdown, calls) = (
+        reconciler.worker.view.shutdown.clone(),
+        reconciler.worker.calls.clone(),
+    );
     tokio::select! {
         () = reconciler.forever() => {}
         () = shutdown.cancelled() => {}
@@ -130,6 +110,33 @@ pub async fn run(setup: Setup) {
 }
 
 impl Reconciler {
+    fn new(setup: Setup) -> Reconciler {
+        let worker = Worker {
+            engine: setup.engine,
+            files: setup.files,
+            sockets: setup.sockets,
+            view: setup.view,
+            turns: Turns::new(parallel_starts(), LONGEST_TURN),
+            pulls: Pulls::default(),
+            own_images: Mutex::new(true),
+            gateway: setup.gateway,
+            calls: TaskTracker::new(),
+        };
+        Reconciler {
+            inspections: Inspections::new(worker.engine.clone()),
+            desired: worker.view.desired.subscribe(),
+            worker: Arc::new(worker),
+            observed: Observed::default(),
+            backoffs: BTreeMap::new(),
+            started: Instant::now(),
+            // As many results as there can be tasks under way; a full queue only delays a worker.
+            results: mpsc::channel(1024),
+            made: BTreeSet::new(),
+            search: JoinSet::new(),
+            tidy: true,
+        }
+    }
+
     async fn forever(mut self) {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
         let mut lost = Instant::now();

@@ -17,7 +17,7 @@ const SOME_LISTS: Duration = Duration::from_secs(45);
 struct Node {
     engine: ScriptedEngine,
     view: View,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl Node {
@@ -30,28 +30,31 @@ impl Node {
             }
         });
         let (directory, engine) = (tempfile::tempdir().unwrap(), ScriptedEngine::default());
-        let path = directory.path();
-        engine.serve(&path.join("engine.sock"));
+        engine.serve(&directory.path().join("engine.sock"));
         let view = View::for_tests();
         view.desired.send_modify(|desired| desired.complete = true);
-        let setup = Setup {
-            engine: Engine::new(path.join("engine.sock")),
-            files: TaskFiles::new(&path.join("state"), &path.join("run")),
-            sockets: Sockets::default(),
-            gateway: GatewayFiles::new(&path.join("state"), &path.join("run")),
-            view: view.clone(),
-        };
         let node = Node {
             engine,
             view,
-            _directory: directory,
+            directory,
         };
         for (id, fault) in running {
             node.engine.script().set(id, "running", "start");
             node.assign(id, Running, *fault);
         }
-        tokio::spawn(run(setup));
+        tokio::spawn(run(node.setup()));
         node
+    }
+
+    fn setup(&self) -> Setup {
+        let path = self.directory.path();
+        Setup {
+            engine: Engine::new(path.join("engine.sock")),
+            files: TaskFiles::new(&path.join("state"), &path.join("run")),
+            sockets: Sockets::default(),
+            gateway: GatewayFiles::new(&path.join("state"), &path.join("run")),
+            view: self.view.clone(),
+        }
     }
 
     fn assign(&self, id: &str, observed: TaskState, fault: Option<Fault>) {
@@ -180,4 +183,51 @@ async fn a_task_whose_network_is_gone_fails_and_says_so() {
     node.assign("lost", Assigned, Some(Fault::NetworkIsGone));
     let status = node.reaches("lost", Failed, AT_ONCE).await;
     assert_eq!(status.err, "starting container failed: network n1 not found");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_that_keeps_failing_says_why_and_is_tried_until_it_works() {
+    let node = Node::start(&[]);
+    node.assign("late", Assigned, Some(Fault::AddressIsTaken));
+    sleep(SOME_LISTS).await;
+    let status = node.reaches("late", Starting, AT_ONCE).await;
+    assert_eq!(status.err, work::ADDRESS_TAKEN);
+    let starts = node.engine.count("POST /containers/late/start");
+    assert!((2..30).contains(&starts), "the pauses grow: {starts} starts");
+    node.engine.script().faults.clear();
+    assert_eq!(node.reaches("late", Running, SOME_LISTS).await.err, "");
+    assert_eq!(node.engine.count("POST /containers/create"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_that_stays_away_is_a_problem_of_the_node_and_fails_no_task() {
+    let node = Node::start(&[("stays", None)]);
+    sleep(SOME_LISTS).await;
+    node.engine.script().is_down = true;
+    node.engine.script().followers.clear();
+    sleep(AT_ONCE).await;
+    assert_eq!(
+        node.view.problem(Part::Engine),
+        None,
+        "the Engine may only restart"
+    );
+    node.assign("new", Assigned, None);
+    sleep(SOME_LISTS).await;
+    assert!(node.view.problem(Part::Engine).is_some());
+    node.engine.script().is_down = false;
+    node.reaches("new", Running, SOME_LISTS).await;
+    assert_eq!(node.view.problem(Part::Engine), None);
+    assert!(!node.view.statuses.borrow().contains_key("stays"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backoff_of_a_task_goes_with_the_task() {
+    let node = Node::start(&[]);
+    node.assign("stays", Assigned, None);
+    let mut reconciler = Reconciler::new(node.setup());
+    for id in ["stays", "gone"] {
+        reconciler.try_later(id.to_string(), "a reason");
+    }
+    reconciler.step();
+    assert_eq!(Vec::from_iter(reconciler.backoffs.into_keys()), ["stays"]);
 }

@@ -38,7 +38,7 @@ const TABLES_DEADLINE: Duration = Duration::from_secs(3);
 /// Docker's word for an address that another container of the node has (moby daemon/libnetwork/ipamapi). The managers give out
 /// what a task had as soon as it has ended, and the Engine may still be taking its network down. (Of a port that is taken the
 /// system's words are `address already in use`.)
-const ADDRESS_TAKEN: &str = "Address already in use";
+pub(super) const ADDRESS_TAKEN: &str = "Address already in use";
 
 /// How often a container's sockets are looked at.
 const LISTEN_TICK: Duration = Duration::from_millis(20);

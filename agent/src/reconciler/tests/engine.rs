@@ -20,6 +20,7 @@ use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
 use crate::io::docker::create::label;
+use crate::reconciler::work::ADDRESS_TAKEN;
 
 type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -33,6 +34,8 @@ pub enum Fault {
     InspectFails,
     /// A network of the container was removed before the start.
     NetworkIsGone,
+    /// Another container still has the address that the start needs.
+    AddressIsTaken,
 }
 
 /// A container has the id of its task.
@@ -45,6 +48,8 @@ pub struct Script {
     pub calls: Vec<String>,
     /// Clearing this ends the streams of events.
     pub followers: Vec<mpsc::UnboundedSender<Value>>,
+    /// All calls fail.
+    pub is_down: bool,
 }
 
 #[derive(Clone, Default)]
@@ -101,6 +106,7 @@ impl Script {
     fn answer(&mut self, method: &str, path: &[&str], body: &[u8]) -> Option<Answer> {
         self.calls.push(format!("{method} /{}", path.join("/")));
         Some(match path {
+            _ if self.is_down => reply(503, json!({"message": "shutting down"})),
             ["version"] => reply(200, json!({"ApiVersion": "1.41"})),
             ["events"] => self.follow(),
             ["images", "json"] => reply(200, json!([])),
@@ -131,6 +137,9 @@ impl Script {
             }
             (["start"], Some(Fault::NetworkIsGone)) => {
                 return Some(reply(404, json!({"message": "network n1 not found"})));
+            }
+            (["start"], Some(Fault::AddressIsTaken)) => {
+                return Some(reply(403, json!({"message": ADDRESS_TAKEN})));
             }
             (["json"], _) => {
                 let state = json!({"Status": state, "Pid": 7, "ExitCode": 137});
