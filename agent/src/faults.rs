@@ -18,12 +18,13 @@ const NAMED: usize = 5;
 /// The facts that every manager has. No disks are measured. `known` caches parsed certificates; `now`: Unix seconds.
 pub fn facts(manager: &Manager, state: &ClusterState, known: &mut Known, now: i64) -> Facts {
     let raft_ids = state.nodes.values().map(|node| node.raft_id);
-    let stock = gateway(state).map(|_| stock(state, known));
+    // Without a gateway no certificate is in use, so none can be a fault.
+    let stock = gateway(state).map_or_else(Stock::default, |_| stock(state, known));
     Facts {
         now,
         answering: raft_ids.filter(|id| *id != 0 && manager.reachable(*id)).collect(),
         disks: BTreeMap::new(),
-        certificates: certificates(&stock.unwrap_or_default()),
+        certificates: certificates(&stock),
     }
 }
 

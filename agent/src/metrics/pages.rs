@@ -20,8 +20,8 @@ impl Source {
                 "/metrics" => self.node().await,
                 "/metrics/swarm" => self.swarm().await?,
                 "/metrics/cadvisor" => self.cadvisor().await,
-                "/targets" => return Ok(self.targets(settings, client, "/metrics")),
-                "/targets/cadvisor" => return Ok(self.targets(settings, client, "/metrics/cadvisor")),
+                "/targets" => return self.targets(settings, client, "/metrics"),
+                "/targets/cadvisor" => return self.targets(settings, client, "/metrics/cadvisor"),
                 _ => return Err(
                     "there are /metrics, /metrics/swarm, /metrics/cadvisor, /targets and /targets/cadvisor\n"
                         .into(),
@@ -30,11 +30,13 @@ impl Source {
         Ok((CONTENT_TYPE, page.finish()))
     }
 
-    fn targets(&self, settings: &MetricsItem, client: IpAddr, path: &str) -> Page {
+    fn targets(&self, settings: &MetricsItem, client: IpAddr, path: &str) -> Result<Page, String> {
         let items = self.view.desired.borrow().items.clone();
         let listen = settings.listen.parse::<SocketAddr>();
-        let found = listen.map(|listen| targets(&items, &self.view.node_id, listen, client, path));
-        ("application/json", found.unwrap_or_default().to_string())
+        let listen =
+            listen.map_err(|error| format!("cannot list targets for '{}': {error}\n", settings.listen))?;
+        let found = targets(&items, &self.view.node_id, listen, client, path);
+        Ok(("application/json", found.to_string()))
     }
 
     async fn node(&self) -> Text {
