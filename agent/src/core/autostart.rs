@@ -3,7 +3,7 @@
 //!
 //! Docker tries only once to restart a container, and records only the error text if that fails.
 
-/// The driver's error when the node has no data plane.
+/// Begins the driver's error, and every other message, about a node that has no data plane.
 pub const NOT_UP: &str = "the network of this node is not up";
 /// The driver's error when the data plane is there but does not work yet.
 pub const NOT_APPLIED: &str = "the data plane did not take the endpoint";

@@ -10,6 +10,7 @@ use skep_swarm::model::{Address, Change, CreateAttachment, NetworkItem, UpdateAt
 
 use super::errors::{client, control, error};
 use crate::common::View;
+use crate::core::autostart::NOT_UP;
 use crate::core::causes::chain;
 use crate::core::condition::{Condition, Part};
 use crate::network::Network;
@@ -114,7 +115,7 @@ async fn network_of(view: &View) -> Result<Arc<Network>, ApiError> {
         .ok_or_else(|| {
             let why = view.problem(Part::NetworkStart);
             let why = why.as_deref().unwrap_or("it has stopped");
-            error(503, format!("the network of this node is not up: {why}"))
+            error(503, format!("{NOT_UP}: {why}"))
         })
 }
 

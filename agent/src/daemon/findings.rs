@@ -4,10 +4,12 @@
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
+use skep_control::ControlError;
 use skep_control::state_dir::kept;
 
 use super::{Daemon, State, reach};
 use crate::common::{Common, View};
+use crate::core::autostart::NOT_UP;
 use crate::core::condition::Part;
 use crate::core::finding::Finding;
 use crate::core::own_addresses::is_here;
@@ -87,11 +89,7 @@ fn member(view: &View) -> Vec<Finding> {
             true => NEW_HOST,
             false => "sudo skep doctor looks for the reason; the agent tries again by itself",
         };
-        error(
-            "network",
-            format!("the network of this node is not up: {network_error}"),
-            remedy,
-        );
+        error("network", format!("{NOT_UP}: {network_error}"), remedy);
     }
     let is_stranded = view.manager().is_some_and(|manager| manager.is_stranded());
     if let Some(storage) = view.problem(Part::Storage) {
@@ -163,7 +161,7 @@ fn manager(view: &View) -> Vec<Finding> {
         return Vec::new();
     }
     if let Some(reason) = &*manager.halted().borrow() {
-        let text = format!("the manager of this node has stopped: {reason}");
+        let text = ControlError::Halted(reason.clone()).to_string();
         return vec![Finding::error("manager", text, RECOVERY)];
     }
     let notice = manager.notice();

@@ -23,6 +23,7 @@ use crate::alerts;
 use crate::certificates::core::shown::certificates;
 use crate::certificates::core::stock::Known;
 use crate::common::View;
+use crate::core::autostart::NOT_UP;
 use crate::core::causes::chain;
 use crate::core::condition::Part;
 use crate::core::finding::{Finding, health};
@@ -39,7 +40,6 @@ use crate::ui;
 /// How long a page waits for a manager that is starting. Commands wait 15 s for the page.
 const SETTLING: Duration = Duration::from_secs(8);
 const LOOK: Duration = Duration::from_millis(100);
-const NOT_UP: &str = "the network of this node is not up";
 const NO_MANAGER: &str = "this node is not a manager: run this command on one";
 
 /// `None` = no such page.

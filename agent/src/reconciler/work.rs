@@ -13,6 +13,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::turns::Turns;
 use crate::common::View;
+use crate::core::autostart::NOT_UP;
 use crate::core::causes::chain;
 use crate::core::condition::Part;
 use crate::core::desired::Desired;
@@ -288,9 +289,9 @@ impl Worker {
     fn no_network(&self) -> Outcome {
         match self.view.problem(Part::NetworkStart) {
             None => Outcome::Again {
-                reason: "the network of this node is not up yet".into(),
+                reason: format!("{NOT_UP} yet"),
             },
-            Some(error) => rejected(format!("the network of this node is not up: {error}")),
+            Some(error) => rejected(format!("{NOT_UP}: {error}")),
         }
     }
 
