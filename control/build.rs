@@ -1,7 +1,7 @@
-//! Generates the gRPC clients and servers of node RPC, and the list of who may call what. The messages are
-//! hand-written (`src/rpc/wire.rs`), so protoc is not needed.
+//! Generates the gRPC clients and servers for calls between nodes, and the list of who may call what. The messages are hand-written
+//! (`src/rpc/wire.rs`), so protoc is not needed.
 //!
-//! A new call takes a row here, its messages in `src/rpc/wire.rs`, its handler in `src/rpc/server/`, and a method of `NodeClient`
+//! A new call needs a row here, its messages in `src/rpc/wire.rs`, its handler in `src/rpc/server/`, and a method of `NodeClient`
 //! (`src/rpc/client/single.rs`).
 
 use std::path::Path;

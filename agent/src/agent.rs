@@ -1,5 +1,5 @@
-//! `skep agent`: refuses unsuitable hosts (kernel, no Docker, Docker in Swarm mode), and starts and stops the agent's parts in order.
-//! Tells systemd when the agent is ready, sets the text in `systemctl status`, and decides who may use the API socket.
+//! `skep agent`: starts and stops the agent's parts in order, and reports readiness and status to systemd. Refuses to start if the
+//! kernel is unsuitable, or if Docker is missing or in Swarm mode. Also decides who may use the API socket.
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Sends alerts about faults in the swarm to the user's server (`skep alert set`). `swarm/src/core/faults.rs` defines the faults,
 //! `alerts/core/memory.rs` decides when to send an alert, and `alerts/core/message.rs` builds the message.
 //!
-//! Only the leader sends alerts. It records them beside the server's address (`alerts/core/webhook.rs`), so the next leader does not
+//! Only the leader sends alerts. It records the sent alerts in the swarm (`alerts/core/webhook.rs`), so the next leader does not
 //! repeat them. An alert is sent twice only if the leader dies after sending it and before recording it.
 
 use std::collections::BTreeMap;

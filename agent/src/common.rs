@@ -1,5 +1,5 @@
-//! State shared by the parts of the agent. [`Common`] always exists, and [`View`] holds the channels of a swarm membership. Nothing is
-//! started here.
+//! The state that the parts of the agent share. [`Common`] always exists. [`View`] holds the channels that are used while the node is
+//! in a swarm. This file starts no tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;

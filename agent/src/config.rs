@@ -1,5 +1,5 @@
 //! Reads `/etc/skep/skep.toml`, or the file that `SKEP_CONFIG` names, and rejects unknown keys and wrong values. The keys are the long
-//! options of `skep agent`. An option overrides the environment, and the environment overrides the file.
+//! options of `skep agent`. A command-line option overrides the environment, and the environment overrides the file.
 
 use std::io::ErrorKind;
 use std::ops::Range;

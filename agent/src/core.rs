@@ -1,13 +1,12 @@
-//! The agent's rules as pure functions, without clocks, random numbers, files or sockets. `core/plan.rs` decides when containers start
-//! and stop, `core/names.rs` defines the DNS names, and `core/address.rs` chooses this node's address.
+//! The agent's rules as pure functions, without clocks, random numbers, files or sockets.
 //!
 //! In reading order:
 //! - [`desired`]: the assignments of this node.
-//! - [`plan`]: the next step for each task.
+//! - [`plan`]: the next step for each task, such as starting or stopping its container.
 //! - [`listing`]: which containers in the Engine's list need an inspection.
-//! - [`reports`]: which states of tasks the managers are told.
-//! - [`condition`]: what a node says of itself, and the list of its problems.
-//! - [`leftover`]: what was made for tasks and is no longer needed.
+//! - [`reports`]: which task states are reported to the managers.
+//! - [`condition`]: the facts and problems that a node reports about itself.
+//! - [`leftover`]: which files of tasks are no longer needed.
 //! - [`autostart`]: which plain containers are started once the network is up.
 //! - [`names`]: what the node's DNS answers.
 //! - [`payloads`], [`resolv`], [`remap`]: files of a task, and their owners.

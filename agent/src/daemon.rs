@@ -1,6 +1,6 @@
-//! This node's place in a swarm, and the steps that `docker swarm init`, `join`, `leave` and `unlock` share. Each command has a file
-//! in `daemon/`; the Docker API reaches them through `daemon/api.rs`. This file sets how long `init` and `join` wait until the node is
-//! ready, and how long requests wait for a manager that is starting.
+//! Holds this node's swarm membership, and the steps that `docker swarm init`, `join`, `leave` and `unlock` share. Each command has a
+//! file in `daemon/`, which the Docker API calls through `daemon/api.rs`. This file sets how long `init` and `join` wait for the node
+//! to be ready. It also sets how long requests wait for a starting manager.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! `skep doctor`: looks for faults that stop or slow this node, and says how to fix each. Defines the command's options and exit
-//! codes, the delay before progress is shown, and the ports that must be open. `doctor/core/` defines the faults, and
-//! `daemon/findings.rs` adds those that the running agent knows. `docs/troubleshooting.md` explains each finding.
+//! codes, and the ports that must be open. Sets the delay before progress is shown. `doctor/core/` defines the faults, and
+//! `daemon/findings.rs` adds the faults that the running agent has found. `docs/troubleshooting.md` explains each finding.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

@@ -1,9 +1,9 @@
-//! Manages ingress addresses on this node; the submodules make all decisions. `probe/src/core/lease.rs` decides which node holds an
-//! address, and `ingress/core/home.rs` chooses the interface. A takeover runs `ingress/io/sink.rs`, then `ingress/io/caretaker.rs`.
+//! Manages ingress addresses on this node. An ingress address moves to another node when the node that holds it dies.
+//! `probe/src/core/lease.rs` decides which node holds an address, and `ingress/core/home.rs` chooses the interface.
 //!
-//! The leases of [`skep_probe`] decide who holds an address. The immediate effects (the kernel's map of holders, ARP) happen on the
-//! probes' thread, in [`io::sink`]. Slower work (the address on the interface, the hook, log lines) happens in a separate task,
-//! [`io::caretaker`], which reads the holders from a watch channel.
+//! A takeover has two parts. First, [`io::sink`] updates the kernel's map of holders and sends ARP, on the thread of [`skep_probe`].
+//! Then [`io::caretaker`] adds the address to the interface, runs the hook and writes the log. The caretaker is a separate task, and
+//! reads the holders from a watch channel.
 //!
 //! - [`core`]: pure functions: which interface an address belongs on, ARP packets and their schedule, ended tasks;
 //! - [`io`]: raw sockets, rtnetlink, the hook, the sink of the probes.

@@ -1,5 +1,4 @@
-//! The agent's access to Docker, files and the host, with one file for each external system. The main files are `io/docker.rs` (Docker
-//! Engine), `io/ledger.rs` (assignments on disk), `io/task_files.rs` (secrets and configs) and `io/system.rs` (host facts).
+//! The agent's access to Docker, files and the host, with one file for each external system.
 //!
 //! - [`blocking`]: keeps work that blocks off the async threads.
 //! - [`cards`]: which network cards had this node's addresses, on disk.
@@ -12,8 +11,8 @@
 //! - [`sockets`]: a container's TCP sockets.
 //! - [`system`]: host facts: interfaces, names, capabilities.
 //! - [`systemd`]: starts and stops units.
-//! - [`task_files`]: files made for a task, its secrets among them.
-//! - [`web`]: HTTP requests to servers that are not the swarm's.
+//! - [`task_files`]: a task's files, such as its secrets and configs.
+//! - [`web`]: HTTP requests to servers outside the swarm.
 
 pub mod blocking;
 pub mod cards;

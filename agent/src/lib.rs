@@ -1,22 +1,22 @@
 //! The node agent, which brings this node into the state that its assignments describe. `reconciler.rs` runs containers, `network.rs`
 //! handles overlay networks and published ports, `daemon.rs` serves `docker swarm` commands, and `cli.rs` is the `skep` command.
 //!
-//! From the leaves upward:
+//! The modules, from the lowest layer to the highest:
 //! - [`options`], [`config`], [`logging`]: the settings of `skep agent`, its configuration file, and its log.
-//! - [`core`]: pure functions: plan, names, a task's files, what the node says of itself.
-//! - [`io`]: the outside world: Docker Engine, files. [`publish`]: writes to a channel only what is new.
+//! - [`core`]: pure functions: planning, DNS names, a task's files, the node's report about itself.
+//! - [`io`]: the outside world: Docker Engine, files. [`publish`]: writes only changed values to a channel.
 //! - [`network`]: the node's network: Docker driver, links, firewall, data plane tables, DNS.
 //! - [`ingress`]: holds the swarm's ingress addresses on this node.
 //! - [`gateway`]: configures this node's HTTP gateway and reads its counters.
-//! - [`common`]: what every agent has, and the channels of a membership.
-//! - [`reconciler`]: observe, plan, execute, report.
-//! - [`session`]: assignments in, reports out. It uses [`storage`] for the ledger, and [`logs`] and [`visits`] for managers' requests.
+//! - [`common`]: the state and the channels that the agent's parts share.
+//! - [`reconciler`]: runs this node's tasks as containers.
+//! - [`session`]: talks to a manager. [`storage`] saves the assignments. [`logs`] and [`visits`] serve the managers' requests.
 //! - [`faults`]: what this node knows to be wrong in the swarm.
 //! - [`measure`], [`metrics`]: CPU, memory and traffic of this node and its tasks, for `skep stats` and for Prometheus.
-//! - [`certificates`], [`alerts`]: what only the leader does, run by [`leading`]. [`ui`]: serves the live page.
+//! - [`certificates`], [`alerts`]: jobs that [`leading`] runs only on the leader. [`ui`]: serves the live page.
 //! - [`member`]: starts and stops these tasks while the node is in a swarm.
-//! - [`daemon`]: this node as its Docker API sees it: init, join, leave, plain containers on overlays.
-//! - [`agent`], [`cli`]: the two halves of the command: the node agent, and the commands that ask it.
+//! - [`daemon`]: handles init, join and leave, and attaches standalone containers to overlay networks.
+//! - [`agent`], [`cli`]: `skep agent` itself, and the commands that send requests to it.
 //! - [`doctor`], [`docker_socket`], [`shutdown`]: commands that look after the host.
 //!
 //! To report a problem, the task that finds it calls [`common::View::set_problem`]. [`core::condition`] keeps the list of problems and

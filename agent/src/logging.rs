@@ -1,4 +1,4 @@
-//! The option `--log`. Sets up logging for this process, and passes the log filter on to the Skep processes that it starts.
+//! Sets up logging for this process from the option `--log`. Passes the log filter on to Skep's child processes.
 
 use std::sync::OnceLock;
 

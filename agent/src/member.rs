@@ -1,5 +1,5 @@
-//! Starts and stops everything that runs while this node is in a swarm. Each part is a task. The tasks talk through the channels of
-//! [`View`], where each channel names its writer.
+//! Starts and stops everything that runs while this node is in a swarm. Each part is an async task. The tasks communicate through the
+//! channels of [`View`], which documents who writes to each channel.
 
 use std::sync::Arc;
 

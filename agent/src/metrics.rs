@@ -1,4 +1,4 @@
-//! Serves metrics for Prometheus while the swarm wants it (`skep metrics on`):
+//! Serves metrics for Prometheus after `skep metrics on`:
 //!
 //! | path | what |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | `/metrics/cadvisor` | the cAdvisor metrics that existing dashboards use: [`core::cadvisor`] |
 //! | `/targets` | lists the first two paths of all nodes for Prometheus; `/targets/cadvisor` lists the third: [`core::readers`] |
 //!
-//! Nothing is counted while metrics are off. The setting: `swarm/src/core/metrics.rs`. This file sets how soon a port that is in use
-//! is tried again.
+//! Nothing is counted while metrics are off. `swarm/src/core/metrics.rs` defines the setting. If the port is in use, this file decides
+//! when to try it again.
 
 use std::convert::Infallible;
 use std::sync::Arc;

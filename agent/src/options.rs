@@ -1,4 +1,4 @@
-//! The options of `skep agent`, with their defaults. How the configuration file sets them: `config.rs`.
+//! The options of `skep agent`, with their defaults. `config.rs` reads the same options from the configuration file.
 
 use std::path::PathBuf;
 

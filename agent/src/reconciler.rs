@@ -1,5 +1,5 @@
-//! Runs this node's tasks as containers. Sets how often containers are listed, how many start at a time, and when a failed step is
-//! retried and its error shown. `core/plan.rs` chooses each task's next step, and `reconciler/work.rs` runs the step.
+//! Runs this node's tasks as containers. Sets how often containers are listed and how many start at a time. Also decides when to retry
+//! a failed step, and when to show its error. `core/plan.rs` chooses each task's next step, and `reconciler/work.rs` runs the step.
 //!
 //! The loop reads `watch<Desired>`, the network and Docker's events, and writes `watch<Statuses>`. It owns the observed state. Slow
 //! Engine calls run concurrently, at most one per task, and send back a result. An event or a result only triggers a new inspection of

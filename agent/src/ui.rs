@@ -1,5 +1,5 @@
-//! Serves the live page (crate `ui/`) while this node is a manager and the page is on. Also makes the links that `skep ui` prints, and
-//! decides how long they are valid. The settings: `swarm/src/core/ui.rs`.
+//! Serves the live page (the web UI in crate `ui/`) while this node is a manager and the page is on. Also creates the links that
+//! `skep ui` prints, and sets how long they are valid. `swarm/src/core/ui.rs` defines the settings.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};

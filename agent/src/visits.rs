@@ -1,4 +1,4 @@
-//! Connects to a manager that has a request for one of this node's containers (`docker exec` from another node), and hands the
+//! Handles a manager's request for a container on this node, such as a remote `docker exec`. Connects to that manager, and hands the
 //! connection to this node's API. `control/src/api/visits/guest.rs` limits what the manager may ask for.
 
 use skep_control::{Visit, VisitOrder};

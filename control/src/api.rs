@@ -2,7 +2,7 @@
 //! and `Server` to every answer. A change to the swarm continues even if its client disconnects.
 //!
 //! In reading order: [`route`] picks the handler for a request. Each kind of object has a file of handlers, such as `api/services.rs`.
-//! `pass` forwards all other requests, and `context` is the handlers' shared state. `core` is pure, and `io` has the Engine's socket.
+//! `pass` forwards all other requests, and `context` is the handlers' shared state. `core` is pure, and `io` talks to the Engine.
 
 mod answer;
 mod containers;

@@ -1,6 +1,6 @@
-//! The certificate authority. `ca/authority.rs` signs certificates and says how long they last. `ca/token.rs`
-//! has the format of join tokens, and `ca/invitation.rs` says which are valid. `ca/lock.rs` has the unlock
-//! key, and `ca/identity.rs` a node's own files. `ca/web.rs` makes the live page's certificate.
+//! The certificate authority. `ca/authority.rs` signs certificates and sets their lifetime. `ca/token.rs` defines the format of join
+//! tokens, and `ca/invitation.rs` checks them. `ca/lock.rs` handles the unlock key, and `ca/identity.rs` stores a node's certificate
+//! and key. `ca/web.rs` creates the certificate of the web UI.
 
 pub mod authority;
 pub mod identity;

@@ -1,5 +1,5 @@
-//! The time that a manager uses: its own clock, or the majority's time if its own clock is wrong. `swarm/src/core/clock.rs` sets how far a clock
-//! may be off, and `raft/time.rs` sets how often managers ask each other for the time.
+//! Provides the time on a manager. The manager uses its own clock, or the time of most managers if its own clock is wrong.
+//! `swarm/src/core/clock.rs` sets the tolerance, and `raft/time.rs` sets how often managers compare their clocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -1,5 +1,5 @@
-//! The interface through which the Docker API asks its node to init, join, leave or unlock a swarm, and to get addresses for plain
-//! containers. `agent/src/daemon.rs` implements it, so the API needs no access to the network driver, the kernel or files.
+//! The interface between the Docker API and its node. The API uses it to init, join, leave or unlock a swarm, and to get addresses for
+//! standalone containers. `agent/src/daemon.rs` implements it, so the API needs no access to the network driver, the kernel or files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Starts and stops the loops that run only on the leading manager, most with a file in `leader/`. Decides how long
-//! a leader that has lost its quorum keeps its sessions with the nodes.
+//! Starts and stops the loops that run only on the leader. Most loops have a file in `leader/`. Decides how long a leader that has
+//! lost its quorum keeps its sessions with the nodes.
 //!
-//! Each loop reads the applied state and writes by proposals; none calls another. Tests: `run/tests/terms.rs`.
+//! Each loop reads the applied state and proposes commands. No loop calls another loop. The tests are in `run/tests/terms.rs`.
 //!
 //! | loop | reads | writes |
 //! |---|---|---|

@@ -1,5 +1,5 @@
-//! What the Docker API and the agent can do with a running manager: write a change, read the state, find out who leads, read a
-//! container's log, and reach a container on another node.
+//! The interface of a running manager, for the Docker API and the agent. Callers can write changes, read the state, find the leader,
+//! read a container's log, and reach a container on another node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

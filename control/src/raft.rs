@@ -3,20 +3,20 @@
 //! | type | what it does |
 //! |---|---|
 //! | [`group::Group`] | runs the Raft core, and knows the members and who leads |
-//! | [`pulse::Pulses`] | tells the members that the leader is alive, and finds out who hears the leader now |
-//! | [`propose::Proposer`] | writes and reads through the leader, and hands the lead over |
+//! | [`pulse::Pulses`] | tells the members that the leader is alive, and finds out which members hear the leader now |
+//! | [`propose::Proposer`] | writes and reads through the leader, and transfers leadership |
 //!
 //! Only this module can reach openraft's core. The other files, in reading order:
-//! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type parameters),
-//!   [`record`] (how they are encoded), [`halt`] (why a manager stopped).
+//! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type parameters), [`record`]
+//!   (their encoding), [`halt`] (why a manager stopped).
 //! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`machine`] (the state and its snapshot), [`store`] (opens them all),
-//!   [`seed`] (the store of a restored backup), [`snapshots`] (when one is due).
+//!   [`seed`] (the store of a restored backup), [`snapshots`] (when to take a snapshot).
 //! - Between managers: [`network`] sends, [`answer`] answers. [`hearing`] and [`elect`] (elections), [`rounds`] (counts answers to
 //!   pulses), [`tickets`] (numbers writes), [`hand_over`], [`catch_up`] (a new member's progress), [`health`] (who is
 //!   reachable), [`time`] (whose clock is right), [`meet`] (members whose addresses have all changed).
-//! - Detecting disk rollbacks: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed), [`history`]
-//!   (holds both), [`confirmed`] (what each member confirmed to this leader), [`recall`] (asks the others), [`admit`] (what
-//!   openraft must not see), [`audit`] (hashes of the state).
+//! - Detecting disk rollbacks: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed), [`history`] (combines
+//!   these two), [`confirmed`] (what each member confirmed to this leader), [`recall`] (asks the others), [`admit`] (what openraft
+//!   must not see), [`audit`] (hashes of the state).
 
 pub mod admit;
 pub mod answer;

@@ -1,10 +1,10 @@
-//! Calls between nodes: gRPC over mutual TLS on the managers' port. Which calls there are, and who may use them: `control/build.rs`.
+//! Calls between nodes: gRPC over mutual TLS on the managers' port. `control/build.rs` lists the calls and who may use them.
 //!
 //! In reading order:
-//! - Messages: [`hello`] (what a node says of itself), [`wire`] (all others), [`contents`] (how secrets and configs travel).
+//! - Messages: [`hello`] (a node's report about itself), [`wire`] (all other messages), [`contents`] (how secrets and configs travel).
 //! - Connections: [`tls`] (who is at the other end), [`gate`] (closes connections), [`moves`] (new addresses of managers),
 //!   [`channel`] (dials), [`line`] (a connection inside a call).
-//! - The node's side:  [`client`] (its session, and all other calls).
+//! - The node's side: [`client`] (its session, and all other calls).
 //! - The manager's side: [`orders`] and [`inbox`] (logs and connections that a manager asks nodes for), [`server`].
 
 pub mod channel;

@@ -1,8 +1,6 @@
-//! The parts of DNS that are pure functions: `core/answer.rs` looks names up, `core/message.rs` writes replies, `core/cache.rs` and
-//! `core/replies.rs` keep answers, `core/upstreams.rs` reads resolv.conf. `core/authority.rs` answers clients outside the swarm, and
-//! `core/quota.rs` limits their queries.
-//!
-//! Time and random numbers are arguments.
+//! The pure functions of the DNS server. `core/answer.rs` looks names up, and `core/message.rs` writes replies. `core/cache.rs` and
+//! `core/replies.rs` cache answers, and `core/upstreams.rs` parses resolv.conf. `core/authority.rs` answers clients outside the swarm,
+//! and `core/quota.rs` limits their queries. Callers pass in the time and random numbers.
 
 pub mod answer;
 pub mod authority;

@@ -1,4 +1,4 @@
-//! Counts what becomes of queries, for the node's metrics.
+//! Counts DNS queries by outcome, for the node's metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,6 +1,6 @@
-//! The sockets of the DNS server: `io/udp.rs` and `io/tcp.rs` take queries, `io/upstream.rs` forwards questions, `io/socket.rs` opens
-//! sockets to other name servers. `io/outside.rs` has the sockets for clients outside of the swarm. `io/frames.rs` reads and writes the
-//! messages of a connection.
+//! The sockets of the DNS server. `io/udp.rs` and `io/tcp.rs` receive queries from containers, and `io/outside.rs` receives queries
+//! from outside the swarm. `io/upstream.rs` forwards queries through sockets that `io/socket.rs` opens. `io/frames.rs` reads and
+//! writes the messages on a connection.
 
 pub mod frames;
 pub mod outside;

@@ -4,17 +4,17 @@
 //! The crate knows nothing of services or Raft: the agent hands over whole tables. In reading order:
 //! - [`table`]: the data an answer is made from;
 //! - [`core`]: pure functions: look-ups, messages, caches;
-//! - [`service`]: one query from bytes to bytes, for both transports;
+//! - [`service`]: turns the bytes of a query into the bytes of a reply, for UDP and TCP;
 //! - [`io`]: UDP and TCP listeners, and the exchange with upstream servers;
 //! - [`server`]: start and stop;
-//! - [`zones`] and [`outside`]: the same for clients outside of the swarm, if it has zones for them.
+//! - [`zones`] and [`outside`]: the data and the server for clients outside the swarm.
 //!
 //! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both
 //! read the table from a watch channel.
 //!
-//! Only hickory's message format is used. Its server starts one task per datagram, accepts connections without a limit and logs each
-//! query. Its resolver keeps only the records of an upstream's answer. Our own server and forwarder are short, with limits that are
-//! easy to see.
+//! This crate uses hickory only for the message format. Hickory's server starts one task per datagram, accepts unlimited connections
+//! and logs each query. Hickory's resolver keeps only the records of an upstream answer. Skep's own server and forwarder are short,
+//! and their limits are easy to see.
 
 pub mod core;
 mod counts;

@@ -1,5 +1,5 @@
-//! Starts and stops the node's DNS server. Contains the error for an address or port that cannot be bound,
-//! and decides how long the server waits for open queries when it stops.
+//! Starts and stops the node's DNS server. Reports an address or port that cannot be bound. Sets how long the server waits for pending
+//! queries when it stops.
 
 use std::io;
 use std::net::SocketAddr;

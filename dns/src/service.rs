@@ -1,5 +1,5 @@
-//! Answers one query: from the table or a cache, or by asking another name server. The client gets SERVFAIL if that fails, or if too
-//! many questions are under way. The limits are in `io/upstream.rs`.
+//! Answers one query: from the table or a cache, or by asking another name server. The client gets SERVFAIL if forwarding fails, or if
+//! too many queries are pending. The limits are in `io/upstream.rs`.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The data that DNS answers are made from: the clients, their networks, and the names of each network. `agent/src/core/names.rs`
 //! fills the table, and `core/answer.rs` looks names up in it.
 //!
-//! Whole tables are handed over; nothing is edited.
+//! The agent always replaces the whole table, and never edits it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,5 +1,5 @@
-//! Tests that both servers still answer while queries arrive from forged local addresses that do not answer ARP. Needs root, and makes
-//! network namespaces of its own, which end with the tests.
+//! Tests that both DNS servers keep answering when queries come from forged local addresses that ignore ARP. The tests need root, and
+//! create temporary network namespaces.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The whole server over real sockets: each address 127.0.0.x is another client.
+//! Tests the whole DNS server over real sockets. Each address 127.0.0.x is a different client.
 #![expect(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
 use std::collections::BTreeMap;

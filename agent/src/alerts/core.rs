@@ -1,6 +1,6 @@
-//! Rules of alerts as pure functions.
+//! Pure functions that decide when alerts are sent, and what they say.
 //!
-//! - [`webhook`]: where alerts go, and where the swarm keeps that.
+//! - [`webhook`]: the address that alerts go to, and how the swarm stores it.
 //! - [`memory`]: when each fault began, and which alerts were sent.
 //! - [`message`]: what is sent.
 //! - [`shown`]: what `skep alert ls` and `skep status` show.

@@ -1,4 +1,4 @@
-//! Sends a message to the user's server, and reads what it answers.
+//! Sends an alert to the user's server, and reads the server's answer.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! In reading order:
 //! - [`certificate`]: what a certificate says, and whether a key fits it.
 //! - [`names`]: which names a certificate covers.
-//! - [`settings`]: whether the swarm wants certificates to be ordered, and where.
+//! - [`settings`]: whether the swarm orders certificates, and from which server.
 //! - [`wanted`]: the names that services want certificates for.
 //! - [`stock`]: what the swarm has stored: certificates, orders, answers for the ACME server.
 //! - [`progress`]: an order's progress, and when it is tried again.

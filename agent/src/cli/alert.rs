@@ -1,5 +1,5 @@
-//! `skep alert set`, `test`, `ls` and `off`: their options, and the table that `ls` prints. The webhook address is stored as a secret
-//! (`alerts/core/webhook.rs`). `alerts/core/memory.rs` decides when an alert is sent.
+//! Defines the options of `skep alert set`, `test`, `ls` and `off`, and prints the table of `ls`. The webhook address is stored as a
+//! secret (`alerts/core/webhook.rs`). `alerts/core/memory.rs` decides when an alert is sent.
 
 use std::io::stdin;
 

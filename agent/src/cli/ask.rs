@@ -1,5 +1,5 @@
 //! Sends the requests of `skep` commands to the agent. Takes the socket from `DOCKER_HOST`, or else from the configuration file. Sets
-//! the timeout, and words the errors for an agent that is not running, does not answer or refuses.
+//! the timeout. Contains the error messages for when the agent is down, does not answer or refuses a request.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

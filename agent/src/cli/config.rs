@@ -1,5 +1,5 @@
-//! `skep config`: shows the agent's settings, the source of each, and what a restart will change. The command fails if the
-//! configuration file contains a mistake.
+//! `skep config`: shows the agent's settings, where each value comes from, and which values a restart will change. The command fails
+//! if the configuration file contains a mistake.
 
 use serde::Serialize;
 

@@ -1,5 +1,5 @@
-//! `skep cron`: options of `ls`, `run`, `history`, `on` and `off`, and the tables they print. The schedules are labels of services:
-//! `swarm/src/core/cron.rs`.
+//! Defines the options of `skep cron ls`, `run`, `history`, `on` and `off`, and prints their tables. Schedules are stored as service
+//! labels, which `swarm/src/core/cron.rs` interprets.
 
 use clap::Subcommand;
 use hyper::Method;

@@ -1,4 +1,4 @@
-//! `skep dns zone add`, `ls` and `rm`: their options and tables. `control/src/api/dns.rs` checks the requests and zone names.
+//! Defines the options and tables of `skep dns zone add`, `ls` and `rm`. `control/src/api/dns.rs` checks the requests and zone names.
 
 use std::time::Duration;
 

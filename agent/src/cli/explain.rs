@@ -1,4 +1,4 @@
-//! `skep explain`: prints for each node why a task waits or failed, and what to do. The texts are in `swarm/src/core/explain.rs`.
+//! `skep explain`: prints, node by node, why a task is pending or has failed, with advice. `swarm/src/core/explain.rs` has the texts.
 
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
-//! `skep gateway on` and `off`. Defines the gateway's service with its ports, drain time and container restrictions, and sets how long
-//! `on` waits for the service. The gateway's settings are labels of that service (`skep.gateway.*`).
+//! `skep gateway on` and `off`. Defines the gateway's service: its ports, drain time and container restrictions. Also sets how long
+//! `on` waits. The gateway's settings are labels of that service (`skep.gateway.*`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

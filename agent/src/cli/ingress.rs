@@ -1,5 +1,5 @@
-//! `skep ingress ls`, `move`, `allow`, `address add`, `address ls` and `address rm`. Sets how long `move` waits for the node to take
-//! the address before it fails. The table columns are in `cli/show.rs`.
+//! Implements `skep ingress` with its subcommands `ls`, `move`, `allow` and `address`. Sets how long `move` waits for the target node
+//! to take over the ingress address. The table columns are in `cli/show.rs`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! `skep migrate`: the commands that move a Docker swarm to Skep. This file has `plan` and `rescue`.
-//! `status`: `migrate/progress.rs`. Reading and translating the old swarm: the crate `skep-migrate`.
+//! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommands `plan` and `rescue`, and `migrate/progress.rs`
+//! implements `status`. The crate `skep-migrate` reads and translates the old swarm.
 
 mod progress;
 mod reading;

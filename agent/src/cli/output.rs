@@ -1,4 +1,4 @@
-//! The option `--output` of the commands that print a table or JSON.
+//! Defines the option `--output`, which chooses between a table and JSON.
 
 use clap::ValueEnum;
 use serde::Serialize;

@@ -1,5 +1,5 @@
-//! `skep restore` and `skep swarm reconnect`: defines their options, reads the key, and tells the user what to do next. The agent does
-//! the work in `daemon/restore.rs` and `daemon/reconnect.rs`.
+//! Defines the options of `skep restore` and `skep swarm reconnect`. Reads the backup's key, and tells the user what to do next. The
+//! agent does the work in `daemon/restore.rs` and `daemon/reconnect.rs`.
 
 use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};

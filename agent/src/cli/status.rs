@@ -1,5 +1,5 @@
-//! `skep status`: shows on one screen whether the swarm works, what is wrong and how to fix it, and the most important facts. Sets the
-//! number of lines and the rows of `--all`. The values come from `daemon/page.rs`.
+//! `skep status`: summarises the swarm's health on one screen, with each problem and its remedy. Sets the line limit, and chooses the
+//! extra rows that `--all` shows. The values come from `daemon/page.rs`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
-//! `skep swarm encrypt` sets whether all overlay networks are encrypted. `skep net rekey` waits a limited time until every node uses
-//! the new WireGuard keys. The commands for join tokens are in `cli/token.rs`.
+//! `skep swarm encrypt` sets whether all overlay networks are encrypted. `skep net rekey` replaces the WireGuard keys, and waits a
+//! limited time until every node uses them. The commands for join tokens are in `cli/token.rs`.
 
 use std::time::Duration;
 

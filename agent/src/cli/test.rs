@@ -1,5 +1,5 @@
-//! `skep test network`: starts a container on every node, tests every kind of connection between them within a time limit, prints the
-//! failures, and cleans up. The containers run `test/peer.rs`, and `test/shown.rs` formats the results.
+//! `skep test network`: starts a container on every node, and tests all kinds of connections between them within a time limit. It then
+//! prints the failures and cleans up. The containers run `test/peer.rs`, and `test/shown.rs` formats the results.
 
 pub mod peer;
 mod shown;

@@ -1,4 +1,5 @@
-//! `skep ui`: prints a link to the live page, and switches the page on and off. Contains the hints about certificates and SSH.
+//! `skep ui`: prints a link to the live page (Skep's web UI), with hints about certificates and SSH. `skep ui on` and `off` switch the
+//! page on and off.
 
 use std::time::Duration;
 

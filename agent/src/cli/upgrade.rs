@@ -1,4 +1,4 @@
-//! `skep upgrade status` and `finish`: print the swarm's level and the nodes that need a newer version of Skep.
+//! `skep upgrade status` and `finish`. They print the swarm's level (the version of its rules) and the nodes that need a newer Skep.
 //! `control/src/leader/upgrade.rs` raises the level automatically.
 
 use clap::Subcommand;

@@ -1,4 +1,4 @@
-//! `skep volume`: lists, describes and removes the volumes of all nodes. `docker volume` does so on one node.
+//! `skep volume`: lists, inspects and removes volumes on all nodes. `docker volume` covers only one node.
 
 use clap::Subcommand;
 use hyper::Method;

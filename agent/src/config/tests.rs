@@ -1,4 +1,4 @@
-//! Tests of the configuration file: mistakes in it, which source overrides which, and the example that the package installs.
+//! Tests the configuration file's error messages, the precedence of settings, and the example file that the package installs.
 
 use clap::CommandFactory;
 

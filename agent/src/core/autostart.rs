@@ -1,5 +1,5 @@
-//! Selects the plain containers (`docker run --restart`) that the agent must start because Docker could not start them without Skep's
-//! network. `member/autostart.rs` decides when to look for them.
+//! Selects the standalone containers (`docker run --restart`) that Docker could not start while Skep's network was down.
+//! `member/autostart.rs` decides when to look for these containers, and starts them.
 //!
 //! Docker tries only once to restart a container, and records only the error text if that fails.
 

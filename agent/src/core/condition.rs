@@ -1,5 +1,5 @@
-//! A node's condition: the facts that the node has found about itself, and the single list of its problems. [`Condition::hello`]
-//! builds the greeting for the managers from both.
+//! Holds the facts that a node has found about itself, and the list of its problems. Together they form the node's *condition*.
+//! [`Condition::hello`] turns the condition into the greeting message for the managers.
 //!
 //! To report a new kind of problem, add a [`Part`] here and call `View::set_problem` where the problem is found.
 

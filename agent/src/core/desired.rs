@@ -1,5 +1,5 @@
-//! The set of items (tasks, networks and so on) that the managers assigned to this node. Rejects changes that do not fit the set
-//! ("assignments apply to index"), and decides when the node counts as ready after a join.
+//! Holds the tasks, networks and other items that the managers assigned to this node. Rejects an update that is based on a different
+//! version of this set ("assignments apply to index"). Also decides when the node counts as ready after a join.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Compares the Docker Engine's container list with what the node already knows. Decides which containers to inspect, and which state
 //! to assume if an inspection fails.
 //!
-//! The Engine serves the list from a copy in memory. An inspection needs the container's lock, and a starting container holds that
-//! lock for as long as the server of one of its volumes does not answer.
+//! The Engine serves the list from a copy in memory. An inspection, however, needs the container's lock. A starting container holds
+//! that lock while it waits for a volume's server, which may not answer.
 
 use super::plan::{Container, Phase};
 

@@ -1,9 +1,9 @@
-//! Builds the table of names that containers can resolve. Decides which containers can resolve names outside the swarm (those with a
-//! network that is not internal), and which also use Docker's own resolver. `dns/src/core/answer.rs` answers the queries.
+//! Builds the table of names that containers can resolve. A container can also resolve names outside the swarm if it has a network
+//! that is not internal. Some containers also use Docker's own resolver. `dns/src/core/answer.rs` answers the queries.
 //!
-//! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service and its aliases resolve to the VIP, or
-//! to the tasks if the service has no VIP (dnsrr). `tasks.NAME` resolves to the tasks, and each container has its own names. The
-//! ingress network has no names, because services do not reach each other through it.
+//! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service's name and aliases resolve to its VIP,
+//! or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks, and each container has its own names. The ingress
+//! network has no names, because services do not reach each other through it.
 //!
 //! If none of the container's networks knows a name, the query goes to Docker's resolver inside the container. That resolver also
 //! knows the `--dns` servers and the names on the node's local networks.

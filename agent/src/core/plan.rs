@@ -1,9 +1,9 @@
 //! Chooses the next step for each task: create, start, stop or remove its container. Decides when a task counts as running (health
-//! check, open port), and how long its stop signal waits for other nodes and for `skep.drain`. Also derives the task's state and
-//! error, such as "non-zero exit".
+//! check, open port). Delays the stop signal to wait for other nodes and for `skep.drain`. Also derives the task's state and error,
+//! such as "non-zero exit".
 //!
 //! The planner is level-triggered: every call looks at everything, so missed events and unfinished plans do not matter. A task has at
-//! most one action in flight. Reports cost nothing, so they come first.
+//! most one action in flight. Status reports cost nothing, so they are planned first.
 
 use std::collections::{BTreeMap, BTreeSet};
 

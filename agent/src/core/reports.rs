@@ -1,5 +1,5 @@
-//! Decides which task states a node reports to the managers. A report is due when the state has advanced, or when a detail is new,
-//! such as an obstacle to starting or a failed health check. `core/plan.rs` derives the states.
+//! Decides which task states a node reports to the managers. A report is due when the state has advanced, or when there is a new
+//! detail, such as an obstacle to starting or a failed health check. `core/plan.rs` derives the states.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Decides when to renew a node's certificate, and whether to accept the new one. Also orders the steps after `docker node promote`
-//! and `demote`. `member/role.rs` carries out the steps and reports their errors.
+//! Decides when to renew a node's certificate, and whether to accept the new one. Also decides the sequence of steps after
+//! `docker node promote` and `demote`. `member/role.rs` carries out the steps and reports their errors.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A setting of the agent, and where its value comes from, as `skep config` and `skep status` show it.
+//! Describes one setting of the agent and the source of its value, for `skep config` and `skep status`.
 
 use std::fmt;
 

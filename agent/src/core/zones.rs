@@ -1,5 +1,5 @@
-//! Builds the DNS zones for clients outside the swarm. The zones list services with published ports, those ports (SRV), and the host
-//! names of the gateway's routers. `dns/src/core/authority.rs` answers the queries. The names for containers are in `core/names.rs`.
+//! Builds the DNS zones for clients outside the swarm. A zone lists services with published ports, SRV records, and the gateway's host
+//! names. `dns/src/core/authority.rs` answers the queries. `core/names.rs` has the names for containers.
 //!
 //! A name resolves only to addresses that answer: the service's ingress address if it has one, or else the nodes that are alive.
 

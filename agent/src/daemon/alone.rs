@@ -1,5 +1,5 @@
-//! `docker swarm init --force-new-cluster`: lets a manager continue alone after it lost the other managers. Refuses if "the swarm
-//! works". `core/own_addresses.rs` chooses the node's addresses, and `control/src/run/alone.rs` changes the stored swarm.
+//! `docker swarm init --force-new-cluster`: lets a manager continue alone after it lost the other managers. Refuses if the swarm still
+//! works. `core/own_addresses.rs` chooses the node's addresses, and `control/src/run/alone.rs` changes the stored swarm.
 
 use skep_control::{AddressOptions, ApiError, InitRequest, UnlockKey, state_dir};
 

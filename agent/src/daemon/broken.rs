@@ -1,7 +1,7 @@
-//! Handles a node whose stored files are missing or damaged, or whose init, join or leave was interrupted by a crash. Decides which
-//! requests the node refuses, and when leaving needs `--force`. `control/src/run/whole.rs` checks the files.
+//! Handles a node with missing or damaged files, and a node that crashed during init, join or leave. Decides which requests the node
+//! refuses, and when leaving needs `--force`. `control/src/run/whole.rs` checks the files.
 //!
-//! Nothing is removed until a user asks for it. Containers, DNS and published ports keep following the ledger.
+//! Nothing is removed until a user asks for it. Containers, DNS and published ports keep following the assignments stored on disk.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Connects to a port inside a task's container, for `skep forward`. It goes through the container's own loopback, so it also reaches
-//! programs that listen only there, and needs no network of the swarm.
+//! Connects to a port inside a task's container, for `skep forward`. The connection uses the container's loopback interface. It
+//! therefore needs no swarm network, and also reaches programs that listen only on loopback.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};

@@ -1,8 +1,8 @@
 //! Tells the managers that this node is leaving. Sets how long a worker or a manager waits for an answer, and tells the user what to
 //! run if the managers could not be reached. The other steps of `docker swarm leave` are in `leave.rs`.
 //!
-//! A manager that leaves without telling the others still counts in the quorum. Its Raft member therefore keeps running until a leader
-//! has removed it.
+//! A manager that leaves without telling the others still counts in the quorum. A leaving manager therefore keeps running Raft until a
+//! leader has removed it.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Lists the problems that the agent knows of in this node's network, storage, manager, clock, session and stored files. `skep doctor`
-//! and `skep status` show them (`GET /skep/findings`). Faults of the whole swarm are in `swarm/src/core/faults.rs`.
+//! Lists this node's known problems with its network, storage, manager, clock, session and files. `skep doctor` and `skep status` show
+//! them (`GET /skep/findings`). Faults of the whole swarm are in `swarm/src/core/faults.rs`.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

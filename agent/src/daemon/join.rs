@@ -1,5 +1,5 @@
-//! `docker swarm init` and `join`. Sets how long `join` waits before it continues in the background, and chooses the node's addresses
-//! if the options omit them. `core/address.rs` validates the addresses.
+//! Implements `docker swarm init` and `join`. Sets how long `join` waits before it continues in the background. Chooses the node's
+//! addresses if the options omit them. `core/address.rs` validates the addresses.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! Switches this node to a new address when its address has changed, for example through DHCP, even if the agent was off at the time.
-//! Sets how long the old address must be gone first. `core/card.rs` chooses the new address. A manager also tells the other managers
-//! its new address.
+//! Switches this node to a new address after a change, for example by DHCP. This also works if the agent was off during the change.
+//! Sets how long the old address must be gone before the switch. `core/card.rs` chooses the new address. A manager also tells the
+//! other managers its new address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,6 +1,6 @@
-//! Serves the values for `skep status`, `skep net drops`, `flows` and `tunnel` (`GET /skep/...`), including errors and damaged files.
-//! Also starts `skep net rekey`, and receives the notice that the host is shutting down. The row and column names are in
-//! `cli/show.rs`. The values for `skep ingress ls` are in `ingress/core/shown.rs`, this node's problems in `findings.rs`.
+//! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including errors and damaged files.
+//! Also starts `skep net rekey`, and receives the host's shutdown notice. `cli/show.rs` names the rows and columns.
+//! `ingress/core/shown.rs` has the data for `skep ingress ls`, and `findings.rs` lists this node's problems.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Collects this node's problems with its network and with other nodes: faults between nodes, a wrong clock, subnets that are used
-//! twice. `docker info` and `skep status` show them. The checks that find them: `network/reach.rs`.
+//! Collects this node's problems for `docker info` and `skep status`, such as faults between nodes, a wrong clock or a subnet that is
+//! used twice. `network/reach.rs` runs the checks that find these problems.
 
 use std::collections::BTreeSet;
 

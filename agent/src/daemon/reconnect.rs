@@ -1,4 +1,4 @@
-//! `skep swarm reconnect`: tells this node a manager's current address. If this host has lost the node's own address,
+//! `skep swarm reconnect`: tells this node a manager's current address. If this host no longer has the node's stored address,
 //! `core/own_addresses.rs` chooses a new one. `member/search.rs` looks for managers automatically.
 
 use std::net::{IpAddr, SocketAddr};

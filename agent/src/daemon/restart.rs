@@ -1,5 +1,5 @@
-//! Resumes the swarm membership after the agent restarts, and chooses the managers and the address to begin with. Also handles
-//! `docker swarm unlock` ("swarm is not locked", "invalid key provided"). `daemon/broken.rs` handles missing files.
+//! Resumes the swarm membership after the agent restarts, and chooses the node's initial address and the first managers to contact.
+//! Also handles `docker swarm unlock` ("swarm is not locked", "invalid key provided"). `daemon/broken.rs` handles missing files.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Finds out where dockerd listens, from its command line and from `hosts` in `/etc/docker/daemon.json`. If dockerd opens its own
-//! socket, this module configures dockerd to get the socket from systemd, so that `skep docker-socket take` can move the socket. The
+//! Finds out where dockerd listens, from its command line and from `hosts` in `/etc/docker/daemon.json`. `skep docker-socket take` can
+//! move the socket only if dockerd gets it from systemd. If dockerd opens the socket itself, this module reconfigures dockerd. The
 //! change can be undone.
 
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! `skep relay`: passes connections of `/var/run/docker.sock` on to the agent. Decides how long requests wait while the agent
-//! restarts. If the agent does not come back, the Docker Engine answers, and requests about the swarm get the error "Skep is not
-//! running on this node".
+//! restarts. If the agent stays down, requests go to the Docker Engine instead. Requests about the swarm then get the error "Skep is
+//! not running on this node".
 //!
 //! The relay is a separate process, and systemd holds its socket. An upgrade of the agent or of Docker therefore does not close the
 //! socket, and containers that have mounted it can keep using it.

@@ -1,4 +1,4 @@
-//! Tests that `docs/troubleshooting.md` explains every finding of the agent, the doctor and the swarm's rules, and no other.
+//! Tests that `docs/troubleshooting.md` explains exactly the findings that the agent, `skep doctor` and the fault rules can report.
 
 use std::collections::BTreeSet;
 use std::path::Path;

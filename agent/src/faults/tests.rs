@@ -1,4 +1,4 @@
-//! Tests the facts that the rules get, and how a node lists faults.
+//! Tests which facts are passed to the fault rules, and how a node lists faults.
 
 use std::sync::Arc;
 

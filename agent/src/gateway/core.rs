@@ -1,4 +1,4 @@
-//! Pure functions of the gateway on this node.
+//! Pure functions that build the configuration for this node's gateway and sum its counters.
 
 pub mod tally;
 pub mod told;

@@ -1,4 +1,4 @@
-//! Files and the socket that the gateway's container sees.
+//! Provides the files and the socket that the gateway's container uses.
 
 pub mod files;
 pub mod socket;

@@ -1,10 +1,9 @@
-//! The rules of ingress addresses, as pure functions without clocks or sockets. They choose an address's interface, schedule its ARP
-//! announcements, judge whether `dsr` works, and compute the values of `skep ingress ls`.
+//! The rules of ingress addresses, as pure functions without clocks or sockets.
 //!
 //! - [`home`]: which interface of this node an address belongs on;
 //! - [`announce`]: the ARP packets that announce an address, and when they are sent;
 //! - [`carry`]: which addresses and routes the interfaces must get or lose;
-//! - [`ended`]: this node's tasks that have ended before any manager said so;
+//! - [`ended`]: this node's ended tasks, which other nodes must stop using at once;
 //! - [`foreign`]: whether packets with another node's source address arrive;
 //! - [`shown`]: the holder of each address, for `skep ingress ls`.
 

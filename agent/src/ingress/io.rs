@@ -1,5 +1,5 @@
-//! The I/O for ingress addresses, in `ingress/io/`. `caretaker.rs` puts addresses on interfaces, and `hook.rs` runs the
-//! `--ingress-hook`. `sink.rs` sends ARP and sets marks at a takeover, `router.rs` checks the router, and `foreign.rs` tests `dsr`.
+//! The I/O for ingress addresses. `caretaker.rs` puts addresses on interfaces, and `hook.rs` runs the `--ingress-hook`. At a takeover,
+//! `sink.rs` sends ARP and updates the kernel's maps. `router.rs` checks the router, and `foreign.rs` tests mode `dsr`.
 
 pub mod caretaker;
 pub mod foreign;

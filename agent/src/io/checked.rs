@@ -1,5 +1,5 @@
-//! Files that must survive a crash, such as the ledger: they are replaced whole and end with a checksum. A damaged file is kept
-//! with the ending `.damaged`, and `skep status` lists it.
+//! Reads and writes files that must survive a crash, such as the node's stored assignments. Each file is replaced as a whole and ends
+//! with a checksum. A damaged file is kept with the suffix `.damaged`, and `skep status` lists it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};

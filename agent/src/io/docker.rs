@@ -1,5 +1,5 @@
-//! Calls the node's Docker Engine. Sets the timeouts and API versions, and words the errors for an Engine that does not answer. Also
-//! reads the Engine's platform, CPUs, memory, labels, plugins and generic resources for the node's report.
+//! Calls the node's Docker Engine. Sets the timeouts and API versions, and has the error messages for an Engine that does not answer.
+//! Also reads the Engine's platform, CPUs, memory, labels, plugins and generic resources for the node's report.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};

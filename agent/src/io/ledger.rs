@@ -1,8 +1,8 @@
-//! The file `ledger.pb`, which stores the assignments that a node follows until it hears from a manager. Handles a file that is
-//! damaged or from another version. `storage.rs` decides when to write the file, and handles a full disk.
+//! The ledger (`ledger.pb`) stores this node's assignments. The node follows them until it hears from a manager. This module detects a
+//! file that is damaged or from another version. `storage.rs` decides when to write, and handles a full disk.
 //!
 //! The ledger has no secrets, configs or certificates: nodes keep these in memory only. Running containers keep their files while the
-//! agent is away. New containers wait for the managers.
+//! agent is down. New containers wait for the managers.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! Regularly writes the newest Raft index that this node has heard of to `seen.pb`. This index lets a manager notice that its disk was
-//! set back to older data.
+//! rolled back.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

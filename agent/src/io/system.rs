@@ -1,6 +1,6 @@
-//! Reads facts about the host: interfaces, the source address for reaching a manager, memory, free disk space, hostname, whether
-//! Docker is installed, and Docker's plugin files. `core/address.rs` chooses an address, and `core/room.rs` decides when a disk is
-//! full.
+//! Reads facts about the host, such as its interfaces, memory, free disk space, hostname, and Docker installation with its plugins.
+//! Also finds the source address for reaching a manager. `core/address.rs` chooses an address, and `core/room.rs` decides when a disk
+//! is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};

@@ -1,4 +1,4 @@
-//! Calls systemctl: starts and stops units, and asks about them.
+//! Runs `systemctl` to start, stop and query units.
 
 use std::process::Output;
 

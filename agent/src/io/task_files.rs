@@ -1,4 +1,4 @@
-//! Writes and removes a task's files on this host. Secrets and configs stay in memory, with their owner and mode. The task also gets a
+//! Writes and removes a task's files on this host. The files for secrets and configs exist only in memory. The task also gets a
 //! directory on disk. `core/payloads.rs` defines the contents, and `core/leftover.rs` decides when to delete the files.
 
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
-//! Gives back the overlay addresses of plain containers that are gone. Sets how often containers are checked, and how long an address
-//! is reserved for a container that is not created yet. Getting an address: `daemon/attach.rs`.
+//! Releases the overlay addresses of standalone containers that no longer exist. Sets how often containers are checked, and how long
+//! an address is reserved before its container is created. `daemon/attach.rs` requests the addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Starts plain containers (`docker run --restart=always`) that Docker could not restart because this node's network was down. That
-//! happens after a boot, while the manager is locked, and while the agent is not running. Sets how often containers are checked.
+//! Starts standalone containers (`docker run --restart=always`) that Docker could not restart because this node's network was down.
+//! That happens after a boot, while the manager is locked, and while the agent is not running. Sets how often containers are checked.
 //! `core/autostart.rs` selects the containers.
 //!
 //! Swarm also starts such containers when the node is back in its swarm (moby daemon/daemon.go, RestartSwarmContainers).

@@ -1,7 +1,7 @@
 //! Looks for managers at new addresses while no manager answers this node. Decides where the node looks, and how often.
 //!
-//! A manager that has moved, or was restored on a new host, sends its probes from the new address. A manager's host name may also
-//! lead to the new address. Only a manager with a certificate of this swarm is accepted there.
+//! A manager that has moved, or was restored on a new host, sends its probes from the new address. The manager's host name may also
+//! resolve to that address. The node accepts only a manager with a certificate of this swarm.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};

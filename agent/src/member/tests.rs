@@ -1,4 +1,4 @@
-//! Tests a whole membership on a broken node, which has no Docker Engine and no manager, and has lost the address in its ledger.
+//! Tests a swarm member that is broken in three ways: it has no Docker Engine, reaches no manager, and has lost its stored address.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reads the agent's own resource usage and the host's node-exporter values from the kernel.
+//! Reads the agent's own resource usage from the kernel, and also the host's values for the node-exporter metrics.
 
 use std::fs::{read_dir, read_to_string};
 

@@ -1,4 +1,4 @@
-//! Writes the pages that Prometheus reads. The list of pages: `metrics.rs`.
+//! Builds the pages that Prometheus scrapes. `metrics.rs` lists these pages.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,5 +1,4 @@
-//! The HTTP server for Prometheus. Sets how many clients may connect, how long a connection may be idle, and what clients without
-//! permission get.
+//! The HTTP server for Prometheus. Sets the connection limit and the idle timeout, and answers clients that lack permission.
 
 use std::convert::Infallible;
 use std::net::IpAddr;

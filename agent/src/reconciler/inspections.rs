@@ -1,5 +1,5 @@
-//! Inspects containers beside the reconciler's loop, so that a container whose inspection hangs delays only its own task. Limits how
-//! many inspections run at a time.
+//! Inspects containers outside the reconciler's loop, so that a hanging inspection delays only that container's task. Limits how many
+//! inspections run at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

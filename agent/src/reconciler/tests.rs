@@ -1,4 +1,4 @@
-//! The reconciler's loop against a scripted Docker Engine, on a paused clock.
+//! Tests the reconciler's loop against a scripted Docker Engine, with a paused clock.
 
 mod engine;
 

@@ -1,6 +1,6 @@
-//! Orders the calls to the Docker Engine when many are due. Starting a container has priority over creating one, so that the first of
-//! a thousand new tasks serves before the last one exists. `reconciler.rs` and `inspections.rs` limit the number of concurrent calls,
-//! because too many would stall the machine.
+//! Prioritises the calls to the Docker Engine when many are due. Starting a container comes before creating one. The first of a
+//! thousand new tasks can thus serve requests before the last one is created. `reconciler.rs` and `inspections.rs` limit the number of
+//! concurrent calls, because too many would stall the machine.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! Carries out one step of a task: pull the image, create, start, wait for an open port, drain, stop or remove. Decides which errors
-//! reject the task ("No such image"), which are retried, and when an image is pulled again. Sets the default `--stop-grace-period`.
+//! reject the task ("No such image") and which are retried. Also decides when to pull an image again, and sets the default
+//! `--stop-grace-period`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The session's loop against a scripted manager, on a paused clock. The ledger is a real file.
+//! Tests the session's loop against a scripted manager, with a paused clock. The assignments are stored in a real file.
 
 use std::sync::Arc;
 

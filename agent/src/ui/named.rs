@@ -1,5 +1,5 @@
-//! Lets the live page use the gateway's certificates, most of which browsers accept without a warning. Also chooses a host name for
-//! links to the page. That name must lead to a manager.
+//! Lets the web UI use the gateway's certificates, because browsers accept most of them without a warning. Also chooses a host name
+//! for links to the UI. That name must resolve to a manager.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

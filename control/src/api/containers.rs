@@ -1,9 +1,9 @@
-//! `docker run`, `create`, `ps`, `inspect`, `restart` and `rm` of containers on this node. A container on an overlay network gets
-//! its address from the swarm ("Could not attach to network ..."). `docker restart` only stops a task's container, because the
-//! swarm starts another.
+//! Handles `docker run`, `create`, `ps`, `inspect`, `restart` and `rm` of containers on this node. A container on an overlay network
+//! gets its address from the swarm ("Could not attach to network ..."). `docker restart` only stops a task's container, because the
+//! swarm starts a new one.
 //!
 //! The Engine answers these requests. If the container belongs to a task on another node, that node's Engine answers (`visits.rs`).
-//! Answers name the swarm's networks in place of their twins.
+//! Answers show the swarm's networks instead of the local Docker networks that represent them.
 
 mod is_task;
 mod show;

@@ -1,5 +1,6 @@
-//! `/skep/cron`, for `skep cron`: lists scheduled services and the results of their runs, starts manual runs, and switches support for
-//! swarm-cronjob's labels on or off. `swarm/src/core/cron.rs` interprets the labels, and `swarm/src/core/apply/cron.rs` checks the changes.
+//! Serves `/skep/cron` for `skep cron`. Lists scheduled services and their runs, starts manual runs, and turns support for
+//! swarm-cronjob labels on or off. `swarm/src/core/cron.rs` interprets the labels, and `swarm/src/core/apply/cron.rs` checks the
+//! changes.
 
 use hyper::body::Incoming;
 use serde::Deserialize;

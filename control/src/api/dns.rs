@@ -1,5 +1,5 @@
-//! `/skep/dns/zones`, for `skep dns zone`: lists, adds and removes the DNS zones that all nodes serve. The first zone is added only if
-//! port 53 is free on every node. `swarm/src/core/zones.rs` validates zone names.
+//! Serves `/skep/dns/zones` for `skep dns zone`. Lists, adds and removes the DNS zones that all nodes serve. The first zone is added
+//! only if port 53 is free on every node. `swarm/src/core/zones.rs` validates zone names.
 
 use std::time::Duration;
 

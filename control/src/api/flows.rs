@@ -1,4 +1,4 @@
-//! `GET /skep/flow` streams this node's network flows, one [`Flow`] as JSON per line. `GET /skep/flows` streams the flows of all
+//! `GET /skep/flow` streams this node's network flows, with one JSON [`Flow`] per line. `GET /skep/flows` streams the flows of all
 //! nodes. Decides when to retry a node that does not answer, and detects readers that have silently disconnected.
 
 use std::collections::BTreeMap;

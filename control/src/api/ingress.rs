@@ -1,6 +1,6 @@
-//! `/skep/ingress/addresses`: lists, adds, removes and moves ingress addresses for `skep ingress`. `swarm/src/core/apply/ingress.rs` and
-//! `swarm/src/core/check/ingress.rs` check the changes. The node's own endpoint `/skep/ingress` shows the current holders. This file also serves
-//! `/skep/ingress/allow`, which controls who may connect to published ports.
+//! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves ingress addresses. Also serves `/skep/ingress/allow`, which
+//! controls who may connect to published ports. `swarm/src/core/apply/ingress.rs` and `swarm/src/core/check/ingress.rs` check the
+//! changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

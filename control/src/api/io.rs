@@ -1,5 +1,5 @@
-//! Connections of the API: to the node's Docker Engine, with their time limits (`io/engine.rs`), and from clients
-//! (`io/backlog.rs`, `io/linger.rs`, `io/peer.rs`).
+//! The API's connections. `io/engine.rs` connects to the node's Docker Engine and sets the timeouts. `io/backlog.rs`, `io/linger.rs`
+//! and `io/peer.rs` handle connections from clients.
 
 pub mod backlog;
 pub mod engine;

@@ -1,5 +1,5 @@
-//! `docker service logs`, also for one task: checks `--tail` and `--since`, and passes the options on. `logs/gather.rs` selects
-//! the tasks and says which logs are missing; `logs/follow.rs` does `--follow`. The format of lines: `api/core/log.rs`.
+//! Serves `docker service logs` for a service or a task. Checks `--tail` and `--since`, and passes the options on. `logs/gather.rs`
+//! selects the tasks and reports missing logs, `logs/follow.rs` implements `--follow`, and `api/core/log.rs` formats the lines.
 //!
 //! If one log cannot be read, the client still gets the others, and the stream ends with Swarm's warning.
 

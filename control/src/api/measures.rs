@@ -1,5 +1,5 @@
-//! `/skep/measures`: the measurements of all nodes and their tasks. A manager asks each node, with a timeout, and caches the answers
-//! for a moment, so that many clients cost no more than one.
+//! Serves `/skep/measures`, the resource usage of all nodes and their tasks. A manager asks each node, with a timeout. It caches the
+//! answers briefly, so that additional clients cause no additional requests.
 
 pub mod cache;
 

@@ -1,5 +1,5 @@
-//! `POST /skep/metrics`, for `skep metrics on` and `off`: switches the metrics of all nodes on or off. `agent/src/metrics.rs` serves
-//! the metrics and each node's own status (`GET`).
+//! Serves `POST /skep/metrics` for `skep metrics on` and `off`, which affect all nodes. `agent/src/metrics.rs` serves the metrics, and
+//! answers the `GET` request for a node's own status.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

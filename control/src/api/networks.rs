@@ -1,6 +1,6 @@
-//! `docker network ls`, `create` and `rm`. Decides whether a network belongs to the swarm or to the Docker Engine, and hides the
-//! Engine's twins of swarm networks. Refuses wrong drivers and names ("network with name ... already exists"). `networks/plugin.rs`
-//! handles plugin drivers. `swarm/src/core/apply/network.rs` handles subnets, gateways and the error "in use by".
+//! Handles `docker network ls`, `create` and `rm`. Decides whether a network belongs to the swarm or to the Docker Engine, and hides
+//! the local Docker networks that represent swarm networks. Refuses wrong drivers and names ("network with name ... already exists").
+//! `networks/plugin.rs` handles plugin drivers. `swarm/src/core/apply/network.rs` handles subnets, gateways and the error "in use by".
 
 mod connect;
 mod inspect;

@@ -1,5 +1,5 @@
-//! `docker node ls`, `inspect`, `update`, `promote`, `demote` and `rm`, with the filters of `ls`. Decides when a manager is shown as
-//! unreachable, refuses a demotion that would lose the quorum, and limits how long a promotion waits for an earlier demotion.
+//! Handles `docker node ls` (with filters), `inspect`, `update`, `promote`, `demote` and `rm`. Decides when a manager is shown as
+//! unreachable. Refuses a demotion that would lose the quorum. Limits how long a promotion waits for an earlier demotion.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,4 @@
-//! Passes requests that are not about the swarm on to the node's Docker Engine, such as `docker build`, `pull`,
-//! `exec` and `attach`. Streams data in both directions.
+//! Forwards non-swarm requests, such as `docker build`, `pull`, `exec` and `attach`, to the node's Docker Engine. Streams both ways.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;

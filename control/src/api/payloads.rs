@@ -1,5 +1,5 @@
-//! `docker secret` and `docker config`: `create`, `ls` with its filters, `inspect` and `rm`, also updates of their
-//! labels. Limits for names and sizes: `swarm/src/core/payload.rs`. The error "in use by": `swarm/src/core/apply/payload.rs`.
+//! Handles `docker secret` and `docker config`: `create`, `ls`, `inspect`, `rm` and label updates. `swarm/src/core/payload.rs` limits
+//! names and sizes, and `swarm/src/core/apply/payload.rs` returns the error "in use by".
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

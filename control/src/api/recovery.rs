@@ -1,6 +1,7 @@
-//! The requests of `skep backup`, `skep restore` and `skep swarm reconnect`. Makes the swarm's backup key. The file: `swarm/src/core/backup.rs`.
+//! Handles the requests of `skep backup`, `skep restore` and `skep swarm reconnect`, and creates the swarm's backup key.
+//! `swarm/src/core/backup.rs` defines the backup file.
 //!
-//! All are `POST` requests, so a proxy that lets only `GET` through gives away neither the key nor a backup.
+//! All these requests use `POST`, so a proxy that allows only `GET` exposes neither the key nor a backup.
 
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;

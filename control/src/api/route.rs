@@ -1,5 +1,5 @@
-//! Decides by method and path which file answers a request, and which requests go to the Docker Engine. A new API request
-//! begins here. Also decides which requests wait until the node has started.
+//! Routes each request by method and path, either to a handler or to the Docker Engine. Also decides which requests wait until the
+//! node has started. To add an API request, start here.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! `docker service create`, `update`, `ls`, `inspect` and `rm`. Handles filters, `--rollback`, registry credentials and a service's
-//! networks. `swarm/src/core/validate.rs` checks the other options, and `swarm/src/core/apply/service.rs` allocates ports and virtual IPs.
+//! Handles `docker service create`, `update`, `ls`, `inspect` and `rm`, including filters, `--rollback`, registry credentials and
+//! networks. `swarm/src/core/validate.rs` checks the other options, and `swarm/src/core/apply/service.rs` allocates ports and VIPs.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! `docker swarm init`, `join`, `update`, `leave`, `ca` and `unlock`, and `skep swarm encrypt`. Checks the data path port, the subnet
-//! size and the certificate expiry. Also builds the swarm section of `docker info`, including warnings such as the one about having
-//! two managers.
+//! Handles `docker swarm init`, `join`, `update`, `leave`, `ca` and `unlock`, and `skep swarm encrypt`. Checks the data path port, the
+//! subnet size and the certificate expiry. Also builds the swarm section of `docker info`, with warnings (for example, if the swarm
+//! has two managers).
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

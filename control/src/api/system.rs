@@ -1,5 +1,5 @@
-//! `docker version`, `docker info` and `/_ping`: adds Skep's version and the swarm's state to the Engine's answer.
-//! The content of `Swarm` in `docker info`: `api/swarm.rs`. API versions: `api/core/version.rs`.
+//! Handles `docker version`, `docker info` and `/_ping`. Adds Skep's version and the swarm's state to the Engine's answer.
+//! `api/swarm.rs` builds the `Swarm` section of `docker info`, and `api/core/version.rs` defines the API versions.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Lists tasks for `docker service ps`, `node ps` and `stack ps`, with filters such as `desired-state`, and containers for `skep ps`.
+//! Lists and filters tasks for `docker service ps`, `node ps` and `stack ps`. Also lists containers for `skep ps`.
 //! `api/core/shape/task.rs` builds a task's JSON, and `swarm/src/core/plan/reap.rs` decides how many old tasks are kept.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `POST /skep/ui`, for `skep ui on` and `off`: switches the live page (crate `ui/`) on or off. Its settings are in `swarm/src/core/ui.rs`.
+//! Serves `POST /skep/ui`, which switches the web UI (crate `ui/`) on or off. `swarm/src/core/ui.rs` defines the settings.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;

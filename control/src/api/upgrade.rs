@@ -1,5 +1,5 @@
-//! `skep upgrade status` shows the swarm's level and the newest level that each node supports. `finish` raises the swarm's level,
-//! unless a node "needs a newer version of Skep". The rules are in `swarm/src/core/level.rs`.
+//! Serves `skep upgrade`. `status` shows the swarm's level (the version of its rules) and the newest level that each node supports.
+//! `finish` raises the level, unless a node "needs a newer version of Skep". `swarm/src/core/level.rs` defines the levels.
 
 use serde_json::json;
 use skep_swarm::core::level;

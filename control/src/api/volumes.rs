@@ -1,5 +1,5 @@
-//! `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old Docker
-//! Engine would remove them. The Engine answers all other requests. `volumes/everywhere.rs` handles the volumes of all nodes.
+//! Handles `docker volume create` and `prune` on this node. Refuses cluster volumes (CSI). `prune` keeps named volumes, even if an old
+//! Docker Engine would remove them. The Engine answers all other requests. `volumes/everywhere.rs` handles the volumes of all nodes.
 
 pub mod everywhere;
 

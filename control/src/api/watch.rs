@@ -1,8 +1,8 @@
-//! `GET /skep/watch`: sends the live page the swarm's state and its changes, as server-sent events. Decides how often the state is
-//! read, and when a client that does not read is cut off. The content: `api/core/{live,load,traffic}.rs`.
+//! Serves `GET /skep/watch`, which streams the swarm's state and its changes to the web UI as server-sent events. Decides how often
+//! the state is read, and when a stalled client is disconnected. `api/core/{live,load,traffic}.rs` build the content.
 //!
-//! One task builds the picture of the swarm for all readers, and ends when the last reader has gone. A slow reader gets fewer
-//! events, each with all changes since the previous event.
+//! One task builds the view of the swarm for all readers, and ends when the last reader has gone. A slow reader gets fewer events,
+//! each with all changes since the previous event.
 
 pub mod shown;
 

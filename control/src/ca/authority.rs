@@ -1,8 +1,8 @@
 //! Creates root certificates and signs node certificates. Decides which keys are accepted, and sets the default of `--cert-expiry`
 //! (also in `swarm/src/model/cluster.rs`). `rpc/server/ca.rs` decides who gets a certificate.
 //!
-//! Every certificate is valid from 1970 on, so it never begins in the future, however wrong a clock is. A root certificate does
-//! not expire; a new one replaces it (`docker swarm ca --rotate`).
+//! Every certificate is valid from 1970 on, so even a node with a wrong clock never sees a start date in the future. A root
+//! certificate does not expire; a new one replaces it (`docker swarm ca --rotate`).
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,

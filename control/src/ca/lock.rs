@@ -1,4 +1,4 @@
-//! Parses the managers' unlock key (`docker swarm unlock-key`, `SWMKEY-1-...`) and encrypts with it, as swarmkit does
+//! Parses the managers' unlock key (`docker swarm unlock-key`, `SWMKEY-1-...`) and encrypts data with it, as swarmkit does
 //! (manager/encryption). Returns the error "invalid key string". `run/lock.rs` locks a manager's files with the key.
 
 use base64::Engine as _;

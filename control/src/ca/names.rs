@@ -1,5 +1,5 @@
 //! Writes and reads the fields of a node certificate ([`CertNames`]). CN, OU and O are the same as in swarmkit. Skep adds the
-//! attribute `serialNumber`, which holds the generation, Raft index, Raft id and time of issue. `authority.rs` sets the lifetime.
+//! attribute `serialNumber`, which holds the swarm's generation, Raft index, Raft id and issue time. `authority.rs` sets the lifetime.
 
 use ring::digest::{SHA256, digest};
 use skep_swarm::model::{CertNames, Moment, Role, Subject};

@@ -1,5 +1,5 @@
 //! Creates and checks a proof that the swarm's log has reached a given entry. Nodes keep the proof and show it to managers, so that a
-//! manager notices if its disk was set back to older data. `raft/recall.rs` handles that case.
+//! manager notices if its disk was rolled back. `raft/recall.rs` handles that case.
 //!
 //! The proof is signed with a key that only managers have, so no node can claim a higher index than it was told.
 

@@ -1,4 +1,4 @@
-//! Creates the TLS certificate with which managers serve the live page.
+//! Creates the TLS certificate with which managers serve the web UI.
 //!
 //! The certificate is self-signed. If the swarm's root signed it, people would tell their browsers to trust that root, and then
 //! every manager could pose as any site. The certificate does not expire, because browsers warn about it anyway, and remember it

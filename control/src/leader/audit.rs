@@ -1,7 +1,7 @@
 //! Compares the managers' states, which must be equal. A manager whose state differs from the majority's state loses its vote.
 //! `raft/audit.rs` hashes the states and stops such a manager.
 //!
-//! The manager keeps its vote if the others would have no quorum without it. With two managers, nobody can tell which state is right.
+//! Such a manager keeps its vote if the quorum needs that vote. With two managers, nobody can tell which state is right.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

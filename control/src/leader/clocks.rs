@@ -1,5 +1,5 @@
-//! Records which nodes have a wrong clock, so that `docker node inspect` and the node itself can show a warning. How far a clock
-//! may be off before it is reported: `swarm/src/core/clock.rs`.
+//! Records which nodes have a wrong clock, so that `docker node inspect` and the node itself can show a warning.
+//! `swarm/src/core/clock.rs` sets how far a clock may be off.
 
 use std::sync::Arc;
 use std::time::Duration;

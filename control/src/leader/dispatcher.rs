@@ -1,6 +1,6 @@
-//! The leader's sessions with nodes. Sends each node its tasks, networks and services, and records its heartbeats. Sets the default
-//! heartbeat period (also in `swarm/src/model/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this node already").
-//! `swarm/src/core/assign.rs` selects what a node is told. `liveness.rs` handles nodes whose heartbeats stop.
+//! Runs the leader's sessions with nodes. Sends each node its tasks, networks and services, and records its heartbeats. Sets the
+//! default heartbeat period (also in `swarm/src/model/cluster.rs`), and refuses cloned machines ("another machine, at ..., is this
+//! node already"). `swarm/src/core/assign.rs` selects what a node is told. `liveness.rs` handles nodes whose heartbeats stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

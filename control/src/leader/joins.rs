@@ -1,6 +1,6 @@
 //! Makes a joining or promoted manager a voter in the Raft group. Sets how long the newcomer may take to answer at its address and to
-//! copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs` decides when the newcomer has caught up. The newcomer
-//! itself runs `run/join.rs`.
+//! copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs` decides when the newcomer has caught up. `run/join.rs`
+//! is the newcomer's side.
 //!
 //! The newcomer starts as a learner, which does not count in any quorum. It repeats its join request, and becomes a voter only during
 //! such a request. A refusal guarantees that the newcomer is not a voter, so the newcomer can safely remove its data.

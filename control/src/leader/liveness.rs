@@ -1,4 +1,4 @@
-//! Marks a node as down after it misses several heartbeats ("heartbeat failure"), and as ready when its heartbeats resume. This
+//! Marks a node as down after it misses several heartbeats ("heartbeat failure"), and as ready when its heartbeats resume. This status
 //! decides when the node's tasks are replaced. `dispatcher.rs` sets the heartbeat period.
 //!
 //! The data plane skips dead nodes sooner, because nodes also watch each other with probes.

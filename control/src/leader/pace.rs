@@ -1,4 +1,4 @@
-//! A timer that limits the rate of loops that batch changes.
+//! A timer that limits how often a loop runs, so that the loop handles changes in batches.
 
 use std::time::Duration;
 

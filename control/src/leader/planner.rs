@@ -1,5 +1,5 @@
-//! Runs the planners after every change of the swarm's state, and writes their steps to the Raft log. Slows down if they never
-//! finish ("the planners find no end"), and tries again after a failed write. What is planned, and by which rules: `swarm/src/core/plan/`.
+//! Runs the planners after every change of the swarm's state, and writes their steps to the Raft log. Slows down if the planners keep
+//! producing steps ("the planners find no end"), and retries failed writes. The planners are in `swarm/src/core/plan/`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Replaces the key that signs the probes between nodes after a node leaves or is removed. Warns about nodes that take too long to
+//! Rotates the key that signs the nodes' liveness probes whenever a node leaves or is removed. Warns about nodes that take too long to
 //! adopt the new key. The steps are in `swarm/src/core/probe_key.rs`.
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Decides when a task that is shutting down is *released*, which means that it may be stopped. Every connected node must first
-//! confirm that it removed the task from its tables (virtual IPs, DNS, published ports). This pure code therefore tracks what each
-//! session was sent and has acknowledged.
+//! confirm that it removed the task from its tables (virtual IPs, DNS, published ports). This file therefore tracks which updates each
+//! session has been sent and has acknowledged. It does no I/O.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,4 +1,4 @@
-//! Records which nodes are cut off from most others, so that new tasks avoid them. When a node counts as cut off: `swarm/src/core/reach.rs`.
+//! Records which nodes are cut off from most other nodes, so that they get no new tasks. `swarm/src/core/reach.rs` has the rule.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Makes the Raft group follow the swarm's state: finishes changes that were cut short, takes out the managers that were demoted
-//! or have left, and undoes abandoned joins.
+//! Brings the Raft membership in line with the swarm's state. Finishes interrupted changes, removes managers that were demoted or have
+//! left, and undoes abandoned joins.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
-//! Ends a rotation of the root certificate (`docker swarm ca --rotate`): when every node has a certificate from the new root, the old
-//! root is dropped and the join tokens change. A node that is down delays this until it comes back or is removed.
+//! Finishes a rotation of the root certificate (`docker swarm ca --rotate`). Once every node has a certificate from the new root, the
+//! old root is dropped and the join tokens change. A node that is down delays this step until it returns or is removed.
 //!
-//! As in swarmkit (ca/reconciler.go). Nodes renew their certificates when they are told to trust another root.
+//! This follows swarmkit (ca/reconciler.go). Nodes renew their certificates when they are told to trust another root.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Checks a leader's requests before openraft gets them, in case a manager's disk was set back to older data. If the leader lacks
+//! Checks a leader's requests before openraft gets them, because a manager's disk may have been rolled back. If the leader lacks
 //! entries that were applied here, this manager stops: "This manager has entries ..., which the other managers do not have".
 //!
-//! openraft assumes that a member has the leader's entries up to the member's commit index, and every entry that the member ever
-//! confirmed. Both assumptions fail if a disk was set back. The member's log could then differ from the leader's log unnoticed.
+//! openraft assumes that a member's log matches the leader's log up to the member's commit index. It also assumes that a member keeps
+//! every entry that it has confirmed. A disk rollback breaks both assumptions, and the two logs could then differ unnoticed.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

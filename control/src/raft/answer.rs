@@ -1,5 +1,5 @@
 //! Answers the Raft requests of other managers: entries, snapshots, votes and pulses. Decides when this manager refuses its vote.
-//! Who may ask: `rpc/server/raft.rs`. The sending side: `network.rs`.
+//! `rpc/server/raft.rs` checks the sender, and `network.rs` is the sending side.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Hashes this manager's state when `machine.rs` says that a hash is due. `leader/audit.rs` compares the hashes. A manager stops if
-//! most others have a different state: "The state of this manager at entry ... differs from that of most managers".
+//! most other managers have a different state: "The state of this manager at entry ... differs from that of most managers".
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Runs elections. Decides when a manager without a leader stands for election, which of two candidates goes first, and how long a
 //! loser waits. `timing.rs` sets the range of timeouts, and `answer.rs` answers vote requests.
 //!
-//! openraft 0.9 has no pre-vote, so its own elections are disabled. A member that hears no leader first asks the others. It stands
-//! only if a quorum hears no leader either and its own log is recent enough to win. A member that was cut off therefore does not
-//! depose the leader when it returns (Ongaro's thesis, 9.6).
+//! openraft 0.9 has no pre-vote, so its own elections are disabled. A member that hears no leader first polls the others. It becomes a
+//! candidate only if a quorum also hears no leader, and if its own log is recent enough to win. A member that was cut off therefore
+//! does not depose the leader when it returns (Ongaro's thesis, 9.6).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

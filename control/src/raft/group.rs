@@ -1,5 +1,5 @@
-//! This manager as a member of the Raft group: starts and stops the Raft core, and knows the members and who leads. Decides when
-//! a manager counts as unreachable in `docker node ls`.
+//! Runs this manager as a member of the Raft group. Starts and stops the Raft core, and tracks the members and the leader. Decides
+//! when a manager counts as unreachable in `docker node ls`.
 
 use std::collections::BTreeSet;
 use std::path::Path;

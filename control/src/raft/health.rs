@@ -1,5 +1,5 @@
-//! Tracks for `docker node ls` which managers answer the leader, and the progress of joining managers. Followers regularly fetch both
-//! from the leader.
+//! Tracks which managers answer the leader, and how far joining managers have caught up. `docker node ls` shows both facts, so
+//! followers regularly fetch them from the leader.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Records when this manager last heard from a leader, and what it promised to candidates. From this record, it decides when the
+//! Records when this manager last heard from a leader, and which votes it promised to candidates. This record determines when the
 //! manager may vote or stand for election. `elect.rs` runs the elections.
 
 use std::time::Duration;

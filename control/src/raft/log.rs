@@ -1,4 +1,4 @@
-//! The Raft log and vote as openraft uses them. Both are fully checked at each start. `log/disk.rs` defines the file.
+//! Stores the Raft log and the vote for openraft. Both are fully checked at each start. `log/disk.rs` defines the file.
 //!
 //! One thread (`log/writer.rs`) writes all pending changes in one two-phase commit, and then acknowledges them. A failed commit stops
 //! the manager, because the contents of the disk are then unknown.

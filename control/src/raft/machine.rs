@@ -1,7 +1,7 @@
-//! Applies committed commands to the swarm's state, and reads and writes the snapshot file. Stops the manager if the swarm
-//! needs a newer version of Skep ("install a newer version on this node"). When a snapshot is made: `snapshots.rs`.
+//! Applies committed commands to the swarm's state, and reads and writes the snapshot file. Stops the manager if the swarm needs a
+//! newer version of Skep ("install a newer version on this node"). `snapshots.rs` decides when to take a snapshot.
 //!
-//! The state is in memory and is published after every batch of entries. The snapshot is one sealed file that is replaced by rename.
+//! The state is in memory and is published after every batch of entries. The snapshot is one encrypted file, replaced atomically.
 
 use std::io::Cursor;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Numbers the leader's rounds of pulses, and remembers the last round that each member answered. Also decides whether a set of
-//! members is a quorum. `pulse.rs` requests the rounds and sends the pulses.
+//! Numbers the leader's rounds of heartbeats (pulses), and remembers the last round that each member answered. Also decides whether a
+//! set of members is a quorum. `pulse.rs` requests the rounds and sends the pulses.
 //!
 //! Rounds use numbers instead of times, because the clock of a paused virtual machine stands still, and old answers would look fresh
 //! afterwards.

@@ -1,6 +1,6 @@
-//! The async runtime for openraft: tokio, changed so that calls to other managers do not time out too early. By default, openraft
-//! cancels every call after one heartbeat and sends all its data again, however large the call or busy the member is. `network.rs`
-//! sets the real timeouts.
+//! Adapts tokio as openraft's runtime, so that calls to other managers do not time out too early. By default, openraft cancels every
+//! call after one heartbeat interval and resends the data, even if the call is large or the receiver is busy. `network.rs` sets the
+//! real timeouts.
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Encrypts the Raft data that a manager stores, and keeps the keys in `raft.key`, which the unlock key can lock. Contains the
-//! errors for a locked or damaged key file and for damaged records. The unlock key: `ca/lock.rs`.
+//! Encrypts the Raft data that a manager stores. The keys are in `raft.key`, which can be locked with the unlock key (`ca/lock.rs`).
+//! Contains the errors for a locked or damaged key file and for damaged records.
 //!
 //! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, and can be opened only at its original position.
 

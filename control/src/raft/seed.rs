@@ -1,5 +1,5 @@
-//! Writes a new Raft store that begins with a given state and one member: the store of a restored backup.
-//! The other steps of a restore: `run/restore.rs`.
+//! Writes the Raft store for a restored backup. The store starts with the given state and one member. `run/restore.rs` has the other
+//! steps of a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;

@@ -1,6 +1,6 @@
-//! Decides when to make a Raft snapshot: after the number of entries in `docker swarm update --snapshot-interval`, or when the entries
-//! since the last snapshot are large. openraft then purges the log behind the snapshot. This file sets how many bytes are kept for
-//! slow managers. `timing.rs` sets how many entries are kept, and the default interval.
+//! Decides when to take a Raft snapshot. A snapshot is due after `--snapshot-interval` entries (`docker swarm update`), or when the
+//! new entries are large. openraft then purges the older log. This file sets how many bytes of log are kept for slow managers.
+//! `timing.rs` sets how many entries are kept, and the default interval.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost answer. `swarm/src/core/answers.rs`
-//! keeps the answers for such retries.
+//! Numbers this manager's commands, so that a command is not applied twice if it is resent after a lost answer.
+//! `swarm/src/core/answers.rs` keeps the answers for such retries.
 
 use std::collections::BTreeSet;
 

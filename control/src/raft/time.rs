@@ -1,5 +1,5 @@
-//! Regularly asks the other managers for their time, with a timeout. `clock.rs` and `swarm/src/core/clock.rs` decide which time to use. Managers
-//! follow the majority, so a single wrong clock neither expires certificates nor delays tasks, even on the leader.
+//! Regularly asks the other managers for their time, with a timeout. `clock.rs` and `swarm/src/core/clock.rs` decide which time to
+//! use. Managers follow the majority, so one wrong clock cannot expire certificates or delay tasks, even if it is the leader's clock.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Raft's timing: heartbeat, lease, election timeouts, and entries between snapshots.
+//! Sets Raft's heartbeat interval, lease and election timeouts, and the number of entries between snapshots.
 
 use std::time::Duration;
 

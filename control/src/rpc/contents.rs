@@ -1,8 +1,8 @@
 //! Sends the content of each secret and config in its own message, separately from the assignments. A set of assignments can thus be
 //! larger than one message, and a node that switches to another manager gets only the contents that it lacks.
 //!
-//! The content of an id never changes, so an item's key identifies its content. Contents are sent before the assignments, so a node
-//! acts on a set only when it has all parts. Older versions of Skep keep the contents inside the assignments.
+//! The content of a secret or config never changes, so its id identifies the content. Contents are sent before the assignments, so a
+//! node acts on a set only when it has all parts. Older versions of Skep keep the contents inside the assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 

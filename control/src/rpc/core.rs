@@ -1,4 +1,4 @@
-//! Limits for callers that have no certificate yet, as pure functions.
+//! Pure functions that limit callers who have no certificate yet.
 
 pub mod joins;
 pub mod strangers;

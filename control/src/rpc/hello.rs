@@ -1,5 +1,5 @@
-//! The greeting in which a node describes itself to the leader. The swarm's state records part of the greeting. The leader's loops can
-//! read the rest from the node's session (`leader/dispatcher.rs`). Tags are part of the wire format and never change.
+//! The greeting message in which a node describes itself to the leader. The swarm's state records part of the greeting. The leader's
+//! loops can read the rest from the node's session (`leader/dispatcher.rs`). Protobuf tags must never change.
 
 use skep_swarm::model::*;
 

@@ -1,5 +1,5 @@
-//! Carries a connection between a manager and a node inside a gRPC stream (`docker exec` into a container on another node). Decides
-//! how much data is buffered for a slow reader.
+//! Tunnels a connection between a manager and a node through a gRPC stream, for example for a remote `docker exec`. Decides how much
+//! data is buffered for a slow reader.
 //!
 //! As with a socket, each direction closes separately. For example, `echo x | docker exec -i` closes its input first.
 

@@ -1,5 +1,5 @@
 //! Keeps the new addresses of managers that have moved, until the Raft membership has them. Connections to those managers go to the
-//! new addresses. How the addresses are learned: `raft/meet.rs`.
+//! new addresses. `raft/meet.rs` finds these addresses.
 //!
 //! These addresses are not stored. Every connection checks the other manager's certificate, so a wrong address does no harm.
 

@@ -1,8 +1,8 @@
-//! TLS settings of connections between nodes: which root certificates are trusted, and who needs a certificate. The expiry of
-//! certificates is ignored here; `swarm/src/core/trust.rs` decides when it matters.
+//! Configures TLS between nodes: the trusted root certificates, and which callers need a certificate. The expiry of certificates is
+//! ignored here; `swarm/src/core/trust.rs` decides when it matters.
 //!
 //! A handshake between members proves only that the other end has the key of a certificate signed by the swarm's root. If TLS checked
-//! the expiry, a wrong clock would cut its node off. A swarm could also never restart if its certificates expired while it was off.
+//! the expiry, a wrong clock would disconnect its node. A swarm could also never restart if its certificates expired while it was off.
 //! `swarm/src/core/trust.rs` explains the trade-off.
 
 use std::sync::Arc;

@@ -1,7 +1,6 @@
-//! The messages between nodes, with all their fields, and how large one may be. Which calls there are, and who may
-//! use them: `control/build.rs`.
+//! Defines the messages between nodes and their size limit. `control/build.rs` lists the calls and who may use them.
 //!
-//! Tags are part of the wire format and never change.
+//! Protobuf tags are part of the wire format and never change.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `docker swarm init --force-new-cluster`: starts this node as the swarm's only manager, with everything in its log.
+//! `docker swarm init --force-new-cluster`: starts this node as the swarm's only manager, and keeps all entries of its Raft log.
 //! `agent/src/daemon/alone.rs` decides when to refuse, and `swarm/src/core/apply/node.rs` changes the swarm's state.
 
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Why a node cannot make, join or restore a swarm, read its files, or start its manager.
+//! The errors that occur when a node creates, joins or restores a swarm, reads its files, or starts its manager.
 
 use std::path::PathBuf;
 

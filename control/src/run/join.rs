@@ -1,5 +1,5 @@
-//! `docker swarm join`: gets a certificate, starts a manager if given a manager token, and undoes everything on an error. Decides when
-//! a new manager may give up. `first_calls.rs` calls the managers, `leader/joins.rs` is the leader's side, and
+//! `docker swarm join`: gets a certificate, and starts a manager if the token is a manager token. Undoes everything on an error.
+//! Decides when a new manager may abandon its join. `first_calls.rs` calls the managers, `leader/joins.rs` is the leader's side, and
 //! `agent/src/daemon/join.rs` chooses the node's addresses.
 
 use std::net::SocketAddr;

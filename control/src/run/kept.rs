@@ -1,5 +1,5 @@
-//! Moves a manager's data to the folder `before-new-cluster-...` if the swarm continued without it (`--force-new-cluster` on another
-//! manager). The folder may hold the only copy of acknowledged changes. An operator can remove the data or resume from it.
+//! Saves a manager's data in the folder `before-new-cluster-...` after another manager continued the swarm with `--force-new-cluster`.
+//! The folder may hold the only copy of acknowledged changes. An operator can remove the data or resume from it.
 
 use std::path::{Path, PathBuf};
 

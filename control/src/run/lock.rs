@@ -1,5 +1,4 @@
-//! Locks a manager's stored keys with the swarm's unlock key, or unlocks them (`docker swarm update --autolock`). The
-//! unlock key itself: `ca/lock.rs`.
+//! Locks or unlocks a manager's stored keys with the swarm's unlock key (`--autolock`). `ca/lock.rs` defines the unlock key.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! `docker node promote` and `demote` on the node itself: starts or stops its manager while its tasks go on, and removes the Raft
-//! store of a former manager. Changes of the Raft group, and when they are refused: `leader/members.rs`.
+//! Carries out `docker node promote` and `demote` on the affected node. Starts or stops the node's manager while its tasks keep
+//! running, and removes the Raft store after a demotion. `leader/members.rs` changes the Raft group, or refuses the change.
 
 use std::path::Path;
 use std::time::Duration;

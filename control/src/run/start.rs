@@ -1,4 +1,4 @@
-//! Starts and stops all parts of a manager. Decides how long their work may take to end when the manager stops.
+//! Starts and stops all parts of a manager. Sets how long the parts may take to finish their work at shutdown.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

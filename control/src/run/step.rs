@@ -1,4 +1,4 @@
-//! The steps that change a node's membership. How an interrupted step is noticed: `whole.rs`.
+//! Names the steps that change a node's membership. `whole.rs` detects a step that was interrupted.
 
 /// What changes a node's membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! Whole managers in one process, on ports of 127.0.0.1: init, join, forwarded writes, fail-over, lost connections,
-//! restarts, sessions of nodes.
+//! Tests complete managers in one process, on ports of 127.0.0.1. The tests cover init, join, forwarded writes, failover, lost
+//! connections, restarts and node sessions.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,8 +1,8 @@
 //! Looks up a name for a container, and decides the order of the addresses and their TTL. Also decides which names are forwarded to
 //! other servers. `agent/src/core/names.rs` decides which names exist and which containers may ask other servers.
 //!
-//! Names are looked up as moby's resolver does (daemon/libnetwork: `Sandbox.ResolveName`): the whole name in
-//! every network of the client in order, then `name.network` split at each dot from the right.
+//! The look-up follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the whole name in each of the
+//! client's networks, in order. It then splits the name into `name.network` at each dot, starting from the right.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,5 @@
-//! Answers clients outside the swarm from the swarm's zones, and from nothing else. Chooses the records and their TTL, and builds the
-//! answer for a name or type that does not exist (RFC 2308).
+//! Answers queries from outside the swarm, using only the swarm's zones. Chooses the records and their TTL, and builds the answer for
+//! a name or type that does not exist (RFC 2308).
 
 use std::net::IpAddr;
 

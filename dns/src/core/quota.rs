@@ -1,6 +1,6 @@
-//! Limits how many queries a client outside the swarm may send, and handles the excess. An IPv6 /64 counts as one client.
+//! Limits how many queries a client outside the swarm may send, and handles excess queries. An IPv6 /64 counts as one client.
 //!
-//! The sender of a datagram may be forged. Datagrams therefore have a quota of their own, and cannot use up a client's quota for TCP.
+//! The source address of a UDP query may be forged. UDP therefore has a separate quota, and cannot use up a client's TCP quota.
 
 use std::collections::HashMap;
 use std::time::Duration;

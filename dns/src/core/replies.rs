@@ -1,6 +1,6 @@
 //! Caches a limited number of replies from the node's own table until the table changes. `cache.rs` caches answers of other servers.
 //!
-//! Tasks ask for the same few names again and again. The same question of the same client gets the same reply.
+//! Tasks ask for the same few names again and again. A client that repeats a question gets the same reply.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Gives the servers' UDP sockets room for replies that wait for ARP or neighbour discovery.
+//! Enlarges the send buffer of the servers' UDP sockets, to hold replies that wait for ARP or neighbour discovery.
 //!
 //! The kernel keeps a datagram for an absent neighbour for 3 s, and counts it against the socket's send buffer all that time. With the
 //! default buffer, 100 queries a second from forged local addresses leave no room for any other reply.

@@ -1,5 +1,5 @@
-//! Opens sockets to other name servers: from the node, or from inside a container's network namespace, where Docker's own resolver
-//! answers. Sockets in a container are marked, so that firewall rules leave them alone.
+//! Opens sockets to other name servers. A socket is opened either on the node or in a container's network namespace, where Docker's
+//! own resolver answers. Sockets in a container get a firewall mark, so that firewall rules skip them.
 
 use std::fs::File;
 use std::io;

@@ -1,5 +1,5 @@
-//! Serves DNS queries over UDP. Limits the size of a query and how many are answered in a row. `core/message.rs` limits the reply
-//! size.
+//! Serves DNS queries over UDP. Limits the query size, and the number of queries that are answered without a pause. `core/message.rs`
+//! limits the reply size.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;

@@ -2,9 +2,9 @@
 //! `core/cache.rs` decides how long answers are cached.
 //!
 //! Each question has its own connected socket, so the kernel drops answers from other senders. A random port, a random id and a random
-//! mix of cases in the name make an answer hard to guess (RFC 5452; draft-vixie-dnsext-dns0x20).
+//! mix of upper and lower case in the name make an answer hard to guess (RFC 5452; draft-vixie-dnsext-dns0x20).
 //!
-//! If a container has servers of its own, its questions go there. Those answers are not cached, because other containers may get
+//! If a container has its own DNS servers, its queries go to them. Those answers are not cached, because other containers may get
 //! other answers.
 
 use std::io;

@@ -1,5 +1,5 @@
-//! The types for IPv4, IPv6 and MAC addresses in packets and tables. Also defines the addresses of nodes inside the tunnel of
-//! encrypted networks, and the header with which nodes forward packets of published ports to each other (`MeshHeader`).
+//! The types for IPv4, IPv6 and MAC addresses in packets and tables. Also defines the nodes' addresses inside the encrypted tunnel.
+//! `MeshHeader` is the header of routing mesh packets that one node forwards to another.
 
 /// An IPv6 address, or an IPv4 one as `::ffff:a.b.c.d`, as four words in network byte order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]

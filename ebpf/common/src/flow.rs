@@ -1,13 +1,13 @@
-//! The layout of the flow table. Each translated flow has one entry, which packets of both directions find. Also stores the ports of
+//! The layout of the flow table. Each translated flow has one entry for both directions. The layout also covers the ports of
 //! fragmented packets. `state.rs` has the idle timeouts, and `ebpf/loader/src/core/sizes.rs` decides how many flows fit.
 //!
-//! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed: exact, without collisions, and independent
-//! of the list of tasks. Replies find the flow too, because the task's endpoint names its service's VIP.
+//! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key is exact, has no collisions, and
+//! does not depend on the list of tasks. Replies find the flow too, because the task's endpoint names its service's VIP.
 //!
-//! A mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry only that tuple. A packet from the
-//! client finds the flow by trying each task in its row. A client may connect from one port to several nodes at once, and all these
-//! connections may reach one task. The later flow then gets a substitute client port ([`crate::hash::stand_in_port`]). Look-ups for
-//! packets from the client try that port as well.
+//! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry only that tuple. A packet
+//! from the client finds the flow by trying each task in the client's row of the port's table. A client may connect from one port to
+//! several nodes at once, and all these connections may reach one task. The later flow then gets a substitute client port
+//! ([`crate::hash::stand_in_port`]). Look-ups for packets from the client try that port as well.
 
 use crate::Address;
 

@@ -1,5 +1,5 @@
-//! Hashes that all nodes must compute alike. They choose a client's row in a published port's table, and rank the tasks in a row.
-//! Another hash chooses a substitute client port when a task could not otherwise tell two connections apart.
+//! Hashes that all nodes must compute identically. They choose a client's row in a published port's table, and rank the tasks in that
+//! row. Another hash chooses a substitute client port when a task could not otherwise tell two connections apart.
 
 use crate::Address;
 

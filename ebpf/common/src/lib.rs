@@ -1,5 +1,5 @@
-//! What kernel and user space share: the layouts of the eBPF maps with their version number, and the few functions both must
-//! agree on ([`hash`], [`ranking`], [`state`]).
+//! Definitions that the eBPF programs and user space share. They include the layouts of the maps, a layout version, and a few
+//! functions that both sides must agree on ([`hash`], [`ranking`], [`state`]).
 //!
 //! Every type is `repr(C)` without implicit padding, so it can be a map key. Numbers in network byte order carry the suffix `_be`.
 //! Raise [`LAYOUT`] when you change a type, because each layout has a pin directory of its own.

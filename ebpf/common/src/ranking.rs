@@ -1,6 +1,6 @@
-//! Computes one row of a published port's table from its tasks. The loader fills tables with such rows, and the programs compute the
-//! row for each packet to a port that has no table. All nodes of all versions must get equal rows. See `ebpf/loader/src/core/rows.rs`
-//! for what the columns mean.
+//! Ranks a service's tasks for one row of a published port's table. The loader fills tables with such rows. If a port has no table,
+//! the eBPF programs compute the row for each packet. All nodes of all versions must compute the same rows.
+//! `ebpf/loader/src/core/rows.rs` explains the columns.
 
 use crate::hash::weight;
 use crate::{COLUMNS, NO_TASK, RANKS, Row, TASK_DRAINING, TaskValue};

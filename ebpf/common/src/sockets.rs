@@ -1,6 +1,6 @@
-//! Types and constants for the sockets of a node's own processes, shared by kernel and user space. They include a socket's list of
-//! dialed addresses, the placeholders for dedicated ingress addresses, and the mark on the agent's own sockets. The rules are in
-//! `ebpf/programs/src/sockets.rs`.
+//! Types and constants for the sockets of a node's own processes, shared by kernel and user space. They define a socket's list of
+//! dialed addresses, and the mark on the agent's sockets. They also define the placeholder addresses that represent dedicated ingress
+//! addresses. `ebpf/programs/src/sockets.rs` has the rules.
 
 use crate::Address;
 

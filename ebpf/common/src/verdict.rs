@@ -1,5 +1,5 @@
-//! Numbers for what a program did with a packet (passed, redirected, dropped), as tests and the packet counters read them. See
-//! `drop_reason.rs` for reasons for drops.
+//! Numeric codes for what a program did with a packet (passed, redirected, dropped). Tests and the packet counters read these codes.
+//! `drop_reason.rs` lists the reasons for drops.
 
 /// `cb[0]`: handed to the node's stack.
 pub const VERDICT_PASS: u32 = 1;

@@ -1,6 +1,6 @@
-//! The pure half of the loader. `contents` fills the maps, `published` groups published ports, and `rows` ranks their tasks. `slots`
-//! places task lists and rows in their arrays. `sizes` says how many flows fit, and `room` which flows are evicted. `sockets` lists
-//! the addresses on which a node's own processes find published ports. `regions` and `diff` help to write the maps.
+//! The pure functions of the loader. `contents` computes the maps' contents, `published` groups published ports, and `rows` ranks
+//! their tasks. `slots` places task lists and rows in arrays. `sizes` sizes the flow tables, and `room` chooses flows to evict.
+//! `sockets` lists the addresses at which local processes reach published ports. `regions` and `diff` help to write the maps.
 
 pub mod contents;
 pub mod diff;

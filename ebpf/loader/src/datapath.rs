@@ -1,6 +1,6 @@
-//! The data plane of one node as its agent uses it: open it, update its tables, read its packet counters, remove it. `places` attaches
-//! and upgrades the programs, `publish` writes published ports, `flows` counts and expires flows, `liveness` marks dead nodes and
-//! holders of ingress addresses, `sockets` serves the node's own processes, and `watch` reports who talks to whom.
+//! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and read its counters.
+//! `places` attaches and upgrades the programs, `publish` writes published ports, and `flows` counts and expires flows. `liveness`
+//! records dead nodes and the holders of ingress addresses. `sockets` serves local processes, and `watch` reports who talks to whom.
 
 mod before;
 mod flows;

@@ -1,4 +1,4 @@
-//! Access to the kernel, one file for each part of its interface.
+//! Access to the kernel, with one file for each kernel interface.
 
 pub mod allowed;
 pub mod attach;

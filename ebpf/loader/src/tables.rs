@@ -1,6 +1,6 @@
-//! What the agent tells the data plane (networks, endpoints, services, published ports, nodes, ingress addresses), and the reports
-//! that it gets back. Also has the warnings for when a node's own processes cannot reach published ports. The maps in the kernel have
-//! a different layout (`ebpf/common/src/tables.rs`).
+//! Defines the agent's input to the data plane, such as networks, endpoints and published ports, and the data plane's reports. Also
+//! has the warnings for when a node's own processes cannot reach published ports. The maps in the kernel have a different layout
+//! (`ebpf/common/src/tables.rs`).
 //!
 //! [`crate::Datapath::sync`] makes the kernel's maps equal to a [`Tables`] value. The order inside the vectors does not change the
 //! result.

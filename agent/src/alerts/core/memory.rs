@@ -1,5 +1,5 @@
-//! Remembers when each fault began and which alerts were sent about it. An alert is due when a fault has lasted for some time, again
-//! if the fault gets worse, and when it has ended.
+//! Remembers when each fault began and which alerts were sent about it. An alert is due when a fault has lasted for some time. Further
+//! alerts are due when the fault gets worse and when it ends.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Reads a certificate in PEM: its names, how long it is valid, and whether a private key fits it. The errors are for users, such
-//! as "the key does not fit the certificate".
+//! Reads the names and the validity period of a PEM certificate, and checks whether a private key fits the certificate. The error
+//! messages are written for users.
 
 use std::collections::BTreeSet;
 

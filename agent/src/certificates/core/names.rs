@@ -1,4 +1,4 @@
-//! Decides which names a certificate covers, including wildcards, and names the secret that stores the certificate.
+//! Decides which host names a certificate covers, including wildcards. Also chooses the name of the secret that stores a certificate.
 
 use std::collections::BTreeSet;
 

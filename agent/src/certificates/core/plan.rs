@@ -1,5 +1,5 @@
 //! Decides which certificates to order, renew or remove, and which orders to abandon or split. `core/turns.rs` limits new orders. A
-//! name is never in two orders at once, and is not ordered if one of the user's own certificates covers it.
+//! host name is never in two orders at once. Nothing is ordered for a name that a user's own certificate covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The progress of a certificate's order: its state at the ACME server, how often it failed and why, and when it is tried again. The
+//! Tracks the progress of a certificate order: its state at the ACME server, its failures, and the time of the next attempt. The
 //! progress is stored as a label of the order's secret, so another leader can continue the order.
 
 use serde::{Deserialize, Serialize};

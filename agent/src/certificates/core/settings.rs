@@ -1,5 +1,5 @@
-//! The settings that say whether and where the swarm orders certificates: `skep.gateway.acme`, `skep.gateway.email` and
-//! `skep.gateway.acme-ca`. Also lists the reasons for not ordering any, such as "port 443 is not published".
+//! Reads the settings for ordering certificates: `skep.gateway.acme`, `skep.gateway.email` and `skep.gateway.acme-ca`. Also lists the
+//! reasons that prevent ordering, such as "port 443 is not published".
 //!
 //! Host names are sent to Let's Encrypt only after the user has asked for certificates, because each certificate makes its names
 //! public.

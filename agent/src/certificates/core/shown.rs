@@ -1,5 +1,5 @@
-//! Builds the rows of `skep gateway certificate ls`: one for each certificate, each order, and each name that has neither. A row also
-//! shows any problem. The column names are in `cli/gateway/certificate.rs`.
+//! Builds the rows of `skep gateway certificate ls`. There is a row for each certificate, each order, and each host name that has
+//! neither. Rows also show problems. The column names are in `cli/gateway/certificate.rs`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What the swarm has stored for certificates, as secrets and configs with labels:
+//! The swarm stores certificates and related data as secrets and configs. This file reads them by their labels:
 //!
 //! | label | on | meaning |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | `skep.gateway.progress` | the order's secret | the order's progress ([`Progress`]) |
 //! | `skep.gateway.challenge` | config | the answer for an ACME server; the value is the domain |
 //! | `skep.gateway.account` | secret | the account with an ACME server; the value is the server |
-//! | `skep.gateway.acme` | all of them | Skep made it, and removes it; the value is the server, or `imported` |
+//! | `skep.gateway.acme` | all of them | Skep created the object and will remove it; the value is the server, or `imported` |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

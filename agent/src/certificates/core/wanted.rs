@@ -1,5 +1,5 @@
-//! Groups the names that services want certificates for into sets. One certificate is ordered for each set. A router's `tls.domains`
-//! form one set. If the router has no `tls.domains`, each name in its rule forms a separate set.
+//! Groups the host names that need certificates into sets. One certificate is ordered for each set. The names in a gateway router's
+//! `tls.domains` form one set. Without `tls.domains`, each name in the router's rule forms its own set.
 //!
 //! A name belongs to the stack that has a route for it. Another stack cannot group that name with names whose orders fail.
 

@@ -1,6 +1,6 @@
-//! `skep gateway certificate`: `set` and `rm` manage the user's own certificates, `import` reads Traefik's `acme.json`, and `ls` lists
-//! certificates. Certificates are stored as secrets with the labels in `certificates/core/stock.rs`. `certificates/core/plan.rs`
-//! decides when to order one.
+//! `skep gateway certificate`: lists certificates (`ls`), manages the user's own certificates (`set`, `rm`), and imports Traefik's
+//! `acme.json` (`import`). Certificates are stored as secrets with the labels in `certificates/core/stock.rs`.
+//! `certificates/core/plan.rs` decides when to order a certificate.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

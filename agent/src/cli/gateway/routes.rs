@@ -1,5 +1,5 @@
-//! `skep gateway ls` and `test` show the services with routes, the mistakes in their labels, and how a request would be handled.
-//! `skep gateway middleware` manages the middlewares that any service's routers can use.
+//! `skep gateway ls` shows the services with routes, and mistakes in their labels. `skep gateway test` shows how a request would be
+//! handled. `skep gateway middleware` manages the middlewares that all services share.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,4 +1,5 @@
-//! `skep migrate status`: shows how many tasks run after a migration, why the others do not, and the join command for each old host.
+//! `skep migrate status`: shows how many tasks run after a migration, and why the other tasks do not run. Also prints the join command
+//! for each host of the old swarm.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Steps shared by the `skep migrate` commands: read the old swarm with its unlock key, ask the user, and pass the result to the agent
-//! as a backup to restore.
+//! Steps that the `skep migrate` commands share. They read the old swarm's files with its unlock key, and ask the user for
+//! confirmation. They then pass the translated swarm to the agent, which restores it like a backup.
 
 use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};

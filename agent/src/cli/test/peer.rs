@@ -1,5 +1,5 @@
-//! The program in the containers of `skep test network`. It serves its node's name, asks the containers on all other nodes for their
-//! names, and prints the results. Sets how long it searches for these containers, and how often it tries.
+//! The program that runs in each container of `skep test network`. It serves its node's name, requests the names from all other test
+//! containers, and prints the results. This file also sets the program's timeout and number of attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! What `skep test network` prints: a row for each node, what failed, and the likely causes.
+//! Formats the results of `skep test network`. Each node gets a row, and failures are listed with their likely causes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Tests with queries which names each kind of item adds to the DNS table.
+//! Sends DNS queries to test which names each kind of assigned object adds to the DNS table.
 
 use std::collections::BTreeSet;
 

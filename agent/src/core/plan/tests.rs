@@ -1,4 +1,5 @@
-//! The planner against a model Engine: it converges from any state, even if it is interrupted after any action.
+//! Tests the planner with a simulated Docker Engine. The planner must converge from any state, even if it is interrupted after any
+//! action.
 
 use std::sync::Arc;
 

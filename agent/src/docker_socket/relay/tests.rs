@@ -1,4 +1,4 @@
-//! Tests with real sockets what the relay passes to the agent, and who answers while the agent is down.
+//! Uses real sockets to test what the relay passes to the agent, and who answers while the agent is down.
 
 use std::path::Path;
 

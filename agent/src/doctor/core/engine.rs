@@ -1,5 +1,5 @@
-//! Finds what is wrong with a host's Docker Engine: it is not there, does not start, is too old or in Swarm mode, has a socket that
-//! Skep cannot take, copies whole images, stops containers when it restarts, or cannot limit their memory.
+//! Finds problems with a host's Docker Engine. The Engine may be missing, too old, in Swarm mode or unable to start. Other checks
+//! cover its socket, its storage driver, `live-restore` and support for memory limits.
 
 use crate::core::finding::Finding;
 use crate::docker_socket::hosts::{AROUND_REMEDY, Listening, around};

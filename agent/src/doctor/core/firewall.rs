@@ -1,5 +1,5 @@
-//! Finds problems in a host's firewall: closed ports between nodes, containers without outbound access or DNS, rules in `DOCKER-USER`
-//! that no longer block published ports, and rules in both variants of iptables.
+//! Finds problems in a host's firewall, such as closed ports between nodes or containers without outbound access or DNS. Also reports
+//! `DOCKER-USER` rules that no longer block published ports, and hosts that use both variants of iptables.
 
 use std::net::Ipv4Addr;
 

@@ -1,6 +1,6 @@
-//! Finds what is wrong with the host itself: kernel, bpf file system, missing commands, firewall rules that the host does not take,
-//! disks that are full or slow, a full table of connections or neighbours, no time service, ports in use, packets that `rp_filter`
-//! drops, and a certificate that expires soon. The thresholds are set here.
+//! Finds problems with the host itself, and sets the thresholds for them. The system checks cover the kernel, the bpf file system,
+//! required commands, full or slow disks, the time service and certificate expiry. The network checks cover rejected firewall rules,
+//! full connection or neighbour tables, ports in use and packets that `rp_filter` drops.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;

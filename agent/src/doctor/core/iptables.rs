@@ -1,4 +1,4 @@
-//! Parses the table `filter` in the output of `iptables-save`, and finds the rules that match a given packet, with their actions.
+//! Parses the `filter` table in the output of `iptables-save`. Finds the rules that match a given packet, and their actions.
 
 use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
 

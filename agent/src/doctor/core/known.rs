@@ -1,4 +1,4 @@
-//! What the running agent tells `skep doctor` (`GET /skep/findings`).
+//! The data that the running agent sends to `skep doctor` (`GET /skep/findings`).
 
 use std::net::Ipv4Addr;
 

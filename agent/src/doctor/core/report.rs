@@ -1,5 +1,5 @@
-//! What `skep doctor` prints: one paragraph for each finding, the worst first, then the outcome. Faults that cause other faults are
-//! listed first.
+//! Formats the output of `skep doctor`. Each finding gets a paragraph, and the overall result comes last. The worst findings come
+//! first, and a cause is listed before the faults that it causes.
 
 use crate::core::finding::{Finding, Severity};
 

@@ -1,5 +1,5 @@
-//! Looks at the host: what the kernel can do, mounted file systems, free disk space and the speed of a small write, tracked
-//! connections and neighbours, which program sets the clock, ports in use, routes to other nodes, and the node's certificate.
+//! Gathers facts about the host for `skep doctor`. They cover kernel features, mounts, disk space and write speed, the time service
+//! and the node's certificate. Network facts cover tracked connections, neighbours, ports in use and routes to other nodes.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};

@@ -1,5 +1,5 @@
-//! Builds the feed for this node's gateway: the services with routes, their reachable tasks, and the addresses of the host names in
-//! labels. Also says why a service is unreachable ("is on no overlay network", "no address is left").
+//! Builds the configuration (the *feed*) for this node's gateway. It lists the services with routes, their reachable tasks, and the
+//! addresses of host names in labels. It also says why a service is unreachable, for example "is on no overlay network".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,6 +1,6 @@
-//! The socket through which the gateway's processes get their feed: the whole feed when they connect, and again after each change.
-//! Each message is JSON with its length in front. The gateway answers with one line when it has applied a message, and sends further
-//! lines with its counters.
+//! Serves the socket through which the gateway's processes get their configuration (the *feed*). The whole feed is sent on connect and
+//! after each change, as length-prefixed JSON. The gateway acknowledges each applied message with one line, and sends its counters in
+//! further lines.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;

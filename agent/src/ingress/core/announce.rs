@@ -1,5 +1,5 @@
-//! Decides how often and how long a node announces an ingress address with ARP after a takeover. Also encodes ARP packets (RFC 826),
-//! including the request that tests a router. `ingress/io/sink.rs` and `ingress/io/router.rs` send them.
+//! Schedules the ARP announcements that a node sends after it takes over an ingress address. Also encodes ARP packets (RFC 826),
+//! including the request that tests a router. `ingress/io/sink.rs` and `ingress/io/router.rs` send the packets.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Decides which ingress addresses and subnet routes to add to or remove from this node's interfaces, and in which order.
-//! `ingress/io/interfaces.rs` makes the changes, and sets how long an address outlives the agent.
+//! Plans which ingress addresses and subnet routes this node's interfaces gain or lose, and in which order. `ingress/io/interfaces.rs`
+//! makes the changes, and sets how long an address outlives the agent.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,6 +1,6 @@
-//! Decides whether published ports can use mode `dsr`, which needs a network that passes packets with another node's source address.
-//! Sets how often this is tested, and how long test packets must be missing before `dsr` counts as broken. `ingress/io/foreign.rs`
-//! sends the packets and has the text for users.
+//! Decides whether published ports can use direct server return (mode `dsr`). That mode needs a network that lets a node send packets
+//! with another node's source address. Sets how often this is tested, and how long test packets must be missing before `dsr` counts as
+//! broken. `ingress/io/foreign.rs` sends the test packets.
 //!
 //! Nodes send each other UDP datagrams (RFC 768, RFC 791) with a foreign source address. If a node's probes arrive but its datagrams
 //! do not, the receiver concludes that the network drops them.

@@ -1,5 +1,5 @@
-//! Chooses the interface for an ingress address: the one that `--interface` names, one in the same subnet, or the data path's
-//! interface. Reports "this node cannot hold ingress address", and decides when a swarm is so small that nodes must check the router.
+//! Chooses the interface for an ingress address. This is the interface that `--interface` names, an interface in the address's subnet,
+//! or the data path's interface. Also decides when a swarm is so small that its nodes must check whether the router answers.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,5 +1,5 @@
-//! The values of `skep ingress ls` as this node sees them: holder, since, reason, previous holder and owners. The column names are in
-//! `cli/show.rs`, and the texts of the reasons are in `probe/src/core/held.rs`.
+//! Builds the rows of `skep ingress ls`. A row says which node holds an address, since when and why, which node held it before, and
+//! which nodes may hold it. `cli/show.rs` names the columns, and `probe/src/core/held.rs` has the texts of the reasons.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Does the slow work of holding ingress addresses: keeps them on this node's interfaces, renews them regularly, and logs each
-//! addition and removal. Limits how many takeovers may wait for the `--ingress-hook`, whose timeout is in `hook.rs`. Also removes
-//! marks that an earlier agent left in the kernel.
+//! addition and removal. Limits how many takeovers may wait for the `--ingress-hook` (`hook.rs` sets its timeout). Also removes the
+//! dead-node marks that an earlier agent left in the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Tests mode `dsr` by sending and receiving datagrams with another node's source address. Contains the text "packets with another
-//! node's source address ... do not arrive". `ingress/core/foreign.rs` decides when the datagrams count as dropped.
+//! Tests mode `dsr` by exchanging datagrams that have another node's source address. Contains the warning "packets with another node's
+//! source address ... do not arrive". `ingress/core/foreign.rs` decides when the datagrams count as dropped.
 //!
 //! The data plane takes these datagrams off the uplink before the node's network stack sees them. The stack might drop them
 //! (rp_filter), but the test must show only whether the network drops them.

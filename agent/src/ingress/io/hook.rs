@@ -1,5 +1,5 @@
 //! Runs the `--ingress-hook` command when this node takes over an ingress address. The hook is for networks that ignore gratuitous
-//! ARP. Kills the command after a timeout, and reports failures. `caretaker.rs` chooses the arguments and the time to run it.
+//! ARP. Kills the command after a timeout, and reports failures. `caretaker.rs` starts the hook and chooses its arguments.
 
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};

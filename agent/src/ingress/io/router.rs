@@ -1,5 +1,5 @@
 //! Regularly checks whether the router behind an interface answers. When the nodes of a two-node swarm lose contact, this check tells
-//! each node whether it is the one that is cut off. `sink.rs` sets how long the router may be silent.
+//! each node whether its own link has failed. `sink.rs` sets how long the router may be silent.
 //!
 //! The check runs continuously while an address depends on it. Starting it only after contact is lost would delay the takeover.
 

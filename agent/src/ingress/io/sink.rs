@@ -1,9 +1,9 @@
-//! Reacts at once when another node dies or this node takes over an ingress address: sets marks in the kernel and sends ARP. Also
-//! decides whether this node may hold an address. The interface needs a carrier, and in a two-node swarm the router must have answered
-//! within the time set here.
+//! Reacts at once when another node dies or this node takes over an ingress address: updates the kernel's maps and sends ARP. Also
+//! decides whether this node may hold an address. For that, the interface needs a carrier. In a two-node swarm, the router must also
+//! have answered recently.
 //!
-//! This code runs on the probes' thread, so nothing here waits: the map updates are single syscalls, the raw socket drops what it
-//! cannot send, and faults go to the caretaker's log through a queue that drops what does not fit.
+//! This code runs on the probe thread, so it must never block. Each map update is one system call, and the raw socket drops packets
+//! that it cannot send. Errors are queued for the log of `caretaker.rs`, and are dropped if the queue is full.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

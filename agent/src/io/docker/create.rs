@@ -1,6 +1,6 @@
-//! Translates a task into a container's configuration: environment, labels, limits, ports in host mode, `--dns`, capabilities,
-//! security options and log driver. May reject the task, for example if the Docker Engine is too old for an option. Mounts are in
-//! `create/mounts.rs`. Follows moby (daemon/cluster/executor/container/container.go).
+//! Translates a task into a container's configuration, such as its environment, limits, host-mode ports, DNS, security options and log
+//! driver. May reject the task, for example if the Docker Engine is too old for an option. Mounts are in `create/mounts.rs`. Follows
+//! moby (daemon/cluster/executor/container/container.go).
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,4 @@
-//! Asks the Docker Engine which containers have exited, and why it could not start them again.
+//! Asks the Docker Engine which containers have exited, and why it could not restart them.
 
 use std::collections::HashMap;
 

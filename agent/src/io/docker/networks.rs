@@ -1,5 +1,5 @@
-//! Creates and removes the local Docker networks that stand for the swarm's networks, with their options and labels. Fails if a subnet
-//! overlaps or a name is taken on this node. `network/twins.rs` decides when to create and remove them.
+//! Creates and removes the local Docker networks that represent the swarm's networks on this node. Fails if a subnet overlaps or a
+//! name is already taken. `network/twins.rs` decides when to create and remove them.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,5 @@
-//! Creates the images for `skep test` and the gateway (`skep-own:...`). They are empty and need no registry, because the containers
-//! mount the agent's program and the host's libraries. An image is created when a task needs it, and removed after its last task.
+//! Creates the images for `skep test` and the gateway (`skep-own:...`). The images are empty, because the containers mount the agent's
+//! program and the host's libraries. No registry is needed. An image is created when a task needs it, and removed after its last task.
 
 use std::path::Path;
 

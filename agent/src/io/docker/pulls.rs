@@ -1,5 +1,5 @@
-//! Runs at most one pull at a time for each image. Sets the timeout for a registry that does not answer, which is shorter if the node
-//! already has the image. Also sets how long such a registry is skipped afterwards.
+//! Runs at most one pull at a time for each image. Sets the timeout for a registry that does not answer, and how long that registry is
+//! then skipped. The timeout is shorter if the node already has the image.
 
 use std::collections::HashMap;
 use std::sync::Arc;

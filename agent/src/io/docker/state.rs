@@ -1,4 +1,4 @@
-//! Reads the state of a task's container from the Docker Engine's answers: from an inspection, or from a row of the list.
+//! Reads the state of a task's container from a Docker inspect response, or from an entry of Docker's container list.
 
 use bollard::models::{
     ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum,

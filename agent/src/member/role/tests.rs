@@ -1,4 +1,4 @@
-//! Tests of the renewal of certificates, also with wrong clocks. Whole managers run in this process, on ports of 127.0.0.1.
+//! Tests certificate renewal, also with wrong clocks. The tests run complete managers in this process, on ports of 127.0.0.1.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! `/metrics/cadvisor`: one series for each container, with cAdvisor's names and labels, so that existing dashboards and alerts work.
-//! The leader adds the metrics of swarm-scheduler-exporter. The metrics of node-exporter are in `exporter.rs`.
+//! `/metrics/cadvisor`: exports one series per container, with cAdvisor's names and labels, so that existing dashboards and alerts
+//! work. The leader adds the metrics of swarm-scheduler-exporter. The metrics of node-exporter are in `exporter.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The metrics of node-exporter that existing Swarm dashboards query. They are part of `/metrics/cadvisor`, because dashboards join
-//! them with `node_meta`, which must come from the same address.
+//! Provides the node-exporter metrics that existing Swarm dashboards use. They are part of `/metrics/cadvisor`, because dashboards
+//! join them with `node_meta` and need both from the same address.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `/metrics/swarm`: what a manager knows of nodes, services, managers and certificates. All managers report the same values, apart
+//! `/metrics/swarm`: a manager's metrics about nodes, services, managers and certificates. All managers report the same values, apart
 //! from `skep_raft_*`, so queries use `max by (...)`. A manager without a leader reports nothing about the swarm: its values may be
 //! out of date, and could hide those of the other managers.
 

@@ -1,4 +1,4 @@
-//! A scripted Docker Engine on a Unix socket. Tests make its calls about single containers hang or fail, and end its stream of events.
+//! A scripted Docker Engine on a Unix socket. A test can let the requests for one container hang or fail, or end the event stream.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! The filter `is-task` of `docker ps`: lists only containers of tasks, or only others. The Engine does not know which
+//! The filter `is-task` of `docker ps`: lists either the containers of tasks or all other containers. The Engine does not know which
 //! containers belong to tasks, so Skep applies this filter itself.
 
 use http_body_util::BodyExt;

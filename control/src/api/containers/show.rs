@@ -1,4 +1,4 @@
-//! `docker ps` and `docker inspect`: the Engine's answers, with the swarm's networks in place of their twins.
+//! Rewrites the Engine's answers to `docker ps` and `inspect`, so that they show swarm networks instead of their local stand-ins.
 
 use hyper::StatusCode;
 use serde_json::Value;

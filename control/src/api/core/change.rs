@@ -1,5 +1,5 @@
-//! Turns changes of services, nodes, networks, secrets and configs into events for `docker events`, with attributes such as
-//! `replicas.old` and `state.new`. The names follow moby (daemon/cluster, daemon/events.go). Also matches events against filters.
+//! Turns changes of services, nodes, networks, secrets and configs into entries for `docker events`. The entries have attributes such
+//! as `replicas.old` and `state.new`. The names follow moby (daemon/cluster, daemon/events.go). Also matches events against filters.
 //! `api/events.rs` serves the stream.
 
 use std::collections::BTreeMap;

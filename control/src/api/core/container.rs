@@ -1,6 +1,6 @@
-//! Changes the JSON of `docker run`, `create` and `network connect` for overlay networks: reads networks, aliases and
-//! fixed addresses (`--ip`), and writes the address that the swarm chose. Also replaces a mount of
-//! `/var/run/docker.sock` with Skep's socket (label `skep.docker-socket`).
+//! Rewrites the JSON of `docker run`, `create` and `network connect` for overlay networks. Reads the networks, aliases and fixed
+//! addresses (`--ip`), and inserts the address that the swarm chose. Also replaces a mount of `/var/run/docker.sock` with Skep's
+//! socket (label `skep.docker-socket`).
 
 use serde_json::{Map, Value};
 use skep_swarm::core::sockets::{self, Sockets};

@@ -1,5 +1,5 @@
-//! Ignores service options that are newer than the client's API version, such as sysctls, capabilities, ulimits and jobs. moby does
-//! the same (daemon/server/router/swarm/helpers.go adjustForAPIVersion). Answers are the same for all versions. `api/core/older.rs`
+//! Ignores service options that are newer than the client's API version, such as sysctls, capabilities, ulimits and jobs. moby ignores
+//! them too (daemon/server/router/swarm/helpers.go adjustForAPIVersion). Answers are the same for all versions. `api/core/older.rs`
 //! handles options that an older Docker Engine lacks.
 
 use skep_swarm::model::{ContainerSpec, Placement, ResourceRequirements, ServiceMode, ServiceSpec};

@@ -1,4 +1,4 @@
-//! Holds the newest version of a value, and the event that updates a reader to that version. Each reader follows at its own pace.
+//! Holds the newest version of a value, and the event that describes the last change. Each reader catches up at its own pace.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Builds the live page's view of the swarm (`GET /skep/watch`): selects the tasks and each object's fields, and finds the changes
-//! since the previous view. CPU, memory and traffic are in `api/core/load.rs`.
+//! Builds the view of the swarm that the web UI shows (`GET /skep/watch`). Selects the tasks and fields to include, and finds the
+//! changes since the previous view. `api/core/load.rs` computes CPU, memory and traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Computes the load figures for the live page, as rates between two measurements of each node (`agent/src/measure/`). The figures are
+//! Computes the load figures for the web UI, as rates between two measurements of each node (`agent/src/measure/`). The figures are
 //! rounded as the page shows them, so that only visible changes are sent.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Holds the live page's objects as JSON text by id, and computes the changes from one set of objects to the next.
+//! Holds the objects that the web UI shows, as JSON text indexed by id. Computes the changes between two sets of objects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Emulates or refuses features that a client expects but the node's older Docker Engine lacks. These are annotations, health checks,
-//! stop signals, MAC addresses, network names and `docker volume prune`. Returns the error "... needs version ... of the Docker
-//! Engine's API".
+//! Emulates or refuses features that a client expects but the node's older Docker Engine lacks. The features are annotations, health
+//! checks, stop signals, MAC addresses, network names and `docker volume prune`. Returns the error "... needs version ... of the
+//! Docker Engine's API".
 //!
 //! Clients of Skep use at least version 1.44 ([`super::version`]), but the Engine may know only 1.41.
 

@@ -1,4 +1,4 @@
-//! Reads and writes query strings and percent-encoding. Decides which values of a flag such as `force` mean "no". `api/answer.rs`
+//! Reads and writes query strings and percent-encoding. Decides which values of a flag such as `force` count as false. `api/answer.rs`
 //! handles the flags that accept only true and false.
 
 /// A decoded query string; of a repeated key the first counts, as in Go's `Form.Get`.

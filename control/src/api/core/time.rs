@@ -1,4 +1,4 @@
-//! Parses times such as `--since` and `--until`, given as Unix seconds or a date. `swarm/src/core/duration.rs` parses durations such as `1m30s`.
+//! Parses `--since`, `--until` and similar times (Unix seconds or a date). `swarm/src/core/duration.rs` parses durations (`1m30s`).
 
 use skep_swarm::model::Timestamp;
 

@@ -1,4 +1,4 @@
-//! The traffic that the live page shows: the flows of all nodes, summed by service. How flows are collected: `api/flows.rs`.
+//! Sums the network flows of all nodes by service, for the traffic view of the web UI. `api/flows.rs` collects the flows.
 
 use std::collections::BTreeMap;
 

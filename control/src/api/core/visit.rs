@@ -1,5 +1,5 @@
 //! Rules for requests about task containers on other nodes. Resolves names such as `web.3` to a container, decides which requests this
-//! node may send, and builds their entries for `docker events`.
+//! node may send, and builds a `docker events` entry for each request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Builds a volume's row in `skep volume ls`, with its node and the services that use it there. Also builds the `docker events` entry
-//! for removing another node's volume.
+//! Builds a volume's row in `skep volume ls`, which names the volume's node and the services that use the volume there. Also builds
+//! the `docker events` entry for the removal of a volume on another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Closes a listening socket without losing the clients that have connected to it already. A plain close would reset their
-//! connections, and they would get an empty answer.
+//! Closes a listening socket without losing the clients that wait in its backlog. A plain close would reset their connections, and the
+//! clients would get an empty answer.
 
 use std::io;
 use std::net::Shutdown;

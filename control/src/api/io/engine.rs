@@ -1,5 +1,5 @@
-//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer"),
-//! the size limit for answers, and how often the Engine's version is read. The agent's own calls are in `agent/src/io/docker.rs`.
+//! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer")
+//! and the size limit for answers. Rereads the Engine's version regularly. The agent's own calls are in `agent/src/io/docker.rs`.
 //!
 //! Each request has its own connection, because hijacked and endless streams would block a pool. Skep thus also notices a restart of
 //! the Engine at once.

@@ -1,5 +1,5 @@
-//! `docker service logs --follow`. Decides when to reopen an interrupted log, when to tell the client that lines are missing, and when
-//! a log has ended.
+//! Implements `docker service logs --follow`. Decides when to reopen an interrupted log, when to tell the client that lines are
+//! missing, and when a log has ended.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

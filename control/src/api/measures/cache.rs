@@ -1,4 +1,4 @@
-//! Keeps what the nodes measured last, and the connections to the nodes. Decides how long an unused connection stays open.
+//! Caches each node's latest measurements, and keeps the connections to the nodes. Closes connections that stay unused too long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

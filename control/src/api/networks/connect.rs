@@ -1,4 +1,4 @@
-//! `docker network connect` and `disconnect` for overlay networks. The container gets an address from the swarm. Returns the
+//! Handles `docker network connect` and `disconnect` for overlay networks. The container gets an address from the swarm. Returns the
 //! error "is already attached to network".
 
 use hyper::body::Incoming;

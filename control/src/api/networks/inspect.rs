@@ -1,5 +1,5 @@
-//! `docker network inspect`: decides whether a name means a network of the swarm or of this node (`--scope`), and
-//! adds the containers of this node. The fields: `api/core/shape/network.rs` and `members.rs`.
+//! Handles `docker network inspect`. Decides whether a name refers to a swarm network or a local network (`--scope`), and adds this
+//! node's containers. `api/core/shape/network.rs` and `members.rs` define the fields.
 
 use hyper::StatusCode;
 use serde_json::Value;

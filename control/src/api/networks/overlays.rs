@@ -1,5 +1,5 @@
-//! Finds the swarm's networks for the requests about networks: by name or id, with their twins, and whether they are in use. Also
-//! finds the manager that creates a network.
+//! Finds a swarm network by name or id, together with its *twin*, the local Docker network that represents it. Checks whether a
+//! network is in use. Also finds the manager that creates new networks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! `docker network create` with a plugin's driver. The Docker Engine creates local networks. Skep refuses swarm-wide networks, and
-//! uses Swarm's error where Swarm refuses them too ("legacy plugin ... is not supported in swarm mode").
+//! Handles `docker network create` with a plugin's driver. The Docker Engine creates local networks. Skep refuses networks with swarm
+//! scope. If Swarm refuses such a network too, Skep returns the same error ("legacy plugin ... is not supported in swarm mode").
 //!
 //! Only the Engine knows whether a plugin exists and which scope its driver has. Its API has no query for either fact, so Skep infers
 //! both from the Engine's errors.

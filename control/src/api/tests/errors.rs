@@ -1,4 +1,4 @@
-//! Filters, and the status codes and texts of errors.
+//! Tests the API's filters, and the status codes and texts of its errors.
 
 use std::time::Duration;
 

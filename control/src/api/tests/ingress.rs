@@ -1,4 +1,4 @@
-//! Ingress addresses: the requests of the `skep` command, and the labels by which services ask for an address.
+//! Tests the API requests for ingress addresses, and the labels with which a service asks for such an address.
 
 use serde_json::{Value, json};
 use skep_swarm::model::{Change, Dsr, NodeDescription, RaiseLevel, ReportNode};

@@ -1,4 +1,4 @@
-//! Join tokens that expire, as `skep swarm token` asks for them.
+//! Tests the API requests with which `skep swarm token` manages expiring join tokens.
 
 use serde_json::{Value, json};
 use skep_swarm::model::Role;

@@ -1,4 +1,4 @@
-//! Secrets and configs, and services that read them.
+//! Tests the API for secrets and configs, and for services that use them.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Tests which requests this node accepts on a manager's connection.
+//! Tests which requests a node accepts from a manager that accesses one of its containers.
 
 use hyper::Request;
 use serde_json::{Value, json};

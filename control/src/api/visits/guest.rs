@@ -1,6 +1,6 @@
-//! Checks a manager's requests on the node that has the container. A connection that was opened for a container may ask only about
-//! that container and the commands in it. Any other connection may ask only about the node itself. Each request also appears in this
-//! node's `docker events`.
+//! Checks the requests that a manager sends to this node. A connection that was opened for a container may ask only about that
+//! container and its execs. Any other connection may ask only about the node itself. Each request also appears in this node's
+//! `docker events`.
 
 use hyper::StatusCode;
 

@@ -1,5 +1,5 @@
-//! `/skep/volumes`: the volumes of all nodes, for `skep volume ls`, `inspect` and `rm`. `docker volume` shows only the volumes of
-//! one node. Asks each node's Docker Engine, and decides how long a node may take.
+//! Serves `/skep/volumes` for `skep volume ls`, `inspect` and `rm`. Asks the Docker Engine of each node, with a timeout.
+//! `docker volume` covers only one node.
 
 use std::sync::Arc;
 use std::time::Duration;

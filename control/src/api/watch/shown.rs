@@ -1,4 +1,4 @@
-//! The newest picture of the swarm, which all readers of the live page share, and the task that builds it.
+//! Holds the newest view of the swarm, which all clients of the web UI share. Also has the task that builds this view.
 
 use std::sync::Arc;
 

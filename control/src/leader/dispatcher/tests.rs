@@ -1,4 +1,4 @@
-//! The dispatcher's queues, with a scripted node on the other side.
+//! Tests the dispatcher's queues against a scripted node.
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;

@@ -1,5 +1,5 @@
-//! The file `raft.redb`: its tables, how its records are read and checked, and the errors for a log that is missing, has a hole or
-//! cannot be opened.
+//! Defines the tables of the file `raft.redb`, and reads and checks its records. Contains the errors for a log that is missing, has a
+//! gap or cannot be opened.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,5 +1,5 @@
-//! Reads the Raft log while the manager runs, for checks that openraft does not make (`raft/admit.rs`,
-//! `raft/recall.rs`). It does not keep the store open, so that a stopped manager can start again.
+//! Reads the Raft log while the manager runs, for checks that openraft does not make (`raft/admit.rs`, `raft/recall.rs`). This reader
+//! does not keep the store open, so that a stopped manager can start again.
 
 use std::ops::Bound;
 use std::sync::{Arc, Weak};

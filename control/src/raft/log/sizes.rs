@@ -1,5 +1,5 @@
-//! Tracks the sizes of Raft log entries in bytes. They decide when a snapshot is made, and how long a new manager may take to catch
-//! up.
+//! Tracks the size of Raft log entries in bytes. The sizes determine when to take a snapshot, and how long a new manager may take to
+//! catch up.
 
 use std::collections::BTreeMap;
 

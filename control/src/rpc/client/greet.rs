@@ -1,4 +1,4 @@
-//! Checks whether a swarm's manager answers at a given address. Used when a node looks for its managers, and before a restore.
+//! Checks whether a manager of a given swarm answers at an address. Used when a node looks for its managers, and before a restore.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! A node's one-off calls to the managers: renew its certificate, leave the swarm, become a manager, get an address for a plain
-//! container, send a log, or open a connection for a request about a container. Sets their timeouts, and returns the error "no manager
-//! answered".
+//! A node's calls to the managers outside its session, for example to renew its certificate, leave the swarm, or become a manager.
+//! Other calls get an address for a standalone container, send a log, or open a connection to a container. Sets the timeouts, and
+//! returns the error "no manager answered".
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Limits the connections to the managers' port that have not shown a node certificate yet, per address and in total.
+//! Limits the connections to the managers' port that have not shown a node certificate yet, both per address and in total.
 //! `share/src/core/table.rs` chooses which connection to close. `core/joins.rs` limits how fast nodes can join.
 //!
 //! A new connection is always accepted, and an old one is closed if necessary. A node needs its slot only during the handshake, so

@@ -1,5 +1,5 @@
-//! Decides who gets a node certificate: a new node with a valid join token, or a member that renews its own. Also adds the new
-//! node to the swarm. Limits for joins: `joining.rs`; how long certificates last: `ca/authority.rs`.
+//! Issues certificates to new nodes with a valid join token, and renews the certificates of members. Also adds a new node to the
+//! swarm. `joining.rs` limits joins, and `ca/authority.rs` sets the lifetime of certificates.
 //!
 //! A certificate repeats what the state says about the node, and names the Raft index of that state. So a new node is added to
 //! the state before it gets its certificate.

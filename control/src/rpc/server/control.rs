@@ -1,5 +1,5 @@
-//! Handles writes and reads that other managers forward to the leader, and nodes' requests for the overlay addresses of plain
-//! containers. Refuses commands from a newer version: "the leader's version of Skep does not know this command".
+//! Handles the writes and reads that other managers forward to the leader. Also handles requests for the overlay addresses of
+//! standalone containers. Refuses commands that the leader's version of Skep does not know.
 
 use prost::Message;
 use skep_swarm::model::*;

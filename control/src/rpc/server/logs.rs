@@ -1,5 +1,5 @@
-//! Asks a node, through the leader, for a log for `docker service logs`, and receives the log. The node sends it directly to the
-//! manager whose client reads it. `rpc/inbox.rs` sets the timeout, and `api/logs.rs` handles the API request.
+//! Requests a log from a node for `docker service logs`, and receives it. The request goes through the leader, but the node sends the
+//! log directly to the manager that serves the client. `rpc/inbox.rs` sets the timeout, and `api/logs.rs` handles the API request.
 
 use std::pin::Pin;
 

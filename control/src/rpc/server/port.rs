@@ -1,6 +1,5 @@
-//! Serves the managers' port. Sets the time limits for TLS handshakes, answers, silent connections and connections without a
-//! certificate, and the size limit for a joining node's messages. `core/strangers.rs` limits the number of connections without a
-//! certificate.
+//! Serves the managers' port. Sets the timeouts for TLS handshakes, answers, idle connections and connections without a certificate.
+//! Also limits the size of a joining node's messages. `core/strangers.rs` limits the number of connections without a certificate.
 //!
 //! A caller with a node certificate can use all services. Others can use only the certificate authority, with size and time limits.
 

@@ -1,4 +1,4 @@
-//! Receives the leader's pulses (`raft/pulse.rs`) on a dedicated thread, so that a busy manager still hears its leader. The port
+//! Receives the leader's heartbeats (`raft/pulse.rs`) on a dedicated thread, so that a busy manager still hears its leader. The port
 //! accepts these connections like all others, and then hands them to the thread.
 
 use std::io;

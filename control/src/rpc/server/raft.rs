@@ -1,4 +1,4 @@
-//! Receives the Raft requests of other managers, and decides how large a snapshot may be. The answers: `raft/answer.rs`.
+//! Receives the Raft requests of other managers, and decides how large a snapshot may be. `raft/answer.rs` answers the requests.
 //!
 //! Each request must come from the Raft member that the caller's certificate names.
 

@@ -1,5 +1,5 @@
-//! Asks a node, through the leader, to open a connection for a request about one of its containers (`docker exec` from another node),
-//! and accepts that connection. `rpc/inbox.rs` sets the timeout, and `api/visits.rs` handles the API request.
+//! Asks a node to open a connection for a request about one of its containers, such as a remote `docker exec`. Sends that message
+//! through the leader, and accepts the connection. `rpc/inbox.rs` sets the timeout, and `api/visits.rs` handles the API request.
 
 use std::pin::Pin;
 

@@ -1,4 +1,4 @@
-//! Tests access control: every kind of caller tries every method of node RPC.
+//! Tests access control. Every kind of caller tries every RPC method of the managers.
 
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;

@@ -1,4 +1,4 @@
-//! Managers that come back at another address, for example after a new DHCP lease.
+//! Tests managers that come back at another address, for example after a new DHCP lease.
 
 use super::*;
 

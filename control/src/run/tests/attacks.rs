@@ -1,4 +1,4 @@
-//! A node that is no longer a manager tries to write to the Raft log with its old certificate.
+//! Tests a former manager that tries to write to the Raft log with its old certificate.
 
 use openraft::{CommittedLeaderId, EntryPayload};
 use prost::Message;

@@ -1,4 +1,4 @@
-//! Tests clocks that are wrong by hours or months, on each kind of node. A wrong clock must never cut a node off, not even later.
+//! Tests clocks that are wrong by hours or months, on each kind of node. A wrong clock must never lock a node out, even later on.
 
 use skep_swarm::core::clock::text;
 

@@ -1,4 +1,4 @@
-//! A node whose secrets and configs are larger than one message of its session.
+//! Tests a node whose secrets and configs do not fit into one session message.
 
 use skep_swarm::model::MAX_MESSAGE;
 

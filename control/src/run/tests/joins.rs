@@ -1,4 +1,4 @@
-//! Managers whose join is slow, fails or is cut short. The swarm keeps its quorum, and nothing is left behind.
+//! Tests managers whose join is slow, fails or is interrupted. The swarm must keep its quorum, and nothing may be left behind.
 
 use tokio::task::JoinHandle;
 

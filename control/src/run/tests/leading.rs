@@ -1,5 +1,5 @@
-//! The leader's loops at work: a service's tasks reach nodes, their reports come back, and a task is stopped only after
-//! every node took it out of its tables. A member that is far behind gets a snapshot.
+//! Tests the leader's loops. Tasks must reach their nodes, and reports must come back. A task may stop only after every node has
+//! removed it from its tables. A manager that is far behind must get a snapshot.
 
 use std::collections::BTreeMap;
 

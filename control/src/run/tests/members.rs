@@ -1,4 +1,4 @@
-//! Managers that leave, are demoted or hand over, and managers that cannot join.
+//! Tests managers that leave, are demoted, transfer leadership or cannot join.
 
 use super::*;
 use crate::rpc::client::NodeClient;

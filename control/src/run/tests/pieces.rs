@@ -1,4 +1,4 @@
-//! Tests nodes that have lost some of their stored files, and steps that a crash interrupted.
+//! Tests nodes that have lost some of their stored files, or that crashed while their membership was changing.
 
 use super::disk::{Stopped, copy_all};
 use super::*;

@@ -1,4 +1,4 @@
-//! Backups that are restored at another address: old backups, locked backups, and restores that fail or crash.
+//! Tests restoring backups at another address, including old backups, locked backups, and restores that fail or crash.
 
 use skep_swarm::core::backup::{Backup, BackupKey};
 use skep_swarm::core::restore::Host;

@@ -1,5 +1,5 @@
-//! Managers of two versions in one swarm. They get the same state from the log, and a new level stops only the manager that does
-//! not know it.
+//! Tests a swarm with managers of two Skep versions. All managers must derive the same state from the log. Raising the swarm's level
+//! (the version of its rules) must stop only a manager that does not know the new level.
 
 use skep_swarm::core::address::LOW_VNI_LEVEL;
 use skep_swarm::core::snapshot::encode;

@@ -1,4 +1,4 @@
-//! Tests of the bytes: malformed input, size limits, and the properties of every reply.
+//! Tests the DNS wire format: malformed input, size limits, and the properties that every reply must have.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

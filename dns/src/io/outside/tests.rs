@@ -1,4 +1,4 @@
-//! Floods the server for clients outside over real sockets. Each address 127.0.x.y is another client.
+//! Floods the DNS server for outside clients with queries over real sockets. Each address 127.0.x.y is a different client.
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};

@@ -1,5 +1,5 @@
-//! Sorts published ports into groups that share one list of tasks, and gives each port the keys under which clients find it. Leaves out
-//! what this version cannot serve: an unknown row algorithm, too many rows or tasks.
+//! Groups the published ports that share one list of tasks, and computes the map keys for each port. Skips a port if this version does
+//! not know its row algorithm, or if it has too many rows or tasks.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

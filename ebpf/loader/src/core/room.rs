@@ -1,15 +1,15 @@
 //! Decides when the table of established flows is full, and which flows are then evicted. `datapath/flows.rs` removes them.
 //!
-//! Flows to published ports are evicted before all others, as long as they fill more than half of the table. Flows between containers
-//! are evicted only for other flows between containers. Within either kind, flows go in this order:
+//! Flows to published ports are evicted before all others, as long as they fill more than half of the table. A flow between containers
+//! is evicted only to make room for another such flow. Within either kind, flows are evicted in this order:
 //!
-//! 1. UDP flows from outside beyond an eighth of the table, because anybody can forge them by the million.
-//! 2. What one client has beyond half of the table. A proxy in front of the swarm is one client, so the share is large.
-//! 3. Flows that have been silent for a quarter of an hour. Docker's Swarm forgets those even in an empty table.
-//! 4. Flows of the clients that have most, down to a number that any client may have.
+//! 1. UDP flows from outside that exceed an eighth of the table, because anybody can forge them by the million.
+//! 2. One client's flows that exceed half of the table. The share is large because a proxy in front of the swarm is one client.
+//! 3. Flows that have been idle for 15 minutes. Docker's Swarm forgets those even in an empty table.
+//! 4. Flows of the clients with the most flows, down to the number of flows that every client may keep.
 //! 5. The rest.
 //!
-//! Within each step, the flow that was silent longest goes first.
+//! Within each step, the flow that has been idle longest is evicted first.
 
 use std::cmp::Reverse;
 

@@ -1,13 +1,14 @@
-//! Builds the table of a published port. Each row ranks the tasks, and so decides which task a client gets. Also limits the rows and
-//! tasks per port. `ebpf/common/src/ranking.rs` computes one row, and `ebpf/programs/src/mesh.rs` uses the row for a packet.
+//! Builds the table of a published port. Each client is hashed to a row. The row ranks the tasks, and the client gets the best one.
+//! Also limits the rows and tasks per port. `ebpf/common/src/ranking.rs` computes one row, and `ebpf/programs/src/mesh.rs` uses the
+//! row.
 //!
 //! Each row ranks the tasks by rendezvous hash. A new task changes only the rows that it wins, and a removed task changes only the
 //! rows that it was in. When a new task wins a row, the former winner moves to second place, so flows that are older than the table
 //! still find their task.
 //!
 //! The columns after the ranks list the best-ranked draining tasks. These tasks keep their flows but get no new ones. If no task is
-//! draining, the first of these columns holds a fallback task on a different node than all ranked tasks. The fallback covers the
-//! seconds in which the nodes of the ranked tasks are gone.
+//! draining, the first of these columns holds a fallback task, whose node runs none of the ranked tasks. The fallback serves clients
+//! for the few seconds after all nodes of the ranked tasks have died.
 
 pub use skep_ebpf_common::ranking::Candidate;
 use skep_ebpf_common::ranking::Ranking;

@@ -1,5 +1,5 @@
-//! Sizes the flow tables from a share of the node's memory and the memory per flow, within a minimum and a maximum number of flows.
-//! Also sizes the buffer for `skep flows`.
+//! Sizes the flow tables so that they use a share of the node's memory, within a minimum and a maximum number of flows. Also sizes the
+//! buffer for `skep flows`.
 
 /// Kernel memory per established flow that fits, its share of the half-open ones included. The kernel's own account
 /// (`memlock` of the maps) for 131,072 flows on Linux 6.18 is 30.0 MB, 9.0 MB of it before the first; the test

@@ -1,7 +1,7 @@
-//! Decides where the lists of tasks and the tables of rows stand in their arrays, and which services get a table.
+//! Allocates space in the eBPF arrays for each service's task list and lookup table. Also decides which services get a table.
 //!
-//! All ports of a service share one list and one table. A table only saves time: without it, the programs compute each packet's row from
-//! the list, with an equal result. That work grows with the number of tasks, so the services with the most tasks get the tables.
+//! All ports of a service share one list and one table. A table only saves time: without it, the programs compute each packet's row
+//! from the list, with the same result. That work grows with the number of tasks, so the services with the most tasks get the tables.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

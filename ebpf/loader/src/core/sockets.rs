@@ -1,5 +1,5 @@
-//! Lists the addresses on which a node's own processes find published ports, besides the loopback: all addresses of the node and all
-//! ingress addresses. See `ebpf/programs/src/sockets.rs` for which connections are redirected.
+//! Lists the addresses, besides loopback, at which a node's own processes can reach published ports. These are the node's addresses
+//! and all ingress addresses. `ebpf/programs/src/sockets.rs` decides which connections are redirected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};

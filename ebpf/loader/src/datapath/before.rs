@@ -1,4 +1,4 @@
-//! Finds the programs of another layout that an earlier agent left attached. See `places.rs` for how they are replaced.
+//! Finds eBPF programs with a different map layout that an earlier agent left attached. `places.rs` replaces them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

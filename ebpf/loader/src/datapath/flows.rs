@@ -1,6 +1,6 @@
-//! Counts the open connections of a task, removes flows that are closed or idle for too long, makes room in a full table, and tells
-//! how full the flow tables are. `ebpf/common/src/state.rs` has the idle timeouts, `core/room.rs` chooses the flows to evict, and
-//! `io/flows.rs` reads the maps.
+//! Maintains the flow tables. Removes closed and expired flows, and evicts flows from a full table. Also reports how full the tables
+//! are, and counts a task's open connections. `ebpf/common/src/state.rs` has the idle timeouts, `core/room.rs` chooses the flows to
+//! evict, and `io/flows.rs` reads the maps.
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Writes into the maps which nodes are dead, which have only lost their agent, and who holds which ingress address. The
-//! probes' thread does this at once, without a sync of the tables.
+//! Records in the eBPF maps which nodes are dead, which nodes run without their agent, and which node holds each ingress address. The
+//! probe thread writes these changes at once, without a full sync of the tables.
 
 use std::net::IpAddr;
 

@@ -1,11 +1,11 @@
 //! Decides which interfaces get which eBPF program, and replaces the programs of an earlier agent. An upgrade loses no packet and
-//! keeps open connections, also if the maps have another layout. See `io/attach.rs` for the system calls.
+//! keeps open connections, even if the map layout changes. See `io/attach.rs` for the system calls.
 //!
-//! Programs of the same layout share their maps and are replaced one by one. Programs of another layout have maps of their
-//! own. A flow may come in by one interface and its replies by another, so all must change over at the same instant. The new
-//! programs are therefore attached in front of the old ones with a closed gate, which sends packets on to the old ones. When
-//! the new tables are complete, the gate opens. A flow that only the old tables have is adopted with its next packet, and
-//! quiet flows are copied. Then the old programs and their maps are removed.
+//! Programs with the same layout share their maps and are replaced one by one. Programs with a different layout have their own maps.
+//! All interfaces must then switch at once, because a flow's packets and replies may arrive on different interfaces. The new programs
+//! are therefore attached in front of the old ones. At first a closed *gate* makes them pass every packet on to the old programs. The
+//! gate opens when the new tables are complete. An active flow moves to the new tables with its next packet, and idle flows are
+//! copied. Finally, the old programs and their maps are removed.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Attaches the programs that let a node's own processes reach published ports and stop them from binding these ports. If attaching
-//! fails, other packets are still forwarded, and the next sync tries again. See `io/cgroup.rs` for the system calls.
+//! Attaches the socket programs. They let a node's own processes reach published ports, and forbid binding to these ports. If
+//! attaching fails, other packets are still forwarded, and the next sync tries again. See `io/cgroup.rs` for the system calls.
 
 use super::Datapath;
 use crate::io::cgroup::{self, Group};

@@ -1,4 +1,4 @@
-//! Attaches the programs for sockets of the node's own processes to the root cgroup. The links are pinned, so they outlive the agent.
+//! Attaches the eBPF socket programs for the node's own processes to the root cgroup. The links are pinned, so they outlive the agent.
 //! The errors here say why attaching failed, such as a missing cgroup2 file system.
 //!
 //! Each program recognises the sockets of its own node by the cookie of the node's network namespace.

@@ -1,8 +1,8 @@
 //! Attaches eBPF programs to network interfaces on kernels without tcx (before 6.6), as filters of a clsact qdisc. `tc filter show`
 //! lists them. See `attach.rs` for newer kernels.
 //!
-//! The filters outlive the agent because nobody detaches them. A filter cannot be pinned, so there is an empty directory for each
-//! one beside the pinned maps.
+//! The filters outlive the agent because nobody detaches them. A filter cannot be pinned, so an empty directory beside the pinned maps
+//! records each filter.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
 //! Reads, counts and removes entries of the flow tables in the kernel, and copies the flows of an earlier version during an upgrade.
-//! Decides which versions are compatible enough for that. See `datapath/flows.rs` for when flows expire.
+//! Decides which versions have flows that can be copied. See `datapath/flows.rs` for when flows expire.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
-//! Keeps loaded programs pinned, so that an agent that restarts with the same build and constants loads nothing.
+//! Pins the loaded eBPF programs, so that a restarted agent with the same build and constants need not load them again.
 //!
-//! The name of an empty directory beside the pins is a hash of the programs' build and constants. A program that is loaded later
+//! A hash of the build and the constants is stored as the name of an empty directory beside the pins. A program that is loaded later
 //! (IPv6, `skep flows`) must share all maps with the pinned programs, including the maps that have no pin.
 
 use std::collections::{BTreeMap, BTreeSet};

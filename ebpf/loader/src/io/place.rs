@@ -1,5 +1,4 @@
-//! Types for a program's attachment point on an interface, with the name of its pin and the errors. `attach.rs` and `clsact.rs`
-//! attach.
+//! Types that describe where a program is attached to an interface, with pin names and errors. `attach.rs` and `clsact.rs` use them.
 
 use std::path::{Path, PathBuf};
 

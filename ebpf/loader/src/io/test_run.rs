@@ -1,5 +1,5 @@
-//! Runs one packet through a loaded program without sending it anywhere, and reads what the program decided
-//! (BPF_PROG_TEST_RUN). For tests and measurements.
+//! Runs one packet through a loaded program without sending it anywhere, and reads what the program decided (BPF_PROG_TEST_RUN). Tests
+//! and measurements use this.
 
 use std::time::Duration;
 

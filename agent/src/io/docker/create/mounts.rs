@@ -1,5 +1,5 @@
-//! Builds the mounts of a task's container: the task's own mounts (bind, volume, tmpfs), resolv.conf, secrets, configs, and Skep's API
-//! socket in place of the Docker socket. Rejects invalid mounts, and options that need a newer Docker Engine.
+//! Builds the mounts of a task's container. Adds resolv.conf, secrets and configs to the task's own mounts. Skep's API socket replaces
+//! a mounted Docker socket. Rejects invalid mounts, and options that need a newer Docker Engine.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Tests the data that the live page receives.
+//! Tests the data that the web UI receives.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! What `GET /swarm` and `docker info` show of the swarm: its settings, default address pools, subnet size, data path
-//! port and root certificate (`TLSInfo`). The settings and their defaults: `swarm/src/model/cluster.rs`.
+//! Builds the swarm's JSON for `GET /swarm` and `docker info`. It has the settings, default address pools, subnet size, data path port
+//! and root certificate (`TLSInfo`). `swarm/src/model/cluster.rs` defines the settings and their defaults.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,6 +1,6 @@
-//! The API's JSON for an ingress address: the request of `skep ingress address add`, and the answer to `skep ingress address ls` with
-//! owners and services. Swarm has no such objects, so the names follow Skep's other endpoints. `agent/src/ingress/core/shown.rs` shows
-//! the current holder.
+//! The JSON of an ingress address, as `skep ingress address add` sends it and `skep ingress address ls` receives it. Swarm has no such
+//! objects, so the field names follow Skep's other endpoints. `agent/src/ingress/core/shown.rs` shows which node currently holds an
+//! address.
 
 use serde::{Deserialize, Serialize};
 use skep_swarm::core::ingress::Behind;

@@ -1,5 +1,5 @@
-//! What `docker network ls` and `inspect` show of a network of the swarm: driver, options, subnets, labels. Also the networks
-//! of a task (`NetworksAttachments`). Nodes, services and used addresses: `api/core/shape/members.rs`.
+//! Builds the JSON of a swarm network for `docker network ls` and `inspect`, and for a task's `NetworksAttachments`.
+//! `api/core/shape/members.rs` adds the network's nodes, services and used addresses.
 
 use serde::Serialize;
 use serde_json::{Value, json};

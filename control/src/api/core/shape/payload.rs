@@ -1,4 +1,4 @@
-//! What `docker secret inspect` and `docker config inspect` show: a config with its data, a secret without.
+//! Builds the JSON for `docker secret inspect` and `docker config inspect`. A config includes its data, but a secret does not.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -1,5 +1,5 @@
-//! What `docker service ls` and `inspect` show of a service: its ports and virtual IPs, and the state of its update. The numbers of
-//! the column REPLICAS: `swarm/src/core/overview.rs`.
+//! Builds the JSON of a service for `docker service ls` and `inspect`, including its ports, virtual IPs and update status.
+//! `swarm/src/core/overview.rs` counts the tasks for the REPLICAS column.
 
 use serde::Serialize;
 use serde_json::{Value, json};

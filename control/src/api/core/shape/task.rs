@@ -1,5 +1,5 @@
-//! The JSON of a task in `docker service ps` and `docker inspect`: state, message, error, container, ports and networks. The message
-//! also names the node where the data of the task's local volumes was left behind.
+//! The JSON of a task in `docker service ps` and `docker inspect`: state, message, error, container, ports and networks. If the task
+//! left data in local volumes on another node, the message names that node.
 
 use serde::Serialize;
 use skep_swarm::core::state::{ClusterState, node_name};

@@ -1,5 +1,5 @@
-//! Tests of the maps' contents: draining tasks, VIPs whose tasks are not known yet, IPv4 beside IPv6, ingress addresses,
-//! unknown networks.
+//! Tests the computed contents of the eBPF maps. The cases include draining tasks, VIPs whose tasks are not known yet, IPv4 together
+//! with IPv6, ingress addresses and unknown networks.
 
 use super::*;
 use crate::tables::{IngressEntry, LocalEndpoint, ServiceEntry, UplinkEntry};

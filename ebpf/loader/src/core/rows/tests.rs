@@ -1,5 +1,5 @@
-//! Tests of the rows: a task that comes, goes or drains moves no other task's clients, the load is even, and one node may die. Also
-//! tests the values that must never change, because all nodes must agree.
+//! Tests the rows of a published port's table. Adding, removing or draining a task must not move other tasks' clients. The load must
+//! be even, and the port must survive one dead node. Also checks the fixed values on which all nodes must agree.
 
 use proptest::prelude::*;
 use skep_ebpf_common::hash::weight;

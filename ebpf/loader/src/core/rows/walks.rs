@@ -1,5 +1,5 @@
-//! Tests which task a packet reaches while nodes have different tables: a service is scaled, a task drains, a node is gone.
-//! Packets are followed from node to node.
+//! Follows packets from node to node to test which task they reach while the nodes have different tables. The tables differ because a
+//! service is scaled, a task drains or a node has died.
 
 use std::collections::BTreeSet;
 

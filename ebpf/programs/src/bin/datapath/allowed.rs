@@ -1,6 +1,6 @@
 //! Decides whether an outside client may connect to a restricted published port (`skep.ingress.allow`). Nodes of the swarm are always
-//! allowed. So are their containers, whose packets carry their node's address. Other clients' new connections are dropped silently, as
-//! by a firewall, and their open TCP connections are reset.
+//! allowed. So are their containers, whose packets carry their node's address. If a client is not allowed, its new connections are
+//! dropped silently and its open TCP connections are reset.
 
 use aya_ebpf::maps::lpm_trie::Key;
 use skep_ebpf_common::{AllowedKey, DropReason};

@@ -1,4 +1,4 @@
-//! Answers ARP requests from containers for addresses of their network. Also answers requests from outside for an ingress address that
+//! Answers ARP requests from containers for addresses in their network. Also answers requests from outside for an ingress address that
 //! this node holds. Drops packets with forged ARP senders. `neighbour.rs` handles IPv6.
 
 use aya_ebpf::helpers::bpf_ktime_get_ns;
