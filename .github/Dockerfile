@@ -1,0 +1,7 @@
+# The system in which the workflows build and test. `cargo xtask setup` needs the packages of Debian 12, and GitHub's machines run Ubuntu.
+FROM rust:1.95.0-bookworm
+# The tests are written for this version of the docker CLI.
+COPY --from=docker:28.2.2-cli /usr/local/bin/docker /usr/local/bin/docker
+ENV RUSTUP_TOOLCHAIN=1.95.0
+RUN rustup component add clippy rustfmt && git config --system safe.directory /skep
+WORKDIR /skep
