@@ -1,6 +1,6 @@
 //! Holds this node's swarm membership, and the steps that `docker swarm init`, `join`, `leave` and `unlock` share. Each command has a
-//! file in `daemon/`, which the Docker API calls through `daemon/api.rs`. This file sets how long `init` and `join` wait for the node
-//! to be ready. It also sets how long requests wait for a starting manager.
+//! file in `daemon/`. The Docker API calls these commands through `daemon/api.rs`. This file sets how long `init` and `join` wait for
+//! the node to be ready. It also sets how long requests wait for a starting manager.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,8 +2,9 @@
 //! `network/driver.rs` connects containers to overlays, and `network/tunnel.rs` handles encryption.
 //!
 //! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. The agent calls
-//! [`start`] once this node is in a swarm. After a boot, it reads that fact from disk. The network is computed from the managers'
-//! items, node liveness, local endpoints and interfaces. After any change, it is computed again and compared with the actual state.
+//! [`start`] once this node is in a swarm. After a boot, the agent reads from disk whether the node is in a swarm. The desired state
+//! of the network is computed from four inputs: the items that the managers send, node liveness, local endpoints and interfaces. When
+//! an input changes, the desired state is computed again and compared with the actual state.
 //!
 //! - [`core`]: pure functions that check Docker's requests and compute the data plane's tables and the firewall's rules;
 //! - `inputs`, `error`: the network's settings and error type;
@@ -120,7 +121,7 @@ pub struct Network {
     keeper: JoinHandle<()>,
     /// Helper tasks, which end with the network.
     helpers: Mutex<Vec<AbortOnDropHandle<()>>>,
-    /// The channel that sends connections to running `skep flows` commands; `None` while no such command runs.
+    /// Each `skep flows` command receives the observed connections through this channel. `None` while no such command runs.
     readers: Mutex<Option<broadcast::Sender<Arc<Vec<Flow>>>>>,
     /// Held while a local Docker network is checked for clashes and created, so that no other network is created in between.
     twin_turn: Mutex<()>,
@@ -163,7 +164,7 @@ impl Network {
         alive.iter().all(|(node, is_alive)| !is_alive || is_silent(node))
     }
 
-    /// The source addresses of received probes that differ from the sending node's known address.
+    /// A probe may arrive from an address other than its sender's known address. Returns these unexpected source addresses.
     pub fn new_sources(&self) -> Vec<IpAddr> {
         let troubles = self.probe.troubles.borrow();
         troubles.values().filter_map(|trouble| trouble.source).collect()
@@ -179,7 +180,7 @@ impl Network {
         self.told.mtu.clone()
     }
 
-    /// The result of the test that checks whether packets with another node's source address reach this node.
+    /// A test checks whether packets with another node's source address reach this node. Returns the result of that test.
     pub fn finding(&self) -> watch::Receiver<Finding> {
         self.finding.clone()
     }

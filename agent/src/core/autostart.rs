@@ -1,7 +1,7 @@
 //! Selects the standalone containers (`docker run --restart`) that Docker could not start while Skep's network was down.
 //! `member/autostart.rs` decides when to look for these containers, and starts them.
 //!
-//! Docker tries only once to restart a container, and records only the error text if that fails.
+//! Docker tries only once to restart a container. If that attempt fails, Docker records nothing but the error text.
 
 /// Begins the driver's error, and every other message, about a node that has no data plane.
 pub const NOT_UP: &str = "the network of this node is not up";

@@ -2,7 +2,7 @@
 //! to assume if an inspection fails.
 //!
 //! The Engine serves the list from a copy in memory. An inspection, however, needs the container's lock. A starting container holds
-//! that lock while it waits for a volume's server, which may not answer.
+//! that lock while it waits for a volume's server. So the inspection hangs if that server does not answer.
 
 use super::plan::{Container, Phase};
 

@@ -1,9 +1,9 @@
 //! Chooses the next step for each task: create, start, stop or remove its container. Decides when a task counts as running (health
-//! check, open port). Delays the stop signal to wait for other nodes and for `skep.drain`. Also derives the task's state and error,
-//! such as "non-zero exit".
+//! check, open port). Delays the stop signal, so that other nodes can stop using the task and its connections can end (`skep.drain`).
+//! Also derives the task's state and error, such as "non-zero exit".
 //!
 //! The planner is level-triggered: every call looks at everything, so missed events and unfinished plans do not matter. A task has at
-//! most one action in flight. Status reports cost nothing, so they are planned first.
+//! most one action in flight. Reporting a status costs nothing, so the planner does that first.
 
 use std::collections::{BTreeMap, BTreeSet};
 

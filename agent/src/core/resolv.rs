@@ -1,5 +1,5 @@
 //! Builds the `/etc/resolv.conf` of a task's container. The file has the search domains (`--dns-search`) and options (`--dns-option`,
-//! `ndots`), and names Skep's resolver as the only name server.
+//! `ndots`). Its only name server is Skep's resolver.
 //!
 //! The resolver forwards queries to the task's own DNS servers. The file omits those servers, because some clients query all listed
 //! servers at once, and only Skep's resolver knows the swarm's names.

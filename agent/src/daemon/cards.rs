@@ -1,5 +1,5 @@
-//! Remembers which network cards have this node's addresses, and stores a card's new address when the old one is gone. `moved.rs`
-//! watches for such a change, and `core/card.rs` chooses the new address.
+//! Remembers which network cards have this node's addresses. When a card's address changes, stores the new address. `moved.rs` watches
+//! for such a change, and `core/card.rs` chooses the new address.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

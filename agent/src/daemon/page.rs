@@ -1,5 +1,5 @@
 //! Serves the data (`GET /skep/...`) for `skep status`, `skep net drops`, `flows` and `tunnel`, including errors and damaged files.
-//! Also starts `skep net rekey`, and receives the host's shutdown notice. `cli/show.rs` names the rows and columns.
+//! Also starts `skep net rekey`, and receives the host's shutdown notice. The names of the rows and columns are in `cli/show.rs`.
 //! `ingress/core/shown.rs` has the data for `skep ingress ls`, and `findings.rs` lists this node's problems.
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! `skep uninstall`, which runs when the package is removed. `apt remove` leaves a swarm node as it is, and saves the program for a
-//! later `apt purge`. A purge takes the node out of its swarm, and removes everything that Skep created on this host except volumes
-//! and images.
+//! later `apt purge`. A purge takes the node out of its swarm, and removes what Skep created on this host. Only volumes and images
+//! stay.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,8 +1,8 @@
 //! Regularly returns the agent's unused memory to the kernel. Also forbids core dumps, which would contain keys and secrets.
 //!
 //! Reading the kernel's type information for eBPF takes 20 MB at each network start, and a large swarm's lists can take as much. By
-//! default, the C library would keep most of that memory. It gives many threads their own heap, which [`trim`] does not shrink. The
-//! library shrinks such a heap only above a threshold, and raises that threshold whenever a large block is freed.
+//! default, the C library would keep most of that memory. The library gives many threads their own heap, and [`trim`] does not shrink
+//! these heaps. The library itself shrinks them only above a threshold, and raises that threshold whenever a large block is freed.
 
 use std::time::Duration;
 

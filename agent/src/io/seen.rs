@@ -1,5 +1,5 @@
-//! Regularly writes the newest Raft index that this node has heard of to `seen.pb`. This index lets a manager notice that its disk was
-//! rolled back.
+//! Regularly writes `seen.pb`, which holds the newest Raft index that this node has heard of. From this index, a manager can notice
+//! that its own disk was rolled back.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

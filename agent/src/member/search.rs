@@ -1,4 +1,5 @@
-//! Looks for managers at new addresses while no manager answers this node. Decides where the node looks, and how often.
+//! While no manager answers this node, the node looks for managers at new addresses. This file decides where the node looks, and how
+//! often.
 //!
 //! A manager that has moved, or was restored on a new host, sends its probes from the new address. The manager's host name may also
 //! resolve to that address. The node accepts only a manager with a certificate of this swarm.

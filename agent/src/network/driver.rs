@@ -175,8 +175,8 @@ impl Driver {
         self.shared.plane.send_replace(plane);
     }
 
-    /// Sets the reason why the data plane cannot start for now. Calls that need the missing data plane then fail at once with that
-    /// reason. Waiting would block Docker, which answers no client until it has tried to start its containers.
+    /// Sets the reason why the data plane cannot start for now. If a call needs the missing data plane, it then fails at once with
+    /// that reason. A waiting call would block Docker, because Docker answers no client before it has tried to start its containers.
     pub fn set_obstacle(&self, obstacle: Option<String>) {
         self.shared.obstacle.send_replace(obstacle);
     }

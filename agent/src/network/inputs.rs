@@ -37,7 +37,7 @@ pub struct NetworkConfig {
     pub memory: u64,
     /// The command to run when this node takes over an ingress address.
     pub ingress_hook: Option<PathBuf>,
-    /// The node's identity. The DNS server may present its certificate to outside clients that use DNS over TLS.
+    /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS over TLS.
     pub identity: watch::Receiver<Identity>,
 }
 

@@ -1,5 +1,5 @@
-//! Limits how many orders may be sent to the ACME server now, and chooses which orders go first. All stacks use the swarm's one
-//! account, so each stack gets a share of the account's limits. A stack gets a smaller share if its orders fail.
+//! Limits how many orders may be sent to the ACME server now, and chooses which orders go first. The swarm has only one ACME account,
+//! so each stack gets a share of the account's limits. A stack gets a smaller share if its orders fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 

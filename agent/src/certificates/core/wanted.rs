@@ -1,7 +1,8 @@
 //! Groups the host names that need certificates into sets. One certificate is ordered for each set. The names in a gateway router's
 //! `tls.domains` form one set. Without `tls.domains`, each name in the router's rule forms its own set.
 //!
-//! A name belongs to the stack that has a route for it. Another stack cannot group that name with names whose orders fail.
+//! A name belongs to the stack that has a route for it. No other stack can put that name into a set. So another stack's failing names
+//! cannot make the order for that name fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 

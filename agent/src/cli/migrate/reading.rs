@@ -1,5 +1,5 @@
-//! Steps that the `skep migrate` commands share. They read the old swarm's files with its unlock key, and ask the user for
-//! confirmation. They then pass the translated swarm to the agent, which restores it like a backup.
+//! Steps that the `skep migrate` commands share. The commands read the old swarm's files, using that swarm's unlock key, and ask the
+//! user for confirmation. They then pass the translated swarm to the agent, which restores it like a backup.
 
 use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The program that runs in each container of `skep test network`. It serves its node's name, requests the names from all other test
-//! containers, and prints the results. This file also sets the program's timeout and number of attempts.
+//! The program that runs in each container of `skep test network`. It answers requests with the name of its node. It also asks every
+//! other test container for its node's name, and prints the results. This file also sets the program's timeout and number of attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

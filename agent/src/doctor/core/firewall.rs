@@ -1,5 +1,5 @@
-//! Finds problems in a host's firewall, such as closed ports between nodes or containers without outbound access or DNS. Also reports
-//! `DOCKER-USER` rules that no longer block published ports, and hosts that use both variants of iptables.
+//! Finds problems in a host's firewall, for example that ports between nodes are closed, or that containers lack outbound access or
+//! DNS. Also warns if `DOCKER-USER` rules no longer block published ports, or if the host uses both variants of iptables.
 
 use std::net::Ipv4Addr;
 

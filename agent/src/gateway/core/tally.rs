@@ -1,5 +1,5 @@
-//! Sums the counters of this node's gateway for `skep gateway stats` and Prometheus. Gateway processes come and go, so each reports
-//! only its increments. Nothing is lost or counted twice.
+//! Sums the counters of this node's gateway for `skep gateway stats` and Prometheus. Gateway processes come and go, so each process
+//! sends only its increments. Nothing is lost or counted twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

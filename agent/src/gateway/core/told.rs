@@ -1,5 +1,6 @@
-//! Builds the configuration (the *feed*) for this node's gateway. It lists the services with routes, their reachable tasks, and the
-//! addresses of host names in labels. It also says why a service is unreachable, for example "is on no overlay network".
+//! Builds the configuration (the *feed*) for this node's gateway. The feed lists the services that have routes, with their reachable
+//! tasks. If a label contains a host name, the feed has that host's addresses. The feed also says why a service is unreachable, for
+//! example "is on no overlay network".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

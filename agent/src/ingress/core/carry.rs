@@ -1,5 +1,6 @@
-//! Plans which ingress addresses and subnet routes this node's interfaces gain or lose, and in which order. `ingress/io/interfaces.rs`
-//! makes the changes, and sets how long an address outlives the agent.
+//! Plans the changes to this node's interfaces: which ingress addresses and routes to add or remove, and in which order. The routes
+//! lead to the addresses' subnets. `ingress/io/interfaces.rs` makes the changes, and sets how long an address stays after the agent
+//! dies.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,9 +1,9 @@
-//! Decides whether published ports can use direct server return (mode `dsr`). That mode needs a network that lets a node send packets
-//! with another node's source address. Sets how often this is tested, and how long test packets must be missing before `dsr` counts as
-//! broken. `ingress/io/foreign.rs` sends the test packets.
+//! Decides whether published ports can use direct server return (mode `dsr`). In that mode a node sends packets with another node's
+//! source address, so the network must let these packets pass. Sets how often the network is tested, and how long test packets must be
+//! missing before `dsr` counts as broken. `ingress/io/foreign.rs` sends the test packets.
 //!
 //! Nodes send each other UDP datagrams (RFC 768, RFC 791) with a foreign source address. If a node's probes arrive but its datagrams
-//! do not, the receiver concludes that the network drops them.
+//! do not, the receiver concludes that the network drops such datagrams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

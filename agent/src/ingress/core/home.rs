@@ -1,5 +1,6 @@
-//! Chooses the interface for an ingress address. This is the interface that `--interface` names, an interface in the address's subnet,
-//! or the data path's interface. Also decides when a swarm is so small that its nodes must check whether the router answers.
+//! Chooses the interface for an ingress address. The choices are the interface given with `--interface`, an interface in the address's
+//! subnet, and the data path's interface. Also decides whether the swarm is too small for a majority. The nodes of such a swarm must
+//! check whether the router answers.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

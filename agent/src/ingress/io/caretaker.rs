@@ -1,6 +1,6 @@
 //! Does the slow work of holding ingress addresses: keeps them on this node's interfaces, renews them regularly, and logs each
-//! addition and removal. Limits how many takeovers may wait for the `--ingress-hook` (`hook.rs` sets its timeout). Also removes the
-//! dead-node marks that an earlier agent left in the kernel.
+//! addition and removal. Limits how many takeovers may wait for the `--ingress-hook` (`hook.rs` sets its timeout). An earlier agent
+//! may have marked nodes as dead in the kernel, and the caretaker also removes these marks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

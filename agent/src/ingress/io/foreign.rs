@@ -1,8 +1,8 @@
 //! Tests mode `dsr` by exchanging datagrams that have another node's source address. Contains the warning "packets with another node's
 //! source address ... do not arrive". `ingress/core/foreign.rs` decides when the datagrams count as dropped.
 //!
-//! The data plane takes these datagrams off the uplink before the node's network stack sees them. The stack might drop them
-//! (rp_filter), but the test must show only whether the network drops them.
+//! The test must show only whether the network drops these datagrams, but the node's own network stack might drop them, too
+//! (rp_filter). So the data plane takes them off the uplink before the stack sees them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -24,7 +24,7 @@ pub struct FirewallInputs<'a> {
     pub dedicated: Vec<Dedicated>,
     /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
     pub locals: Vec<&'a Local>,
-    /// The placeholder address to which this node's own connections to published ports are redirected.
+    /// When this node itself connects to a published port, the connection is redirected to this placeholder address.
     pub mesh_address: Ipv4Addr,
     /// The source address of the node's own connections to published ports.
     pub node_address: Ipv4Addr,
@@ -72,15 +72,15 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
 /// - Containers reach the outside with the node's address as their source. Both directions pass through the kernel's stack.
 /// - A container on a bridge may connect to a published port on any address of the node. Bridges have no eBPF program of ours, so the
 ///   rules send the connection into the mesh through `skep0`. Outside clients never reach these rules, because the uplink's program
-///   takes their packets first. Programs on sockets redirect the node's own processes to the mesh address. For these processes, the
-///   rules only replace a loopback source address.
+///   takes their packets first. When one of the node's own processes connects, an eBPF socket program redirects it to the mesh
+///   address. For these processes, the rules only replace a loopback source address.
 /// - A container may call a `docker run -p` port of a container on another network. The source then becomes the node's address,
 ///   because the caller's own address means nothing in the other network.
 /// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries of all containers.
 /// - No container reaches the node's loopback.
 /// - Connections into an overlay can be opened from outside only through a published port.
 /// - VXLAN packets between nodes are not tracked, because tracking would take longer than the VXLAN device itself.
-/// - No container on a bridge reaches this node's VXLAN device with a node's address as its source.
+/// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
 /// - No container reaches another node's VXLAN device. The container's packets would have this node's address as their source, and
 ///   nodes recognise each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {

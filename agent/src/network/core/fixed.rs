@@ -4,13 +4,13 @@ use std::net::Ipv4Addr;
 
 /// The link-local address at which containers find their node's DNS.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 53);
-/// The placeholder address to which a node's own connections to published ports are redirected.
+/// When a node itself connects to a published port, the connection is redirected to this placeholder address.
 pub const MESH_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The VNI of routing mesh packets on their first hop. VNIs below 16 are free, because the swarm's networks do not use them.
 pub const MESH_VNI: u32 = 1;
 /// The VNI of routing mesh packets that were already forwarded once.
 pub const MESH_VNI_FORWARDED: u32 = 2;
-/// The file in the run directory on which the network namespace of encrypted networks is mounted.
+/// A file in the run directory. The network namespace of encrypted networks is mounted on this file.
 pub const NAMESPACE: &str = "tunnel.net";
 /// The default UDP port of VXLAN. A swarm can be configured with another port.
 pub const VXLAN_PORT: u16 = 4789;

@@ -19,7 +19,8 @@ pub fn networks(allowed: &[Address]) -> Arc<[IpNet]> {
 }
 
 /// Returns the data plane entries for host-mode ports that have an allow list. Each port gets one entry for the node's own addresses,
-/// and one for each dedicated ingress address. The eBPF programs check a dedicated address only against its own entries.
+/// and one for each dedicated ingress address. A dedicated address needs its own entries, because the eBPF programs use no other
+/// entries for that address.
 pub fn host_entries(items: &Items, ingress: &[IngressEntry]) -> Vec<PublishedEntry> {
     let mut tasks: BTreeMap<Port, &TaskItem> = BTreeMap::new();
     for task in items.tasks.values() {

@@ -65,8 +65,8 @@ fn is_of(message: &[u8], table: &str) -> bool {
     rest.is_some_and(|rest| rest.first() == Some(&0))
 }
 
-/// Whether the message is about a rule that names Skep's interfaces and is in another program's table. Skep's own tables are ignored,
-/// because Skep replaces all their rules at each change.
+/// Whether the message is about a rule for Skep's interfaces. The rule must be in another program's table. Skep's own tables are
+/// ignored, because Skep replaces all their rules at each change.
 fn is_for_us(message: &[u8]) -> bool {
     let ours = NAME_PREFIX.as_bytes();
     !name(message).starts_with(ours) && name(message).windows(ours.len()).any(|part| part == ours)

@@ -1,4 +1,4 @@
-//! Finds the published ports on which every node answers: TCP and UDP ports in ingress mode that are not tied to one ingress address.
+//! Finds the published ports on which every node answers: TCP and UDP ports in ingress mode, unless tied to one ingress address.
 //! `network/core/tables.rs` picks the tasks that get connections. `network/io/guard.rs` finds ports that another process has bound.
 
 use std::collections::{BTreeMap, BTreeSet};

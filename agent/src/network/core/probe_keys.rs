@@ -1,4 +1,5 @@
-//! Reads the keys that sign probes from the state that the managers sent. `swarm/src/core/probe_key.rs` decides when to replace a key.
+//! The managers send the keys that sign probes. This file reads them from the received state. `swarm/src/core/probe_key.rs` decides
+//! when to replace a key.
 
 use skep_swarm::model::Items;
 

@@ -6,7 +6,8 @@ use crate::core::finding::{Finding, Severity};
 const RETRY: &str = "the agent tries again by itself; see journalctl -u skep";
 
 pub const PORT: &str = "stop what has the port (ss -tulnp names it), or publish another one";
-/// The remedy for disabled IP forwarding. Without dockerd's firewall rules, Skep does not enable it: the host would be an open router.
+/// The remedy for disabled IP forwarding. Skep does not enable forwarding if dockerd's firewall rules are missing, because the host
+/// would then be an open router.
 pub const FORWARDING: &str = "sysctl -w net.ipv4.ip_forward=1, and write net.ipv4.ip_forward=1 into /etc/sysctl.d/99-skep.conf for the next boot";
 pub const ADDRESS: &str = "give an interface of this host that address again, or run docker swarm leave --force and join with the new one";
 

@@ -53,10 +53,11 @@ struct Partner {
     address: Ipv4Addr,
     /// The size of the largest packet that a container may send between this node and the partner node.
     mtu: u32,
-    /// The time at which the partner node first came up; `None` if this node did not see that happen.
+    /// The time at which the partner node first came up; `None` if this node did not see the partner come up.
     since: Option<Duration>,
     trouble: Trouble,
-    /// The time at which the partner node fell silent. The field `before` holds the unencrypted path's fault from that time.
+    /// The time at which the partner node fell silent. If the unencrypted path was already broken when the silence began, the field
+    /// `before` holds that fault.
     silent_since: Option<Duration>,
     before: Option<Broken>,
     /// The test of the unencrypted path to the partner node. `None` if either node runs a version without these tests.
@@ -142,7 +143,7 @@ impl Reach {
         }
     }
 
-    /// Records which partner nodes the liveness probes report as silent or otherwise faulty.
+    /// Records the findings of the liveness probes: which partner nodes are silent or otherwise faulty.
     pub fn hear_probes(&mut self, troubles: &BTreeMap<u32, Trouble>, now: Duration) {
         for (index, partner) in &mut self.partners {
             partner.trouble = troubles.get(index).cloned().unwrap_or_default();
@@ -152,7 +153,7 @@ impl Reach {
                     partner.before = partner.plain.as_ref().and_then(Check::broken);
                 }
                 (None, Some(since)) => {
-                    // Faults from a short silence are discarded, because the partner's agent may just have restarted.
+                    // After a short silence, the faults found during it are discarded. The partner's agent may just have restarted.
                     if now < since + partner.patience(now) {
                         let before = partner.before;
                         partner.plain.iter_mut().for_each(|check| check.forget(before));

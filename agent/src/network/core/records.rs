@@ -1,8 +1,9 @@
-//! Checks the address of a container that joins an overlay (errors: "is not assigned to this node", "is in use by another container"),
-//! and chooses its routes, gateway and MAC address. Timeouts, MTU and `docker run -p` are in `network/driver.rs`.
+//! When a container joins an overlay, this file checks the container's address and chooses the container's routes, gateway and MAC
+//! address. The check can fail with "is not assigned to this node" or "is in use by another container". Timeouts, MTU and
+//! `docker run -p` are in `network/driver.rs`.
 //!
-//! The driver stores each network's options, because Docker sends them only once, even if Docker or the agent restarts. The driver
-//! also stores each endpoint, because the endpoint's veth outlives the agent.
+//! The driver stores each network's options, because Docker sends them only once. Docker does not send them again after Docker or the
+//! agent restarts. The driver also stores each endpoint, because the endpoint's veth outlives the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -439,8 +440,8 @@ impl DriverRecords {
 }
 
 /// Builds the answer to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6
-/// default route is an explicit static route. Docker would put that route on the network with the IPv4 default route, but IPv6 clients
-/// may come in through another network.
+/// default route is an explicit static route. Otherwise Docker would use the same network for the IPv4 and IPv6 default routes,
+/// although IPv6 clients may come in through another network.
 fn answer(
     container_name: &str,
     twin: &TwinRecord,

@@ -7,12 +7,13 @@ use skep_dns::INSIDE_MARK;
 
 use crate::core::names::DOCKER_RESOLVER;
 
-/// The source ports of queries that are redirected to the node's DNS. These ports identify the answers, because the kernel never picks
-/// them for other sockets (net.ipv4.ip_local_port_range ends at 60999).
+/// A query gets one of these source ports when it is redirected to the node's DNS. An answer can be recognised by its port, because
+/// the kernel never picks these ports for other sockets (net.ipv4.ip_local_port_range ends at 60999).
 const LED_PORTS: &str = "61000-65535";
 
 /// Returns the script that redirects a container's DNS queries to the node's DNS at `resolver`. Docker's resolver does not know the
-/// swarm's names. The node's DNS sets a mark on its own packets, so that it can still query Docker's resolver.
+/// swarm's names. The node's DNS can still query Docker's resolver, because it marks its own packets and the rules do not redirect
+/// marked packets.
 ///
 /// The queries have a loopback source address, so the namespace needs `route_localnet`. The first chain keeps other hosts from using
 /// that setting to reach the container's loopback.

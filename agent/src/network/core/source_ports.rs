@@ -16,9 +16,9 @@ const FIRST_PORT: u16 = 1024;
 
 /// Returns the nft set and chains that move outgoing connections off published ports; empty if no port is published.
 ///
-/// Connections from Docker's bridges and from overlay networks are always masqueraded. For other interfaces, such as a VPN, the rules
-/// must detect masquerading. They drop the first packet that would leave with a published source port, and remember its interface. The
-/// sender's next packet gets another port.
+/// Connections from Docker's bridges and from overlay networks are always masqueraded. Connections from other interfaces, such as a
+/// VPN, may or may not be masqueraded, so the rules must find out. If a masqueraded packet would leave with a published source port,
+/// the rules drop it and remember the interface that it came from. The sender's next packet then gets another port.
 pub fn chains(tables: &Tables) -> String {
     let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex);
     let ingress = tables.ingress.iter().map(|entry| entry.ifindex);
@@ -35,7 +35,7 @@ pub fn chains(tables: &Tables) -> String {
         };
         for (family, ports) in [("ipv4", v4), ("ipv6", v6)] {
             if !ports.is_empty() {
-                // The set has no name, because nft 1.0.6 crashes when it lists a named set of ports that a newer version has made.
+                // The set has no name, because nft 1.0.6 crashes when listing a named port set if a newer nft has created that set.
                 let ports = ranges(ports).join(", ");
                 let is_taken = format!("meta nfproto {family} {name} sport {{ {ports} }}");
                 sort += &format!("\t\t{is_taken} goto skep_other_port_{name}\n");

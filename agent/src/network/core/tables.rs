@@ -2,8 +2,8 @@
 //! unreachable tasks get none. Also reports networks and ports that this node cannot serve, with texts such as "has no subnet".
 //!
 //! A VIP is in the tables even if it has no backends, so that connections to it are refused at once. A backend is a task that runs, is
-//! not draining, and is on a live node. If a service has no such task, it falls back on nodes whose agent is down but whose kernel
-//! still answers. A backend on this node always has a connected endpoint.
+//! not draining, and is on a live node. If a service has no backend of this kind, it uses its tasks on silent nodes. A node is silent
+//! if its agent is down but its kernel still answers. A backend on this node always has a connected endpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -41,7 +41,7 @@ pub struct Inputs<'a> {
     pub held: &'a BTreeSet<Port>,
     /// The hashes of the tasks that each node reports as ended, by node index. `items` may still list these tasks.
     pub withdrawn: &'a BTreeMap<u32, BTreeSet<u64>>,
-    /// The interface on this node that each ingress address belongs to.
+    /// For each ingress address, this node's interface for that address.
     pub homes: &'a Homes,
     /// Each node's addresses inside the tunnel of encrypted networks, by node index. Packets are sent to the last address.
     pub ways: &'a BTreeMap<u32, Vec<Ipv4Addr>>,

@@ -1,5 +1,5 @@
 //! Adds up the packets that the eBPF programs report for `skep flows`, and finds the services, tasks and nodes behind their addresses.
-//! Also finds the owner of an address that is unknown in the packet's network.
+//! If a dropped packet's destination is unknown in the packet's network, looks for its owner in the other networks.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -171,7 +171,7 @@ impl<'a> Names<'a> {
             Some((source, destination)) => {
                 let from = self.sender(network, source, seen.entry);
                 let to = self.receiver(network, seen, destination, from.task.is_empty());
-                // A refusal is shown as the connection attempt that was refused, so its source and destination are swapped.
+                // A refusal is shown as the connection attempt that was refused, so the refusal's source and destination are swapped.
                 if seen.refuses { (to, from) } else { (from, to) }
             }
             // The packet's headers were not read, but its interface shows who sent it.

@@ -1,8 +1,8 @@
 //! The rules of encrypted networks: the lifetime of WireGuard key pairs, the UDP ports, the peers and the MTU. The task in
 //! `network/tunnel.rs` applies these rules.
 //!
-//! Each key pair has its own WireGuard device, whose number is called its *slot*. All nodes can therefore learn a new key before it is
-//! used, so no packet is delayed or lost during a key rotation.
+//! Each key pair has its own WireGuard device. The device's number is called the *slot*. Because the old device keeps working, all
+//! nodes can learn a new key before that key is used. So no packet is delayed or lost during a key rotation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -65,7 +65,7 @@ fn keys(peer: &PeerItem) -> impl Iterator<Item = (u32, Bytes)> {
     keys.filter_map(|key| Some((key.slot, key.public_key.as_slice().try_into().ok()?)))
 }
 
-/// The peers of this node's devices, by public key. A key that two nodes claim is left out.
+/// The peers of this node's devices, by public key. If two nodes claim the same key, that key is left out.
 pub fn peers(items: &Items) -> BTreeMap<Bytes, Peer> {
     let mut peers = BTreeMap::new();
     let mut twice = BTreeSet::new();

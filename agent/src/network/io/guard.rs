@@ -1,9 +1,10 @@
-//! Sockets that reserve the published ports on this node. They detect that another process has bound such a port; `network/keeper.rs`
-//! reports that. They also keep outgoing connections off these ports, because the replies would go to the service.
+//! Sockets that reserve the published ports on this node. The sockets reveal whether another process has bound a published port, and
+//! `network/keeper.rs` reports the conflict. The sockets also keep outgoing connections from using these ports as source ports.
+//! Otherwise the replies would go to the service.
 //!
 //! The sockets do not listen, and no packet reaches them. The uplink's eBPF program takes packets from outside first, and the node's
-//! own connections are redirected before their first packet. The data plane denies other processes bind(2) on these ports, even while
-//! no agent runs. The agent's sockets may bind because they carry a socket mark.
+//! own connections are redirected before their first packet. If another process calls bind(2) on one of these ports, the data plane
+//! denies the call, even while no agent runs. The agent's sockets may bind because they carry a socket mark.
 //!
 //! The sockets use at most half of the agent's limit on open files. Any further port is only bound briefly, to test that it is free.
 
@@ -75,8 +76,8 @@ impl Guards {
     }
 }
 
-/// Binds the port on all addresses with one socket. Port 53 is instead bound on each address in `own`. A wildcard would clash with the
-/// node's DNS on the resolver's address, and often with a stub resolver on the loopback.
+/// Binds the port on all addresses with one socket. Port 53 is instead bound on each address in `own`, because a wildcard address
+/// would clash with the node's DNS on the resolver's address, and often with a stub resolver on the loopback.
 fn bind_all(port: Port, own: &[IpAddr]) -> std::io::Result<Vec<Socket>> {
     if port.number != DNS_PORT {
         return Ok(vec![bind(port, IpAddr::V4(Ipv4Addr::UNSPECIFIED))?]);

@@ -12,10 +12,10 @@ const ASKS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(1);
 /// A broken path is tested again after this time. A working path is tested less often ([`Check::rest`]).
 const AGAIN: Duration = Duration::from_secs(10);
-/// How many extra requests are sent when a working path stops answering. The delay gives the other node time to start its own test. If
-/// that node's requests arrive here, only the outgoing direction is broken.
+/// How many extra requests are sent when a working path stops answering. Sending them delays the verdict, so the other node has time
+/// to start its own test. If that node's requests arrive here, only the outgoing direction is broken.
 const DOUBT: u32 = 18;
-/// The other node retests a broken path at least this often. If nothing arrives for this long, the incoming direction is broken.
+/// The other node retests a broken path at least this often. So if nothing arrives for this long, the incoming direction is broken.
 const RECENT: Duration = Duration::from_secs(20);
 /// If the other node sends the same request this many times, our answers are not reaching it.
 const REPEATS: u32 = 3;

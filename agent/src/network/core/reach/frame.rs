@@ -1,8 +1,8 @@
 //! The format of the packets with which nodes test the path of overlay networks.
 //!
 //! A test looks like a container's packet in VXLAN: a VXLAN header, an Ethernet header, and the test in place of an IP packet. The
-//! test is signed with the probes' key. The eBPF fast path ignores the test's EtherType, so the packet passes the receiver's firewall
-//! and VXLAN device before it reaches the agent.
+//! test is signed with the probes' key. The eBPF fast path ignores the test's EtherType, so the packet goes through the receiver's
+//! firewall and VXLAN device before it reaches the agent.
 
 use ring::hmac;
 use skep_ebpf_loader::ETHERTYPE_TEST;
@@ -26,7 +26,7 @@ pub enum Word {
     AskLarge,
     /// A small answer, which confirms that an `AskLarge` has arrived.
     LargeCame,
-    /// An answer to `AskLarge` that is padded to the containers' MTU.
+    /// A large answer to `AskLarge`. The answer is padded to the containers' MTU.
     AnswerLarge,
 }
 

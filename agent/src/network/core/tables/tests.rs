@@ -365,7 +365,7 @@ fn tasks_that_ended_are_nowhere() {
     ]);
     let words = [(SELF, "task3"), (2, "task4"), (2, "t1"), (4, "task5"), (4, "t2")];
     let (built, seen) = build_without(&all, &words, &[local(3, 30)]);
-    // Node 4's reports about tasks on nodes 2 and 3 are ignored.
+    // Node 4 reports tasks of nodes 2 and 3 as ended. These reports are ignored.
     assert_eq!(built.tables.services[0].backends, [address(5)]);
     let tasks: Vec<u64> = built.tables.published[0]
         .tasks
