@@ -1,5 +1,5 @@
-//! Sends requests from a client outside the swarm. Each result names the server that answered and the time taken, or gives the error.
-//! This file also decides which failures are tolerated when a node is killed. See `session.rs` for long connections.
+//! Sends requests from a client outside the swarm. Each result says which server answered and how long the request took, or gives the
+//! error. This file also decides which failures are tolerated when a node is killed. See `session.rs` for long connections.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read};

@@ -1,5 +1,5 @@
-//! Checks whether a network is encrypted. Listens on the test cluster's switch, and counts the packets that show an answer of the test
-//! server in clear text. The listening program is in `tests/testbox/src/overhear.rs`.
+//! Checks whether a network is encrypted. Listens on the test cluster's switch, and counts the packets in which the test server's
+//! answer is readable. The listening program is in `tests/testbox/src/overhear.rs`.
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;

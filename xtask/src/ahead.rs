@@ -1,5 +1,5 @@
-//! Compiles the agent's dependencies early, while packages are installed and the eBPF programs are built. Those two steps use at most
-//! one core, so this saves a minute or two on a new machine.
+//! Compiles the agent's dependencies early, while other steps install packages and build the eBPF programs. Those two steps use at
+//! most one core, so compiling early saves a minute or two on a new machine.
 
 use crate::step;
 

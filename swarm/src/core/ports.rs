@@ -1,5 +1,5 @@
-//! Limits the number of ports that the swarm can publish through the routing mesh. A service that would exceed the limit is refused,
-//! but it may always keep as many ports as it has. `core/apply/service.rs` checks for port conflicts.
+//! Limits the number of ports that the swarm can publish through the routing mesh. The managers refuse a service that would exceed the
+//! limit. An existing service may always keep its current number of ports. `core/apply/service.rs` checks for port conflicts.
 
 use super::refusal::blocked;
 use super::state::ClusterState;
@@ -8,8 +8,8 @@ use crate::model::*;
 /// The limit on published ports applies once the swarm has reached this feature level.
 pub const LEVEL: u32 = 4;
 /// The maximum number of published ports per protocol. The eBPF maps have room for this many (`MAX_PUBLISHED` in
-/// `ebpf/common/src/tables.rs`). Each node also reserves every published port. Some of the node's 28,232 source ports
-/// (`net.ipv4.ip_local_port_range`) must stay free for its own connections.
+/// `ebpf/common/src/tables.rs`). The limit has a second reason. Each node reserves every published port, but needs free source ports
+/// for its own connections. A node has 28,232 source ports (`net.ipv4.ip_local_port_range`).
 const MAX: usize = 20_000;
 
 fn count(ports: &[PortConfig], protocol: Protocol) -> usize {

@@ -10,8 +10,8 @@ use super::root;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// The restored Raft log skips this many indexes, so that no index or object version is used twice. Nodes and clients may have seen
-/// indexes that were written after the backup.
+/// Nodes and clients may have seen indexes that were written after the backup. The restored Raft log therefore skips this many
+/// indexes, so that no index or object version is used twice.
 const INDEX_GAP: u64 = 1_000_000_000;
 
 #[derive(Clone, Debug)]
@@ -52,7 +52,8 @@ pub fn take_over(
         return Err(BackupError::NoManager);
     };
     let (cluster, node) = (Arc::make_mut(cluster), Arc::make_mut(node));
-    // Restart the wait before the feature level rises. Otherwise an old backup would leave no time to downgrade nodes.
+    // The feature level rises only after a waiting period. Restart that period. Otherwise an old backup would leave no time to
+    // downgrade nodes.
     if cluster.next_level_since != 0 {
         cluster.next_level_since = now;
     }

@@ -39,8 +39,8 @@ pub fn monitor(config: &UpdateConfig) -> Nanos {
     }
 }
 
-/// How long a new task may take to start running. If the service sets no deadline, its health check's start period extends the
-/// default.
+/// How long a new task may take to start running. If the service sets no deadline, the default applies. The start period of the
+/// service's health check extends that default.
 pub fn deadline(service: &Service) -> Nanos {
     let health = service.spec.task.container.healthcheck.as_ref();
     match label(&service.spec, DEADLINE_LABEL).ok().flatten() {
@@ -55,8 +55,9 @@ pub fn drain(spec: &ServiceSpec) -> Nanos {
     label(spec, DRAIN_LABEL).ok().flatten().unwrap_or(DEFAULT_DRAIN)
 }
 
-/// Whether the service's tasks count as running only once they listen on a port. This applies to a service without a health check that
-/// publishes a TCP port or updates with `start-first`. Tasks of other services might never listen.
+/// Whether the service's tasks count as running only once they listen on a port. Two conditions must hold. The service has no health
+/// check, and it either publishes a TCP port or updates with `start-first`. The second condition exists because the tasks of other
+/// services might never listen.
 pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let start_first = spec.update.is_some_and(|u| u.order() == UpdateOrder::StartFirst);
     let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);

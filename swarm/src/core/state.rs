@@ -1,5 +1,5 @@
 //! The swarm's state in memory, which is the same on all managers. This file also defines how long freed addresses stay unused, and
-//! when tasks on a dead node are given up. Its helpers name tasks and say which tasks get connections.
+//! when tasks on a dead node are given up. The helper functions here build the names of tasks, and say which tasks get connections.
 //!
 //! The state is the result of applying all commands in the Raft log.
 
@@ -11,7 +11,8 @@ use ipnet::IpNet;
 use super::answers::Answers;
 use crate::model::*;
 
-/// A freed address is reused within this time only as a last resort. Old flows, DNS caches and lagging nodes may still refer to it.
+/// A freed address is reused within this time only as a last resort. The reason is that old flows, DNS caches and lagging nodes may
+/// still refer to the address.
 pub const REST: Nanos = 120_000_000_000;
 /// How long an address stays reserved if its task may still be running on a node that is down. Swarm waits equally long before it
 /// gives up a lost task (swarmkit manager/dispatcher, `defaultNodeDownPeriod`).
@@ -22,7 +23,7 @@ pub const LOST_REST: Nanos = 24 * 3600 * 1_000_000_000;
 pub struct Rested {
     /// Until this time, the address is reused only as a last resort.
     pub until: Timestamp,
-    /// The node on which a container may still use the address. Unless this id is empty, the address is never reused before `until`.
+    /// The node on which a container may still use the address. If this id is set, the address is never reused before `until`.
     pub held_on: String,
 }
 
@@ -227,7 +228,7 @@ pub fn is_completed(task: &Task) -> bool {
     task.job_iteration.is_some() && task.status.state == TaskState::Complete as i32
 }
 
-/// Whether the task occupies its slot (its node, in a global service), so that no other task may be created there.
+/// Whether the task occupies its slot, so that no other task may be created there. In a global service, the task occupies its node.
 pub fn takes_place(task: &Task) -> bool {
     is_wanted(task) && !is_completed(task)
 }

@@ -1,4 +1,4 @@
-//! Expands templates in services, secrets and configs, and defines the values that they can use, such as `{{.Node.Hostname}}`.
+//! Expands templates in services, secrets and configs, and defines the values that templates can use, such as `{{.Node.Hostname}}`.
 //! `template/spec.rs` lists the options that allow templates. Functions are in `template/functions.rs`, limits in `template/run.rs`.
 //!
 //! The syntax is a subset of Go's text/template. It has what Swarm's users need: fields, variables, pipelines, `if`, `with`, `range`

@@ -1,5 +1,5 @@
-//! Describes a change in a few words, such as "create service web". A manager uses these descriptions in its error message when it
-//! finds that the other managers have lost some changes.
+//! Describes a change in a few words, such as "create service web". A manager may find that the other managers have lost some changes.
+//! Its error message then lists the descriptions of those changes.
 
 use crate::model::*;
 

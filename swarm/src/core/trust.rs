@@ -2,15 +2,16 @@
 //! lists the methods. Errors such as "the node was removed from the swarm" and "the node's certificate ended on ..." come from here.
 //!
 //! The replicated state decides what a caller may do. A certificate only proves which node is calling, because a demoted or removed
-//! node still has its certificate. There is one exception. A manager that is new or was offline may not know the leader, yet only the
-//! leader can update its state. Every certificate therefore names the state in which it was issued ([`Subject::since`]). A manager
-//! trusts an unknown manager only if the caller's certificate is newer than the local state.
+//! node still has its certificate. There is one exception. If a manager is new or was offline, its state may not list the leader yet.
+//! The manager must still accept the leader, because only the leader can bring that state up to date. Every certificate therefore
+//! records the point in the swarm's history at which it was issued ([`Subject::since`]). A manager trusts an unknown manager only if
+//! the caller's certificate is newer than the local state.
 //!
 //! Expiry is checked in only two cases, so that one wrong clock cannot cut nodes off. The first case is the exception above. The
-//! second case is a certificate that the node has since replaced. This makes a stolen copy of an old disk useless once its certificate
-//! expires. A node's latest certificate stays valid while the node is in the state, so a swarm can restart after a year offline.
-//! Anybody with that certificate's key could renew it anyway. The drawback is that a discarded disk gives access to the swarm until
-//! somebody runs `docker node rm` for its node.
+//! second case is a certificate that the node has since replaced. A stolen copy of an old disk therefore becomes useless once the
+//! certificate on that disk expires. A node's latest certificate stays valid while the node is in the state, so a swarm can restart
+//! after a year offline. Checking its expiry would gain little, because anybody with the key could renew the certificate. The drawback
+//! is that a discarded disk gives access to the swarm until somebody runs `docker node rm` for the disk's node.
 
 use super::state::ClusterState;
 use crate::model::*;
@@ -57,7 +58,7 @@ fn date(unix_s: i64) -> String {
 /// The information with which a manager decides whether to serve a caller.
 pub struct View<'a> {
     pub state: &'a ClusterState,
-    /// The list of managers that this node received when it became a manager. It is used until the local state is newer than the list.
+    /// This node received this list of managers when it became a manager. The node uses the list until the local state has caught up.
     pub told: &'a Roster,
     /// Whether the caller is a Raft member, as far as this manager knows.
     pub is_member: bool,
@@ -91,8 +92,8 @@ pub fn roster(state: &ClusterState) -> Roster {
 }
 
 impl Roster {
-    /// Checks that a certificate belongs to a manager. A node that became a manager after this list was made is trusted until its
-    /// certificate expires. `now` is in Unix seconds.
+    /// Checks that a certificate belongs to a manager. A node may have become a manager after this list was made. That node is trusted
+    /// until its certificate expires. `now` is in Unix seconds.
     pub fn takes(&self, names: &CertNames, now: i64) -> Result<(), Denied> {
         let subject = &names.subject;
         let is_listed = |id: &ManagerId| id.node_id == subject.node_id && id.raft_id == subject.raft_id;

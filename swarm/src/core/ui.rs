@@ -1,5 +1,5 @@
-//! The settings of the live page, Skep's web interface (`skep ui on`). They are stored in labels of the swarm, and in a secret with
-//! the page's certificate and key. The default listen address is also here.
+//! The settings of the live page, Skep's web interface (`skep ui on`). Labels of the swarm store the settings, and a secret stores the
+//! page's certificate and key. The default listen address is also here.
 //!
 //! All managers share the page's key. This key also signs the links that `skep ui` prints, so removing the key invalidates all links.
 
@@ -12,7 +12,7 @@ use crate::model::Payload;
 pub const LISTEN: &str = "skep.ui.listen";
 /// If this swarm label is present, `skep ui` may create links that allow changes.
 pub const CHANGES: &str = "skep.ui.changes";
-/// This label marks the secret that holds the page's certificate and key.
+/// The secret with this label holds the page's certificate and key.
 pub const CERTIFICATE: &str = "skep.ui.certificate";
 /// The name of the secret with the page's certificate and key.
 pub const SECRET: &str = "skep-ui";

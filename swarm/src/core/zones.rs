@@ -16,7 +16,8 @@ use crate::model::*;
 
 /// This swarm label lists the names of the DNS zones, separated by commas.
 pub const LABEL: &str = "skep.dns.zones";
-/// This node label lists the addresses at which clients reach the node. It is needed only if they differ from the data path address.
+/// This node label lists the addresses at which clients reach the node. A node needs the label only if these addresses differ from its
+/// data path address.
 pub const ADDRESS_LABEL: &str = "skep.dns.address";
 /// Ports of DNS, and of DNS over TLS (RFC 7858).
 pub const PORTS: [u32; 2] = [53, 853];

@@ -1,5 +1,5 @@
-//! The list of managers that each node keeps. Such lists and certificates record the point in the swarm's history at which they were
-//! made. `core/trust.rs` uses this data to decide which managers to accept.
+//! Each node keeps a list of the managers. This list records the point in the swarm's history at which it was made. Every certificate
+//! does the same. `core/trust.rs` uses this data to decide which managers to accept.
 
 use prost::Message;
 

@@ -1,5 +1,5 @@
-//! `skep-testbox serve`: the test server. It answers HTTP requests and sessions with its own name and the client address that it sees.
-//! See `datagrams.rs` for UDP.
+//! `skep-testbox serve`: the test server. It answers HTTP requests and sessions. Each answer contains the server's name, and the
+//! client's address as the server sees it. See `datagrams.rs` for UDP.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};

@@ -1,5 +1,5 @@
-//! Tests that the leader orders certificates from a real ACME server (`pebble`), which checks its challenges at a gateway. The manager
-//! is real, too. `stage.rs` simulates the swarm's only node, including the agent and the gateway.
+//! Tests that the leader orders certificates from a real ACME server (`pebble`). That server checks the challenges at a gateway. The
+//! manager is real, too. `stage.rs` simulates the swarm's only node, including the agent and the gateway.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests, too")]
 

@@ -1,4 +1,4 @@
-//! Answers the ACME server's challenges in place of a gateway, using the data that a gateway would receive. Supports HTTP (http-01,
+//! Stands in for a gateway. Answers the ACME server's challenges with the data that a gateway would receive. Supports HTTP (http-01,
 //! RFC 8555, 8.3) and TLS (tls-alpn-01, RFC 8737).
 
 use std::net::SocketAddr;

@@ -1,6 +1,6 @@
 //! Tests `skep alert`. The user's webhook must get one alert when a fault begins and one when it ends, even if the leader changes. If
-//! the webhook refuses an alert, the failure must be shown and the alert sent again. The webhook's address must stay secret. Every
-//! other report of a fault must use the same words as the alert.
+//! the webhook refuses an alert, Skep must show the failure and send the alert again. The webhook's address must stay secret. Wherever
+//! else Skep reports a fault, it must use the same words as the alert.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;

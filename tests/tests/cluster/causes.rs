@@ -1,5 +1,5 @@
 //! Provokes each alert, and waits until both Prometheus and `skep alert` report it. No alert may fire before the first fault, and all
-//! alerts must have ended when the test ends. The faults are in `causes/made.rs`, and the rules in
+//! alerts must have ended when the test ends. The faults are in `causes/made.rs`, and the rules are in
 //! `packaging/prometheus/skep.rules.yml`.
 //!
 //! The test uses the shipped rules, but shortens their durations from minutes to seconds (`causes/watch.rs`). With the real durations,

@@ -1,6 +1,6 @@
-//! Tests that open connections survive, with only a short pause, when agents are restarted or killed for some seconds. The same must
-//! hold when agents change how they attach their eBPF programs (`--attach`). A service's only task must still get new connections
-//! while its agent is down.
+//! Restarts agents, or kills them for some seconds. Open connections must survive with only a short pause. The same must hold when
+//! agents change how they attach their eBPF programs (`--attach`). A service's only task must still get new connections while its
+//! agent is down.
 
 use std::thread::sleep;
 use std::time::Duration;

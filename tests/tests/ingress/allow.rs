@@ -1,5 +1,5 @@
-//! Tests who may connect to published ports under the label `skep.ingress.allow` and the swarm's default (`skep ingress allow`).
-//! Clients connect from two outside addresses, from one node's VPN, and from the nodes themselves. `tricks.py` sends unusual packets.
+//! Tests how the label `skep.ingress.allow` and the swarm's default (`skep ingress allow`) restrict access to published ports. Clients
+//! connect from two outside addresses, from one node's VPN, and from the nodes themselves. `tricks.py` sends unusual packets.
 
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;

@@ -1,5 +1,5 @@
-//! Tests a host with firewalld. The installation must name the ports that firewalld closes and the command that opens them. Containers
-//! on overlay networks must reach the outside and their DNS, even after firewalld reloads or restarts.
+//! Tests a host with firewalld. The installation must say which ports firewalld closes, and which command opens them. Containers on
+//! overlay networks must reach the outside and their DNS, even after firewalld reloads or restarts.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! Tests that a node evicts flows from a full flow table, and reports this. `ebpf/programs/tests/ebpf/pressure.rs` tests which flows
-//! are evicted.
+//! Tests that a node evicts flows when its flow table is full, and that the node reports the eviction.
+//! `ebpf/programs/tests/ebpf/pressure.rs` tests which flows are evicted.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests a service with 10,000 published ports. Also tests that the resolver's address gives containers no access to these ports or to
+//! Tests a service with 10,000 published ports. Also tests that containers cannot use the resolver's address to reach these ports or
 //! the node's own ports.
 
 use anyhow::{Result, ensure};

@@ -1,5 +1,5 @@
-//! Tests that no request to the published port or the VIP fails while a service is updated. Also tests that a task stops only when its
-//! connections have ended (`skep.drain`). See `updates.rs` for other updates.
+//! Updates a service while requests go to its published port and its VIP. No request may fail. Also tests that a task stops only when
+//! its connections have ended (`skep.drain`). See `updates.rs` for other updates.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

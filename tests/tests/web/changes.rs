@@ -1,6 +1,6 @@
-//! Tests that no request through the gateway fails during an update of a service or of the gateway. The same must hold when a gateway
-//! process dies or the agent restarts. One test measures the outage when ports move from another service to the gateway. Another
-//! checks that a client's rate limit does not grow with the number of nodes.
+//! Sends requests through the gateway while a service or the gateway itself is updated. No request may fail. The same must hold when a
+//! gateway process dies or the agent restarts. One test measures the outage when ports move from another service to the gateway.
+//! Another checks that a client's rate limit does not grow with the number of nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tests the live page (`skep ui`) with the requests of a browser. A link from one manager must work on another manager. The event
-//! stream must show when a service is scaled. No secret may be readable, and `skep ui off` must end all access.
+//! Tests the live page (`skep ui`) by sending the requests that a browser would send. A link from one manager must work on another
+//! manager. The event stream must show when a service is scaled. No secret may be readable, and `skep ui off` must end all access.
 
 use std::fs::{self, File};
 

@@ -1,8 +1,8 @@
 //! `skep tunnel`: runs a WireGuard device in a separate user-space process if the kernel lacks WireGuard. This file chooses the
 //! process's user and socket buffer sizes. `control.rs` sets the keys and peers.
 //!
-//! The process gets a TUN device as its standard input, and answers only on its socket. It outlives its parent, and exits when the TUN
-//! device is removed.
+//! The process gets a TUN device as its standard input, and answers only on its socket. The process outlives its parent, and exits
+//! when the TUN device is removed.
 
 use std::io;
 use std::net::IpAddr;

@@ -1,5 +1,6 @@
-//! Removes possibly secret values from API answers before the live page gets them. Commands, arguments and health checks are removed.
-//! So are the values of environment variables, labels and driver options. A container spec keeps only the fields listed here.
+//! Removes possibly secret values from API answers before the live page gets them. This file removes commands, arguments and health
+//! checks. For environment variables, labels and driver options, it removes only the values. A container spec keeps only the fields
+//! listed here.
 
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Limits how the live page may change a service. The page may set the number of tasks, set the image's tag or digest, and force an
-//! update. The page sends the whole spec, but all other parts are ignored. So a link with write access cannot add a mount or switch to
-//! another image. Either change would expose the hosts or the service's secrets.
+//! update. The page sends the whole spec, but the server ignores all other parts of that spec. So a link with write access cannot add
+//! a mount or switch to another image. This matters because either change would expose the hosts or the service's secrets.
 
 use serde_json::Value;
 

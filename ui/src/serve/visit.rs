@@ -1,5 +1,5 @@
 //! Limits the number and lifetime of connections to the live page. A connection without a valid token is closed after a few seconds.
-//! Such connections can never evict a connection that has a valid token.
+//! A connection without a valid token can never evict a connection that has one.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Gives a browser access to the live page of a demo that was left running. The demo's nodes have their own network namespaces, so a
-//! helper process forwards a port of this machine to one node. The helper ends with that node.
+//! helper process forwards a port of this machine to one node. The helper exits when that node ends.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, copy};

@@ -1,6 +1,6 @@
 //! Checks that there are no import cycles among the files of a crate, so that each crate can be read from the bottom up.
 //!
-//! A file imports another file if it names something that is defined there. `mod child;`, re-exports and tests do not count.
+//! File A imports file B if A names something that B defines. `mod child;`, re-exports and tests do not count.
 
 mod modules;
 

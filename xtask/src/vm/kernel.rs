@@ -1,4 +1,4 @@
-//! Downloads the distribution's cloud kernel for `cargo xtask vm`, and packs the files that it needs to start (initramfs).
+//! Downloads the distribution's cloud kernel for `cargo xtask vm`, and packs the files that the kernel needs to boot (initramfs).
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,5 +1,6 @@
-//! Operations on one *place*, which is a slot, or a node for a global service. Decides which task represents the place, and whether
-//! that task stays, is replaced or has finished. All service modes and updates create and remove tasks through this file.
+//! Operations on one *place*. A place is a slot. For a global service, it is a node. This file decides which task represents the
+//! place, and whether that task stays, is replaced or has finished. All service modes and updates create and remove tasks through this
+//! file.
 
 use super::restart::{self, Leaving};
 use super::round::Round;

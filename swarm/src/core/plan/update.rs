@@ -9,7 +9,7 @@
 //! Updates follow these rules, which `core/tests/updates.rs` tries to break:
 //! - The first task that a place gets during an update is its *new task*. The update, the restart policy or a drain may create it.
 //!   If that task's node is lost within the monitor time, the place's next task becomes the new task.
-//! - The update empties no further place while `parallelism` places wait for their new task to run or fail.
+//! - While `parallelism` places are waiting for their new task to run or fail, the update does not empty another place.
 //! - A new task counts as a failure of the update if it ends by itself, either before it runs or within the monitor time.
 //! - The update is complete when the monitor time has passed for every new task.
 
@@ -29,8 +29,9 @@ use crate::model::*;
 /// If `--update-delay` is at least as long as `--update-monitor`, the last new task is monitored for the delay plus this margin.
 const AFTER_DELAY: Nanos = 1_000_000_000;
 
-/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next task. The tables of
-/// published ports have room for only one draining task. A second draining task would lose its recent connections.
+/// With `start-first`, the update waits at most this long for an old task to end before it replaces the next task. The update waits
+/// because the tables of published ports have room for only one draining task. A second draining task would lose its recent
+/// connections.
 const DRAINING: Nanos = 5_000_000_000;
 
 /// The state of a service's update during one planning round. The planner builds this struct even if no update is under way.
@@ -43,7 +44,7 @@ pub struct Update<'a> {
     places: u64,
     /// The tasks that were created as part of this update.
     made: Vec<&'a Task>,
-    /// The current task of each slot that still needs a new task. Slots without a running task come first, because replacing them
+    /// The current tasks of the slots that still need a new task. Slots without a running task come first, because replacing them
     /// causes no downtime.
     open: Vec<&'a Task>,
     /// New tasks that have not run yet.
@@ -167,7 +168,7 @@ impl<'a> Update<'a> {
         false
     }
 
-    /// Returns the slots that are still waiting out `--update-delay` after their new task ran or failed.
+    /// Returns the slots in which `--update-delay` has not passed yet. The delay begins when the slot's new task first runs or fails.
     fn resting(&self, round: &mut Round) -> Vec<Place<'a>> {
         let mut resting = Vec::new();
         for task in &self.made {
@@ -242,15 +243,15 @@ impl<'a> Update<'a> {
     }
 }
 
-/// Whether the slot is waiting for a task to come up, after this or an earlier update stopped the slot's old task. Also true if `task`
-/// replaces an updated task that was lost with its node.
+/// Whether an update has stopped the slot's old task, and the slot is still waiting for a task to come up. An earlier update counts
+/// too. Also true if an updated task was lost with its node, and `task` replaces that task.
 fn is_awaited(slot: &[&Task], task: &Task) -> bool {
     let newest = slot.iter().rfind(|t| t.update != 0);
     came_up(task) == 0 && newest.is_some_and(|t| came_up(t) == 0)
 }
 
-/// The time at which the task first ran, or failed before it ran. Returns 0 if neither has happened. From this time on, the update
-/// counts the task's slot as replaced.
+/// The time at which the task first ran. If the task failed without running, this is the time of the failure. From the returned time
+/// on, the update counts the task's slot as replaced. Returns 0 if the task has neither run nor failed.
 fn came_up(task: &Task) -> Timestamp {
     if task.ran_at != 0 {
         task.ran_at

@@ -6,7 +6,8 @@ use super::lex::TemplateError;
 use super::parse::{Base, Command, Node, Operand, Pipeline};
 use super::value::{MAX_OUTPUT, Value};
 
-/// The maximum number of syntax tree nodes that one expansion visits. Managers expand templates from users, so the work is limited.
+/// The maximum number of syntax tree nodes that one expansion visits. The work needs a limit, because managers expand templates from
+/// users.
 const MAX_STEPS: usize = 20_000;
 
 pub fn run(

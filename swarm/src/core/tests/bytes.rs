@@ -241,7 +241,8 @@ fn payload_bytes() {
     insta::assert_snapshot!(lines.join("\n\n"));
 }
 
-/// Checks the encoding of a service in the middle of an update. A new leader with any version of Skep must be able to continue.
+/// Checks the encoding of a service in the middle of an update. A new leader with any version of Skep must be able to continue the
+/// update.
 #[test]
 fn update_bytes() {
     let mut world = World::new();

@@ -12,7 +12,7 @@ use crate::model::*;
 
 const DEATHS: usize = 100;
 
-/// The outcome of a leader's last plan, if the leader dies just as a run is due.
+/// A leader dies just as a run is due. This says what happens to the leader's last plan.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Lost,

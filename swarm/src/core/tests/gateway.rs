@@ -1,4 +1,4 @@
-//! Tests which services have a route, how host names in their labels resolve, and which networks the gateway joins.
+//! Tests which services have a route, how the host names in a service's labels are resolved, and which networks the gateway joins.
 
 use std::sync::Arc;
 

@@ -38,7 +38,7 @@ fn the_last_use_of_a_token_is_one_nodes() {
     create_token(&mut world, "t", 0, Some(2));
     assert!(joins(&mut world, "n1", "t"));
     assert!(!joins(&mut world, "n1", "t"), "a node that was refused is no use");
-    // Two nodes join with the same token at once, and two different managers have found the token valid.
+    // Two nodes join with the same token at once. Each node asked a different manager, and both managers accepted the token.
     assert!(joins(&mut world, "n2", "t"));
     assert!(!joins(&mut world, "n3", "t"));
     assert!(!joins(&mut world, "n4", "another"));

@@ -1,4 +1,4 @@
-//! Tests that the probe key is replaced after a node that knows the key has left the swarm.
+//! Tests that the swarm replaces the probe key when a node leaves with knowledge of that key.
 
 use std::collections::BTreeMap;
 

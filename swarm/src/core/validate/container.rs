@@ -1,8 +1,8 @@
 //! Checks the container options of a service: image, stop grace period, mounts and health check. The errors begin with
 //! "ContainerSpec:", as in "ContainerSpec: duplicate mount point".
 //!
-//! These checks are no stricter than in Swarm, because a refusal would stop `docker stack deploy` with only some services created. If
-//! a spec passes but no node can create its container, the error appears in the task's status.
+//! These checks are no stricter than in Swarm, because a refusal would stop `docker stack deploy` after it has created only some of
+//! the services. A spec may pass although no node can create its container. The error then appears in the task's status.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
-//! Tests `docker exec`, `attach`, `cp`, `logs`, `stop` and similar commands on tasks of other nodes. The results must be the same as
-//! on the task's own node. Also tests the events and refusals of these commands, as well as `skep stats` and `skep volume`.
+//! Tests `docker exec`, `attach`, `cp`, `logs`, `stop` and similar commands when the task runs on another node. The results must be
+//! the same as on the task's own node. Also tests the events and refusals of these commands, as well as `skep stats` and
+//! `skep volume`.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};

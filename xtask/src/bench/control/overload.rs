@@ -1,5 +1,5 @@
-//! Measures the control plane while the machine is overloaded by CPU work, disk writes or starting containers. Records leader changes,
-//! failed commands and the slowest writes.
+//! Measures the control plane while the machine is overloaded. The load is CPU work, disk writes or the start of containers. The
+//! results show how often the leader changed, how many commands failed, and how long the slowest writes took.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Generates the configuration of the tasks, the gateway and the other proxies. Every proxy serves the same hosts, with two tasks per
 //! host and persistent connections to the tasks. All proxies use the same forwarding headers and certificate, and write no access log.
-//! They run either two threads or one thread per CPU.
+//! Each proxy runs either two threads or one thread per CPU.
 
 use std::net::Ipv4Addr;
 use std::path::Path;

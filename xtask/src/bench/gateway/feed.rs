@@ -1,4 +1,4 @@
-//! Tells the gateway its routes, in place of a node's agent. The messages are in `ingress/src/feed.rs`.
+//! Stands in for a node's agent, and sends the routes to the gateway. The messages are in `ingress/src/feed.rs`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::{UnixListener, UnixStream};

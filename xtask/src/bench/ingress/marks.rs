@@ -1,5 +1,5 @@
-//! Searches the agents' logs for the times at which a dead node was detected and another node took over its address. Also finds live
-//! nodes that were wrongly marked as dead.
+//! Reads two times from the agents' logs: when the nodes detected a dead node, and when another node took over the dead node's
+//! address. Also finds live nodes that were wrongly marked as dead.
 
 use std::fs;
 

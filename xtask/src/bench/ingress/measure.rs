@@ -1,5 +1,5 @@
-//! Sends traffic from the outside client to an ingress address while its holder is killed, and records the results. The traffic
-//! consists of queries, long sessions and new connections. Skep and keepalived get the same traffic.
+//! Sends traffic from the outside client to an ingress address while the address's holder is killed, and records the results. The
+//! traffic consists of queries, long sessions and new connections. Skep and keepalived get the same traffic.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reads the modules of one crate, and finds the file that defines each name that a file uses.
+//! Reads the modules of one crate, and collects the names that each file uses. Then finds the file that defines each name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 pub struct NodeRank {
     /// Recent failures of the service on the node.
     pub penalty: usize,
-    /// The unreserved share of the node's resources if the service uses `binpack`. For other services this is 0.
+    /// If the service uses `binpack`, this is the unreserved share of the node's resources. For other services this is 0.
     pub empty: u64,
     pub of_service: usize,
     pub tasks: usize,
@@ -20,7 +20,8 @@ pub struct NodeRank {
     pub number: usize,
 }
 
-/// The sort key of a branch. The list counts the service's tasks at each level on the path to the best node, whose rank breaks ties.
+/// The sort key of a branch. The list has one entry for each level on the path to the best node. Each entry is the number of the
+/// service's tasks at that level. If two lists are equal, the best node's rank decides.
 type Rank = (Vec<usize>, NodeRank);
 
 #[derive(Debug, Default)]

@@ -146,7 +146,7 @@ fn unavailable(node: &Node) -> Reason {
     }
 }
 
-/// Names the resources that the task reserves and the node lacks.
+/// Lists the task's reservations for which the node has too few resources.
 fn lacking(task: &Task, room: &Room) -> String {
     let (nano_cpus, memory) = reserved(&task.spec);
     let cpus = |nano: i64| format!("{:.2}", nano.max(0) as f64 / 1e9);

@@ -182,7 +182,7 @@ pub fn assert_need_to_know(state: &ClusterState, node_id: &str) {
     for id in items.attachments.keys() {
         assert_eq!(state.attachments[id].node_id, node_id);
     }
-    // The node gets only the secrets that its own tasks use and that still exist.
+    // The node gets a secret only if one of the node's own tasks uses the secret, and the secret still exists.
     let used: BTreeSet<String> = own_tasks
         .clone()
         .flat_map(|t| &t.spec.container.secrets)

@@ -41,7 +41,7 @@ pub struct Referee {
     lives: Vec<Life>,
     /// The number of entries that `lives` had when the spec last changed.
     before: usize,
-    /// The slots or nodes that had an outdated task when the spec changed, and that have been part of the update ever since.
+    /// The slots or nodes that had an outdated task when the spec changed. An entry stays only while it is part of the update.
     outdated: BTreeSet<OwnedPlace>,
     /// The slots or nodes that an update left without a serving task. Each maps to the length of `lives` at that moment.
     emptied: BTreeMap<OwnedPlace, usize>,
@@ -226,7 +226,8 @@ impl Referee {
         }
     }
 
-    /// Checks the task that is blamed for stopping the update. It must have failed within the monitor time, or missed its deadline.
+    /// Checks the task that is blamed for stopping the update. That task must have failed within the monitor time, or missed its
+    /// deadline.
     fn check_blame(&self, service: &Service, message: &str, now: Timestamp) {
         let id = message.split_once(" task ").map_or("", |(_, rest)| rest);
         let id = id.split(' ').next().unwrap_or_default();
@@ -294,7 +295,7 @@ fn takes_part(state: &ClusterState, node: &str) -> bool {
         .is_some_and(|n| n.state() != NodeState::Down && n.spec.availability() == Availability::Active)
 }
 
-/// Returns the slots or nodes that have a healthy running task that does not have to stop.
+/// Returns the slots or nodes that have a serving task. A task is serving if it is running and healthy, and does not have to stop.
 fn served(state: &ClusterState) -> BTreeSet<OwnedPlace> {
     let stays = |task: &Task| {
         let node = state.nodes.get(&task.node_id);
