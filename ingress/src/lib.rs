@@ -1,5 +1,6 @@
-//! The gateway: a reverse proxy on every node that routes HTTP and HTTPS requests to services, based on their labels. `core/labels.rs`
-//! reads the labels, `core/table.rs` finds the router for a request, and `io/limits.rs` limits slow or greedy clients.
+//! The gateway is a reverse proxy that runs on every node. It uses the services' labels to route HTTP and HTTPS requests.
+//! `core/labels.rs` reads the labels, `core/table.rs` finds the router for a request, and `io/limits.rs` limits slow or greedy
+//! clients.
 //!
 //! The crate knows nothing of Docker or Raft. The node's agent tells a running gateway all it has to know. In reading order:
 //! - [`feed`] defines the messages from the agent.

@@ -1,8 +1,8 @@
 //! Passes the listening sockets from the supervisor to a worker, and tells the supervisor when the worker is ready.
 //!
 //! The worker's standard input is a Unix socket. The supervisor sends one message on it, with the listening sockets attached
-//! (SCM_RIGHTS). The message has one letter per socket: `h` for HTTP, `s` for HTTPS. The worker sends `r` when it has accepted its
-//! first connections. An old supervisor may start a newer worker, so this protocol must not change.
+//! (SCM_RIGHTS). The message has one letter per socket: `h` for HTTP, `s` for HTTPS. The worker sends `r` as soon as it is accepting
+//! connections. An old supervisor may start a newer worker, so this protocol must not change.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;

@@ -1,6 +1,6 @@
-//! Handles a request in pingora's callbacks. They check the request, set forwarding headers, and run the router's middlewares. Then
-//! they call a task, return its answer, and update the counters and the access log. As in Traefik, the status is 404 if no router
-//! matches, and 503 if there is no task. It is 502 if the task refuses or breaks off, and 504 if the task is too slow.
+//! Handles a request in pingora's callbacks. The callbacks check the request, add the forwarding headers, and run the router's
+//! middlewares. Then they call a task, return its answer, and update the counters and the access log. As in Traefik, the status is 404
+//! if no router matches, and 503 if there is no task. It is 502 if the task refuses or breaks off, and 504 if the task is too slow.
 
 use std::os::fd::RawFd;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Tracks the open requests and refused connections of each task behind the gateway, and chooses the task for the next request.
+//! Chooses the task for the next request. For each task behind the gateway, tracks the open requests and the refused connections.
 
 use std::collections::HashMap;
 use std::fmt::Write;

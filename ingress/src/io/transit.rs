@@ -1,4 +1,4 @@
-//! Detects a body that is stuck in the gateway because the client or the task stops reading, and reserves memory for that body.
+//! Detects a stuck body and reserves memory for it. A body gets stuck in the gateway when the client or the task stops reading.
 //!
 //! pingora keeps reading until its queues are full, and does not reveal what they hold. So this file tracks each chunk of a body until
 //! the chunk is dropped. If a chunk still exists after the sending side has had a chance to run, the queues are filling up. A quiet

@@ -1,6 +1,6 @@
 //! Finds the firewall rules in the iptables chain `DOCKER-USER`, and parses the option `--allow` that replaces them.
 //!
-//! Traffic to Skep's published ports bypasses that chain, so a port that such a rule blocks would be open after the migration.
+//! Traffic to Skep's published ports bypasses that chain. So if a rule in the chain blocks a port, the migration would open that port.
 
 use std::str::FromStr;
 

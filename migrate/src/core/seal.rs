@@ -1,5 +1,5 @@
-//! Decrypts the records in a manager's log and snapshots. Reads their keys from the manager's key file, using the unlock key if the
-//! swarm has autolock. Follows swarmkit (manager/deks.go and manager/encryption).
+//! Decrypts the records in a manager's log and snapshots. Reads the decryption keys from the manager's key file. If the swarm has
+//! autolock, the unlock key opens that file. Follows swarmkit (manager/deks.go and manager/encryption).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};

@@ -1,9 +1,9 @@
 //! Rebuilds swarmkit's store from one manager's files. Loads the newest readable snapshot, and then replays the Raft log. Reports what
 //! is damaged or uncertain.
 //!
-//! A log entry counts as committed if the manager knew that it was, or if the swarm had no other manager. Later entries may or may not
-//! have reached a majority. Even a healthy swarm's last change is often uncertain, because etcd saves the commit index only with the
-//! next entry. The formats are in swarmkit's api/snapshot.proto and api/raft.proto.
+//! A log entry counts as committed if the manager knew of the commit, or if the swarm had no other manager. Later entries may or may
+//! not have reached a majority. Even a healthy swarm's last change is often uncertain, because etcd saves the commit index only with
+//! the next entry. The formats are in swarmkit's api/snapshot.proto and api/raft.proto.
 
 use std::collections::{BTreeMap, BTreeSet};
 

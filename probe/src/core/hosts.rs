@@ -1,8 +1,8 @@
 //! Distinguishes a dead host from a host whose agent is down. If only the agent is down, the host's tasks keep running.
 //!
-//! A running kernel refuses a datagram to a port on which nobody listens (ICMP port unreachable). But a host that is shutting down
-//! also does this for a moment. So after the first refusals, the host counts as running only briefly. After several refusals in a row,
-//! it counts as running for longer.
+//! A running kernel refuses a datagram to a port on which nobody listens (ICMP port unreachable). So a refusal suggests that the host
+//! is up. But a host that is shutting down also refuses datagrams for a moment. The first refusals are therefore trusted only briefly.
+//! Several refusals in a row are trusted for longer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

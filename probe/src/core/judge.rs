@@ -7,7 +7,7 @@
 //! [`Patience`]. Nodes tell each other which peers they miss.
 //!
 //! The nodes that probe a peer are its *observers*. This node *marks* a peer as dead when a majority of the observers miss the peer.
-//! Only observers that this node hears are counted. If this node is an observer itself, it must miss the peer too.
+//! This node counts an observer only if it hears that observer. If this node is an observer itself, it must miss the peer too.
 
 pub mod observers;
 pub mod patience;

@@ -1,5 +1,5 @@
-//! Leases of ingress addresses, which ensure that only one node holds an address at a time. `lease/observer.rs` sets how long a lease
-//! lasts. `lease/owner.rs` decides which node gets an address and when another node takes over.
+//! Leases ensure that only one node holds an ingress address at a time. `lease/observer.rs` sets how long a lease lasts.
+//! `lease/owner.rs` decides which node gets an address and when another node takes over.
 //!
 //! Nodes agree on the holder without the managers. The functions here take the time and the messages as arguments.
 //!
@@ -9,9 +9,9 @@
 //! lets go before the grants expire, even if packets are lost or late. Any two majorities share an observer, so two nodes never hold
 //! the address at once. Clocks need not show the same time, but must run at the same speed.
 //!
-//! An observer forgets its grants when it restarts. For one lease period, it then accepts only claims that renew a still valid grant
-//! from before the restart. A newly appointed observer also waits for one lease period, because grants of the old observers may still
-//! be valid. During that period, it grants the address only to the current holder.
+//! An observer forgets its grants when it restarts. For one lease period, it then accepts only renewals. The renewed grant must date
+//! from before the restart and must still be valid. A newly appointed observer also waits for one lease period, because grants of the
+//! old observers may still be valid. During that period, it grants the address only to the current holder.
 //!
 //! With only **two observers**, there is no majority when one is gone. The remaining node may then hold the address alone, if it can
 //! confirm that it is still connected ([`World::may_hold`]). If both nodes hold the address, the lower-ranked node gives up as soon as

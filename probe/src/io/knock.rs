@@ -1,7 +1,8 @@
 //! Checks whether the host of a silent node is still up, by sending one byte to its probe port. If only the agent is down, the host's
 //! kernel refuses the datagram. `core/hosts.rs` interprets the refusals.
 //!
-//! The byte is sent from a separate socket, because a pending refusal makes the next call on the socket fail, whatever its target.
+//! The byte is sent from a separate socket. The reason is that a pending refusal makes the socket's next call fail, even if that call
+//! is for another host.
 
 use std::io::{ErrorKind, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};

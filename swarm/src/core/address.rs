@@ -117,8 +117,8 @@ pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
     })
 }
 
-/// The networks that the hosts are on outside of the swarm. If a swarm subnet overlaps such a network, either containers cannot reach
-/// that network or the node cannot create the overlay.
+/// The hosts' local networks, which are not part of the swarm. If a swarm subnet overlaps such a network, either containers cannot
+/// reach that network or the node cannot create the overlay.
 pub fn local(state: &ClusterState) -> BTreeSet<IpNet> {
     let descriptions = state.nodes.values().filter_map(|n| n.description.as_ref());
     let networks = descriptions.flat_map(|d| &d.local_networks);
@@ -155,8 +155,8 @@ pub fn overlap_text(own: &IpNet, subnet: &IpNet, name: &str) -> String {
     )
 }
 
-/// Finds the first subnet in the pools that overlaps no network, node address or ingress address. If possible, also avoids the hosts'
-/// local networks and the subnets of recently removed networks.
+/// Finds the first free subnet in the pools. A free subnet overlaps no network, node address or ingress address. If possible, also
+/// avoids the hosts' local networks and the subnets of recently removed networks.
 pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
     let (pools, size) = pools(state, family);
     let mut avoid: Vec<IpNet> = subnets(state).into_iter().map(|(s, _)| s).collect();
@@ -179,7 +179,8 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
     })
 }
 
-/// Chooses the default subnet of the ingress network: the last /16 in the default pool that avoids the nodes' addresses and networks.
+/// Chooses the default subnet of the ingress network. Skips each /16 that overlaps the nodes' addresses or networks, and takes the
+/// last remaining /16 of the default pool.
 pub fn ingress_subnet(state: &ClusterState) -> String {
     let mut avoid = local(state);
     avoid.extend(underlay(state).map(|(address, _)| IpNet::from(address)));
@@ -216,8 +217,8 @@ fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
     (pools, size)
 }
 
-/// Finds the first subnet of the given prefix length in the pools that overlaps nothing in `avoid`. The search jumps over each
-/// overlapping network, so its cost depends on the number of networks, not on the size of a pool.
+/// Searches the pools for the first subnet that overlaps nothing in `avoid`. The subnet has the given prefix length. The search jumps
+/// over each overlapping network, so its cost depends on the number of networks, not on the size of a pool.
 fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> {
     for pool in pools {
         let step = 1_u128 << pool.max_prefix_len().saturating_sub(prefix_len);
@@ -235,8 +236,8 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
     None
 }
 
-/// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service publishes it in host mode,
-/// or on the same ingress addresses as `own`.
+/// The `(protocol, port)` pairs that the service `own` cannot publish. A port is taken if another service publishes it in host mode.
+/// It is also taken if another service publishes it on the same ingress addresses as `own`.
 pub fn used_ports(state: &ClusterState, own: &Service) -> BTreeSet<(i32, u32)> {
     let scope = scope_of(own);
     let others = state.services.values().filter(|s| s.id != own.id);

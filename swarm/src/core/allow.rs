@@ -1,6 +1,6 @@
 //! Decides who may connect to published ports from outside, based on each service's label `skep.ingress.allow`. `skep ingress allow`
-//! puts the same label on the swarm, where it sets the default. This module refuses invalid networks and lists that are too long. The
-//! data plane enforces the lists in `ebpf/programs/src/bin/datapath/allowed.rs`.
+//! puts the same label on the swarm, where it sets the default. This module refuses a list if it is too long or has an invalid
+//! network. The data plane enforces the lists in `ebpf/programs/src/bin/datapath/allowed.rs`.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -21,8 +21,8 @@ const LEVEL: u32 = 2;
 const MAX_OF_ONE: usize = 1024;
 /// The maximum number of networks in all labels together. The data plane has room for twice as many.
 const MAX: usize = 65_536;
-/// Limits the number of networks in the default list, multiplied by the number of services that use the list. Nodes get one copy of
-/// the list per service. At this limit, the message to a node is 20 MB. The maximum message size is 64 MB.
+/// The limit on this product: (networks in the default list) × (services that use the list). The product matters because nodes get one
+/// copy of the list per service. At this limit, the message to a node is 20 MB. The maximum message size is 64 MB.
 const MAX_OF_DEFAULTS: usize = 1_000_000;
 
 /// Parses the networks in a label. An empty list means that everybody may connect. The error names the invalid network.
@@ -176,7 +176,8 @@ pub fn default(state: &ClusterState) -> Vec<IpNet> {
 pub struct Own<'a> {
     pub service: &'a str,
     pub text: &'a str,
-    /// An error means that an invalid label was set before the swarm checked such labels. The swarm's default then applies.
+    /// The parsed networks, or an error if the label is invalid. An invalid label dates from before the swarm began to check allow
+    /// labels. A service with an invalid label uses the swarm's default.
     pub networks: Result<Vec<IpNet>, String>,
 }
 

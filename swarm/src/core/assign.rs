@@ -22,7 +22,7 @@ pub fn withdrawn(state: &ClusterState) -> Vec<(String, String, u64)> {
         .collect()
 }
 
-/// Builds everything that a node is told. `released` holds the ids of the stopping tasks that no node sends new connections to.
+/// Builds everything that a node is told. `released` holds the id of a stopping task once no node sends it new connections.
 ///
 /// - Every node is told about the swarm, all nodes, all published services with their serving tasks, and all ingress addresses.
 ///   A node gets another node's WireGuard keys only if the two share an encrypted network.

@@ -22,7 +22,8 @@ pub fn join_token(manager_token: &str, node_id: &str) -> String {
     format!("{root}-{}", object_id(secret))
 }
 
-/// The role that a host gets by taking over this migrated node. `None` if the node awaits no host, or a manager is joining as it.
+/// The role that a host gets by taking over this migrated node. `None` if the node awaits no host, or if a host is already taking over
+/// the node as a manager.
 ///
 /// A node awaits its host until the first session opens, so the host can retry a failed join.
 pub fn open_role(node: &Node) -> Option<Role> {

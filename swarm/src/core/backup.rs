@@ -137,7 +137,7 @@ impl Backup {
     }
 }
 
-/// Checks the header and checksum of a backup file, which needs no key. Returns the nonce followed by the encrypted content.
+/// Checks the header and checksum of a backup file. This check needs no key. Returns the nonce followed by the encrypted content.
 pub fn check(file: &[u8]) -> Result<&[u8], BackupError> {
     if !file.starts_with(FIRST_WORDS) {
         return Err(BackupError::NoBackup);

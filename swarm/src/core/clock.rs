@@ -10,8 +10,8 @@ const WORTH_TELLING: i64 = 60;
 /// The warning about a clock is cleared when the difference falls below this many seconds. The lower threshold prevents flapping.
 const GONE: i64 = 45;
 
-/// The median of the clocks. With an even number of clocks, the later of the two middle times wins. A certificate that lasts too long
-/// does less harm than an expired certificate.
+/// The median of the clocks. With an even number of clocks, the later of the two middle times wins. The reason is that an expired
+/// certificate does more harm than a certificate that lasts too long.
 pub fn median(mut times: Vec<Timestamp>) -> Option<Timestamp> {
     times.sort_unstable();
     times.get(times.len() / 2).copied()

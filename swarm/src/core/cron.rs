@@ -166,7 +166,8 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     labels.map(|label| format!("label {label} has no effect without {SCHEDULE}"))
 }
 
-/// The swarm level that a change needs. Only new cron labels need [`LEVEL`]: at a lower level, the service would start at once.
+/// The swarm level that a change needs. A cron label needs [`LEVEL`] only when it is newly added. At a lower level, the service would
+/// ignore its schedule and start at once.
 pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     let is_new = |new: &Labels, old: Option<&Labels>| {
         let names = [SCHEDULE, ADOPTS, TIMEZONE];

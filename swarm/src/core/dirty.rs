@@ -9,7 +9,7 @@ use super::{constraint, defaults};
 use crate::model::*;
 
 /// Whether the task's template and endpoint match the service's spec. If not, the task must be replaced. These changes are ignored:
-/// - a new placement whose constraints the task's node still meets,
+/// - a new placement, if the task's node meets the new constraints,
 /// - new registry credentials, once the image has been pulled,
 /// - default values that are now explicit, because a client read the spec with defaults and sent it back.
 ///
@@ -29,8 +29,8 @@ fn endpoint_of(endpoint: Option<&EndpointSpec>) -> (bool, &[PortConfig]) {
     (is_vip_mode(endpoint), ports)
 }
 
-/// Whether the task is on the networks that the service's spec lists outside of the task template. Skips the ingress network, which
-/// comes first in a task with published ports. Gateway tasks always match, because they join networks while they run.
+/// A service's spec can list networks outside of the task template. Returns whether the task is on those networks. Skips the ingress
+/// network, which comes first in a task with published ports. Gateway tasks always match, because they join networks while they run.
 fn same_networks(service: &Service, task: &Task) -> bool {
     if !service.spec.task.networks.is_empty() || is_gateway(&service.spec) {
         return true;

@@ -30,7 +30,7 @@ pub struct Finding {
     pub text: String,
     /// A command or advice that fixes the fault. Empty if nothing can be done.
     pub remedy: String,
-    /// The ports of this node that are blocked. Empty unless the finding is about blocked ports.
+    /// This node's blocked ports. Empty unless the finding is about blocked ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<u16>,
 }

@@ -33,8 +33,8 @@ pub const ACCOUNT: &str = "skep.gateway.account";
 /// This label marks a secret that holds the private key for a pending certificate order. The label's value lists the ordered names.
 pub const ORDER: &str = "skep.gateway.order";
 
-/// Labels that name the network on which the gateway reaches a service, in order of precedence. The `traefik.*` names come from
-/// Traefik's pkg/provider/docker/config.go.
+/// These labels choose the network on which the gateway reaches a service. They are in order of precedence. The `traefik.*` names come
+/// from Traefik's pkg/provider/docker/config.go.
 const NETWORK_LABELS: [&str; 3] = [
     "skep.http.network",
     "traefik.swarm.network",
@@ -182,8 +182,8 @@ fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Di
     Directory::new(state, networks)
 }
 
-/// The networks that are used by a service or container other than the gateway. The gateway leaves only networks that nothing else
-/// uses, so open connections survive the removal of a route.
+/// The networks that are used by a service or container other than the gateway. The gateway stays on a network while anything else
+/// uses it, so open connections survive the removal of a route.
 pub fn inhabited(state: &ClusterState) -> BTreeSet<&str> {
     let services = state.services.values().filter(|s| !is_gateway(&s.spec));
     let asked = services.flat_map(|s| networks_of(&s.spec)).map(|n| &n.target);
@@ -261,7 +261,7 @@ pub fn items(state: &ClusterState) -> Items {
     items
 }
 
-/// Returns the name of a secret that the spec refers to but no task may get. Such a secret holds the key of an ACME account or order.
+/// No task may get a secret that holds the key of an ACME account or order. If the spec refers to one, returns that secret's name.
 pub fn kept_back<'a>(state: &'a ClusterState, spec: &ContainerSpec) -> Option<&'a str> {
     let asked = spec.secrets.iter();
     let mut asked = asked.filter_map(|reference| state.secrets.get(&reference.id));

@@ -91,7 +91,8 @@ impl Stock {
         given
     }
 
-    /// Subtracts a task's resources. Skips a resource if the node has lost it, or has switched between listing an amount and names.
+    /// Subtracts a task's resources. Skips a resource if the node has lost it. Also skips it if the node now lists that kind by name
+    /// instead of by amount, or the other way round.
     pub fn take(&mut self, given: &[GenericResource]) {
         for resource in given {
             match (self.0.get_mut(&resource.kind), &resource.name) {

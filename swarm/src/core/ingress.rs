@@ -12,7 +12,7 @@ use crate::model::*;
 /// A service label that selects how packets to published ports travel: `mesh` (the default), `dsr` or `local`.
 pub const MODE_LABEL: &str = "skep.ingress.mode";
 /// This service label restricts the service's published ports to one ingress address. Without the label, the ports answer on every
-/// node's own addresses and on all ingress addresses that no service names.
+/// node's own addresses and on every ingress address that appears in no service's label.
 pub const ADDRESS_LABEL: &str = "skep.ingress.address";
 
 /// The maximum number of failover nodes (owners) per address. More would not help failover, and each owner gets every lease request.
@@ -82,7 +82,7 @@ impl<'a> Behind<'a> {
         behind
     }
 
-    /// The services whose label names this ingress address. If there are any, no other service answers on the address.
+    /// The services that have this ingress address in their label. If there are any, no other service answers on the address.
     pub fn named(&self, address: &IngressAddress) -> &[&'a Service] {
         let services = ip_of(&address.spec.address).and_then(|a| self.by_address.get(&a));
         services.map_or(&[], Vec::as_slice)
@@ -130,9 +130,10 @@ pub struct Candidates<'a> {
     pub all: Vec<&'a Node>,
 }
 
-/// Finds the nodes that may hold the address. They must be ready and active, and must meet the address's constraints. The first choice
-/// goes to the nodes that run the highest number of the address's `local`-mode services. If the address has only `local`-mode
-/// services, no other node is a candidate. If no node runs such a service, all nodes rank equally.
+/// Finds the nodes that may hold the address. They must be ready and active, and must meet the address's constraints. Some services
+/// may use the address in mode `local`. The nodes that run the highest number of these services are the first choice. If all of the
+/// address's services are in mode `local`, only first-choice nodes are candidates. If no node runs any of the `local` services, all
+/// nodes rank equally.
 ///
 /// If the managers cannot reach any suitable node, the address's current owners remain candidates, because they may still be working.
 pub fn candidates<'a>(state: &'a ClusterState, behind: &Behind, address: &IngressAddress) -> Candidates<'a> {

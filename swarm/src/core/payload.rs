@@ -1,5 +1,5 @@
-//! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets and configs, and gives
-//! each its own target file. Selects the secrets and configs that a node needs. `model/payload.rs` defines their records.
+//! Limits the names and sizes of secrets and configs. Checks that a service refers only to existing secrets and configs, and that each
+//! has its own target file. Selects the secrets and configs that a node needs. `model/payload.rs` defines their records.
 
 use std::collections::BTreeMap;
 

@@ -54,8 +54,9 @@ fn label<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
     spec.labels.get(name).map_or("", String::as_str)
 }
 
-/// Whether the task mounts a named volume of the local driver, whose data exists on only one node. A volume with driver options (an
-/// NFS export, a device) does not count, because its data is elsewhere. Neither does an anonymous volume, which is new for each task.
+/// Whether the task mounts a named volume of the local driver. That volume's data exists on only one node. A volume with driver
+/// options does not count, because its data is elsewhere, such as on an NFS export or a device. An anonymous volume does not count
+/// either, because it is new for each task.
 pub fn has_local_data(task: &TaskSpec) -> bool {
     task.container.mounts.iter().any(is_local_volume)
 }

@@ -86,7 +86,8 @@ pub fn plan(
     round.plan
 }
 
-/// Returns the tasks of the services that need planning (`news`). Also returns every task that is waiting for an address or a node.
+/// `news` says which services need planning. Returns the tasks of those services. Also returns every task that is waiting for an
+/// address or a node.
 fn read<'a>(state: &'a ClusterState, news: &News<'a>) -> (Services<'a>, Vec<&'a Task>) {
     let mut services: BTreeMap<&str, Slots> = BTreeMap::new();
     let mut waiting = Vec::new();

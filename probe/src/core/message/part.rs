@@ -1,5 +1,5 @@
-//! Encodes the optional parts of a probe packet, and limits the length of their lists. The parts report silent nodes and ended tasks,
-//! and carry the claims and grants for ingress addresses.
+//! Encodes the optional parts of a probe packet, and limits the length of their lists. The parts say which nodes are silent and which
+//! tasks have ended. They also carry the claims and grants for ingress addresses.
 
 use std::time::Duration;
 

@@ -145,8 +145,8 @@ impl AddressBook {
         (!taken.is_empty()).then_some(taken)
     }
 
-    /// Takes the lowest address of a subnet that is neither in use nor recently freed. Tries the subnets in round-robin order. If only
-    /// recently freed addresses are left, takes the address that has been free longest.
+    /// Tries the subnets in round-robin order. Within a subnet, takes the lowest address that is neither in use nor recently freed. If
+    /// only recently freed addresses are left, takes the address that has been free longest.
     pub fn take_one(&mut self, network: &Network, family: Family) -> Option<Address> {
         let subnets: Vec<(IpNet, IpNet)> = subnets_of(network, family)
             .map(|(config, subnet)| (subnet, config.range.parse().unwrap_or(subnet)))

@@ -92,7 +92,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateCluster) -> Answer {
     Ok(Applied::default())
 }
 
-/// Replaces the old root certificate. From now on, join tokens name the new root, and nodes trust only that root.
+/// Replaces the old root certificate. From now on, join tokens refer to the new root, and nodes trust only that root.
 pub fn finish_rotation(state: &mut ClusterState, at: At, c: &FinishRootRotation) -> Answer {
     let Some(cluster) = &mut state.cluster else {
         return Err(blocked("the swarm is not initialized"));

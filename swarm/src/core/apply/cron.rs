@@ -118,7 +118,7 @@ pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, se
             service.job = service.job.filter(|_| is_job(&service.spec));
         }
         Some(_) if before == now => {}
-        // The schedule has changed. Times of the new schedule that are already in the past must not count as missed.
+        // The schedule has changed. If the new schedule has times in the past, they must not count as missed.
         Some(cron) => cron.decided = cron.decided.max(at.now),
         None => {
             service.cron = Some(CronStatus {
@@ -158,7 +158,7 @@ pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), R
     }
 }
 
-/// Refuses a service that runs swarm-cronjob while `skep cron on` is in effect.
+/// While `skep cron on` is in effect, refuses any service that runs swarm-cronjob.
 pub(super) fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
     let is_on = swarm_labels(state).contains_key(ADOPTS) && state.level() >= LEVEL;
     if is_on && is_swarm_cronjob(spec) {

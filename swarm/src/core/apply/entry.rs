@@ -3,7 +3,7 @@
 use crate::core::refusal::refuse;
 use crate::model::*;
 
-/// The error text of swarmkit's store (manager/state/store/memory.go, `ErrSequenceConflict`). Tools match this text and retry.
+/// The error text of swarmkit's store (manager/state/store/memory.go, `ErrSequenceConflict`). Tools retry when they see this text.
 const OUT_OF_SEQUENCE: &str = "update out of sequence";
 
 pub type Answer = Result<Applied, Refused>;

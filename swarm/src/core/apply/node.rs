@@ -1,5 +1,6 @@
-//! Stores new nodes, changes of role and availability, and node reports. Applies `--force-new-cluster`. Returns the errors "attempting
-//! to demote the last manager" and "is not down and can't be removed". `control/src/leader/liveness.rs` decides when a node is down.
+//! Stores new nodes and the reports from nodes. Changes a node's role and availability. Applies `--force-new-cluster`. Returns the
+//! errors "attempting to demote the last manager" and "is not down and can't be removed". `control/src/leader/liveness.rs` decides
+//! when a node is down.
 //!
 //! Node indexes and Raft ids come from counters that only rise.
 
@@ -101,8 +102,9 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateNode) -> Answer {
     Ok(Applied::default())
 }
 
-/// Makes the named node the only manager. The other managers become workers, and renew their certificates if they come back. The state
-/// may be too old to list every manager. A new generation number invalidates the certificates of unlisted managers too.
+/// Makes the named node the only manager. The other managers become workers, and renew their certificates if they come back. An old
+/// state may not list every manager. So the swarm also gets a new generation number, which invalidates the certificates of the
+/// unlisted managers too.
 pub fn force_new_cluster(state: &mut ClusterState, at: At, c: &ForceNewCluster) -> Answer {
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));

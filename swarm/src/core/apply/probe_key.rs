@@ -1,4 +1,4 @@
-//! Replaces the key that signs liveness probes after a node leaves or is removed. `core/probe_key.rs` decides when each step is due.
+//! After a node leaves or is removed, replaces the key that signs liveness probes. `core/probe_key.rs` decides when each step is due.
 
 use std::sync::Arc;
 

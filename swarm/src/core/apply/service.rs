@@ -18,7 +18,7 @@ use crate::core::refusal::{blocked, exists, invalid, not_found, refuse};
 use crate::core::state::*;
 use crate::model::*;
 
-/// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if it has room.
+/// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if the node has room for it.
 const ROWS_LOG2: u32 = 12;
 /// Selects 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;
@@ -292,7 +292,7 @@ fn ports(state: &ClusterState, service: &Service) -> Result<Vec<PortConfig>, Ref
     Ok(ports)
 }
 
-/// Returns one virtual IP per address family and network, if the service is in VIP mode. Keeps the virtual IPs that it already has.
+/// Returns one virtual IP per address family and network, if the service is in VIP mode. The service keeps its existing virtual IPs.
 fn vips(state: &ClusterState, at: At, service: &Service) -> Result<Vec<VirtualIp>, Refused> {
     if !is_vip_mode(service.spec.endpoint.as_ref()) {
         return Ok(Vec::new());

@@ -1,4 +1,5 @@
-//! Stores new tasks, their addresses and nodes, and status reports. `core/plan/` makes the decisions, and `retire.rs` ends tasks.
+//! Stores new tasks with their addresses and nodes. Also stores the status that nodes report. `core/plan/` makes the decisions, and
+//! `retire.rs` ends tasks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -58,7 +59,7 @@ fn node_with_data(task: &Task) -> &String {
     }
 }
 
-/// Applies each step of the plan whose preconditions still hold.
+/// Applies the steps of the plan. Skips a step if its preconditions no longer hold.
 pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
     let mut round: Option<Round> = None;
     for action in c.steps.iter().filter_map(|s| s.action.as_ref()) {
@@ -90,7 +91,7 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
             TaskAction::UpdateStatus(step) => set_update_status(state, at, step),
             TaskAction::Orphan(id) => retire::give_up(state, at, id),
             TaskAction::Evict(id) => retire::evict(state, at, id),
-            // A refusal is ignored, so that an earlier decision about the same run stays in effect.
+            // `cron::run` refuses a second decision about the same run. The first decision stays, so the error is ignored.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
             TaskAction::Connect(step) => {
                 let round = round.get_or_insert_with(|| Round::read(state, at));

@@ -1,8 +1,8 @@
-//! Computes when a schedule such as `0 3 * * *` or `@every 1h30m` is due in its time zone, and which times were missed. Handles the
-//! times that daylight saving time skips or repeats.
+//! Computes when a schedule such as `0 3 * * *` or `@every 1h30m` is due in its time zone, and which times were missed. Also handles
+//! daylight saving time, which skips or repeats some times of day.
 //!
-//! When clocks go forward, a job whose time was skipped runs right after the change. When clocks go back, a job whose time repeats
-//! runs once. Both rules apply to fixed times of day. A schedule that runs every few minutes or hours follows the wall clock.
+//! When clocks go forward and skip a job's time, the job runs right after the change. When clocks go back and repeat a job's time, the
+//! job runs once. Both rules apply to fixed times of day. A schedule that runs every few minutes or hours follows the wall clock.
 
 use std::sync::LazyLock;
 

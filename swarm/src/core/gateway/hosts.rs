@@ -29,7 +29,7 @@ pub struct Directory<'a> {
     state: &'a ClusterState,
     /// The ids of the networks that the gateway has joined or will join for a route.
     joined: BTreeSet<&'a str>,
-    /// The services and containers that have each name, keyed by lower-case name and then by network id. Built when first needed.
+    /// Maps a lower-case name, and then a network id, to the services and containers with that name. Built when first needed.
     names: OnceCell<BTreeMap<String, BTreeMap<&'a str, ByStack<'a>>>>,
     /// All services, keyed by their lower-case name. Built when first needed.
     services: OnceCell<BTreeMap<String, &'a Service>>,
@@ -60,7 +60,7 @@ impl<'a> Directory<'a> {
         }
     }
 
-    /// Resolves the host names in a service's labels. Omits names that external DNS must resolve.
+    /// Resolves the host names in a service's labels. Omits a name if external DNS must resolve it.
     pub fn of_service(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
         let hosts = named(&spec.labels).filter_map(|name| {
             let networks = networks_of(spec).iter().map(|network| network.target.as_str());
@@ -91,7 +91,7 @@ impl<'a> Directory<'a> {
     ///
     /// The found service may be on any network. In two cases, however, it must be on one of the `own` networks:
     /// - The name has the form `NAME.NETWORK`, which could also be a host outside of the swarm.
-    /// - Only the labelled service is in a stack. The name could then mean a service of that stack that is not deployed yet.
+    /// - The labelled service is in a stack, but the found service is not. The name could then mean a future service of that stack.
     fn in_full(&self, name: &str, own: &[&str], stack: &str) -> Option<HostItem> {
         let services = self.services.get_or_init(|| {
             let services = self.state.services.values();

@@ -33,7 +33,7 @@ pub fn task(state: &ClusterState, task: &Task) -> Option<HostTask> {
     })
 }
 
-/// Maps each TCP port that the routing mesh publishes on the nodes' own addresses to the name of the publishing service.
+/// The TCP ports that the routing mesh publishes on the nodes' own addresses. Each port maps to the name of its service.
 pub fn mesh_ports(state: &ClusterState) -> BTreeMap<u32, &str> {
     let mut taken = BTreeMap::new();
     for service in state

@@ -131,7 +131,7 @@ impl Ranked<'_> {
         nodes.min_by_key(|node| (load.get(node).copied().unwrap_or(0), *node))
     }
 
-    /// Starts the new ranking with `first`, and appends the old owners in order. Owners eligible for first place precede the others.
+    /// Starts the new ranking with `first`, and appends the old owners in order. Owners that may be first come before the others.
     fn keep(&mut self, first: Option<u32>) {
         let known = self.address.owners.iter().copied();
         let (may, others): (Vec<u32>, Vec<u32>) = known

@@ -49,8 +49,8 @@ pub fn service<'a>(
     }
 }
 
-/// Handles tasks that belong to no run because they began before the service had a schedule. Shuts down the tasks that would never end
-/// by themselves. Returns whether any other such task is still running.
+/// Handles stray tasks. A stray task began before the service had a schedule, so it belongs to no run. If a stray task would never end
+/// by itself, this function shuts it down. The other stray tasks may finish. Returns whether any of them is still running.
 fn strays<'a>(round: &mut Round<'a, '_>, slots: &Slots<'a>, running: &[u64]) -> bool {
     let mut any = false;
     for task in slots.values().flatten().filter(|t| takes_place(t)) {

@@ -57,7 +57,7 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
     update.go_on(round, slots);
 }
 
-/// The nodes that should have a task of the service, including paused nodes that may only keep an existing task.
+/// The nodes that should have a task of the service. Includes paused nodes, although they may only keep an existing task.
 fn fitting<'a>(round: &Round<'a, '_>, service: &Service) -> BTreeMap<&'a str, &'a Node> {
     let meets = |node: &Node| meets_constraints(service, node);
     let nodes = round.state.nodes.iter();

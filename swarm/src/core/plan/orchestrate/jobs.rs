@@ -12,7 +12,7 @@ use crate::core::plan::slot::{fill, remove, replace, shut_down};
 use crate::core::state::*;
 use crate::model::*;
 
-/// Identifies the run of a job that is being planned.
+/// Identifies which of a job's runs is being planned.
 pub struct Part<'s> {
     pub iteration: u64,
     /// The iteration numbers of the job's other active runs. This run must not use their slots or nodes.

@@ -191,8 +191,8 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// Whether the node has the task's volume drivers and log driver. Built-in drivers always pass. Volume drivers also pass if the node
-/// reports no volume plugins at all, and the same goes for log drivers.
+/// Whether the node has the task's volume drivers and log driver. Built-in drivers always pass. If the node reports no volume plugins
+/// at all, every volume driver passes. If it reports no log plugins, every log driver passes.
 fn has_plugins(node: &Node, task: &Task) -> bool {
     let plugins = node.description.as_ref().map_or(&[][..], |d| &d.plugins);
     let has = |kind: &str, name: &str| {
