@@ -1,8 +1,8 @@
 //! Handles a state directory that is full, read-only or unresponsive. The node keeps working, gets no new tasks, and shows
 //! `storage error` in `skep status`. Sets the timeout for a slow disk. `core/room.rs` decides when a disk counts as full.
 //!
-//! The assignments are written to disk whenever they change. If the write fails, the node still follows its managers, because running
-//! containers matter more than the state after the next restart.
+//! The assignments are written to disk whenever they change. If the write fails, the node still follows its managers, because the
+//! containers that run now matter more than the node's state after its next restart.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

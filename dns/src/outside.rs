@@ -2,7 +2,7 @@
 //! that are in use.
 //!
 //! This server has its own thread. Containers are answered by a separate server on the agent's threads, so outside clients cannot slow
-//! down their queries.
+//! down the containers' queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

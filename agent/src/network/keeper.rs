@@ -49,11 +49,13 @@ use crate::network::tunnel::State;
 use crate::network::{Feed, NetworkConfig, NetworkError, flows, zones};
 use crate::publish::publish;
 
-/// How often the network is updated even if nothing is known to have changed. This retries failures and finds unreported changes.
+/// How often the network is updated even if nothing is known to have changed. These updates retry what has failed, and find unreported
+/// changes.
 const TICK: Duration = Duration::from_secs(5);
 /// The minimum delay between an interface change and the next update. Such changes come in bursts, mostly from Skep itself.
 const LINK_PAUSE: Duration = Duration::from_millis(100);
-/// Updates after interface changes may use at most 1/`LINK_SHARE` of the time, because they are slow with hundreds of containers.
+/// Updates after interface changes may use at most 1/`LINK_SHARE` of the time, because an update is slow on a node with hundreds of
+/// containers.
 const LINK_SHARE: u32 = 10;
 
 #[derive(Debug)]
@@ -100,7 +102,7 @@ pub struct Sinks {
     pub mtu: watch::Sender<u32>,
 }
 
-/// The receivers with which other tasks read some of the [`Sinks`].
+/// The receiving ends of some of the [`Sinks`]. Other tasks read from them.
 #[derive(Debug)]
 pub struct KeeperReports {
     pub applied: watch::Receiver<u64>,
@@ -241,7 +243,7 @@ impl Keeper {
         self.tell_outage(&result);
         publish(&self.sinks.problems, problems.sorted());
         tracing::debug!(index = desired.index, took = ?began.elapsed(), "network pass");
-        // The index is published last, so that a task that waits for it also sees the problems of this update.
+        // The index is published after the problems. A task that waits for the index therefore also sees the problems of this update.
         if result.is_ok() {
             self.sinks.applied.send_replace(desired.index);
         }
@@ -341,7 +343,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Tells other nodes which local tasks have ended. This is urgent, because other nodes keep sending to these tasks until then.
+    /// Tells other nodes which local tasks have ended. This is urgent, because the other nodes keep sending to these tasks until they
+    /// are told.
     fn tell_ended(&self, desired: &Feed) {
         self.sinks.watched.send_if_modified(|watched| {
             let is_new = watched.withdrawn != *desired.ended;

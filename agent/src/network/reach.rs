@@ -6,7 +6,8 @@
 //!   packets, and answers the tests of other nodes.
 //! - TCP 2377: this task opens a connection to each manager and closes it.
 //!
-//! While nothing changes and nothing is broken, the task mostly tests the paths to this node's two neighbours.
+//! While nothing changes and nothing is broken, the task mostly tests the paths to this node's two neighbours. These are the nodes
+//! directly before and after this node in index order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;

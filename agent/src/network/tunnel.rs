@@ -165,7 +165,8 @@ impl Tunnel {
                     tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 }
                 state.problem = Some(format!("encrypted networks do not work on this node: {error}"));
-                // The peers' tunnel addresses are kept, so that packets to those nodes wait for the device and take no other path.
+                // The state keeps the peers' tunnel addresses. Packets to the peers therefore wait for the device, and take no other
+                // path.
                 state.ways = before.ways;
             }
         }
@@ -228,8 +229,9 @@ impl Tunnel {
             let links = self.devices.links();
             links.set_up_wireguard(&name(pair.slot), address, mtu).await?;
         }
-        // The diff is based on the last applied configuration, because WireGuard changes a peer's endpoint by itself when packets
-        // arrive. If the device has an unexpected private key, the diff is based on the device's actual state instead.
+        // WireGuard changes a peer's endpoint by itself when packets arrive. So `wanted` is compared with the last applied
+        // configuration, not with the device's actual state. But if the device has an unexpected private key, its actual state is
+        // used.
         let is_same = seen.device.private_key == wanted.private_key;
         let from = told
             .map(|(told, _)| told)

@@ -32,13 +32,15 @@ impl Network {
         let mut leaving = false;
         for twin in self.engine.twins().await? {
             if twin.network_id != network.network_id {
-                // A removed network's name and subnet can be reused at once, so its leftover local network may cause a clash.
+                // A new network can reuse the name and subnet of a removed network at once. The removed network's leftover twin may
+                // then clash with the new network.
                 let removed = !is_known(&items, &twin.network_id);
                 leaving |= removed && !self.engine.remove_network(&twin.engine_id, &twin.name).await?;
                 continue;
             }
             if !known.contains_key(&twin.engine_id) {
-                // The driver has lost this network's options, and Docker will not resend them. They are restored from the Engine.
+                // The driver has lost this network's options, and Docker will not resend them. So the agent reads them from the Engine
+                // and gives them to the driver.
                 self.driver.adopt(&twin.made_of).await?;
             }
             return Ok(twin.engine_id);

@@ -61,7 +61,7 @@ impl Network {
             }
             if sender.receiver_count() == 0 {
                 let mut readers = self.readers.lock().await;
-                // A new reader may have subscribed before the lock was taken.
+                // The count is checked again, because a new reader may have subscribed before the lock was taken.
                 if sender.receiver_count() == 0 {
                     *readers = None;
                     return;

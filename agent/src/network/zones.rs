@@ -125,7 +125,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Returns the addresses that the DNS server answers on, and the port errors. If no server runs, the ports are bound as a test.
+    /// Returns the addresses that the DNS server answers on, and a message for each port that cannot be bound. If no server runs, this
+    /// function tries to bind the ports as a test.
     pub fn answering(&self) -> Answering {
         match &self.server {
             Some(server) => {

@@ -1,7 +1,7 @@
 //! Handles `docker exec`, `logs`, `cp`, `stop` and similar requests for task containers on other nodes. Finds the container's node,
 //! and sends the request to that node's API, as if the client had asked there. Also asks other nodes for their own status pages.
 //!
-//! Standalone containers are found only on their own node, because scripts often stop or inspect the same container name on every
+//! Skep never looks for a standalone container on other nodes, because scripts often stop or inspect the same container name on every
 //! host. `api/core/visit.rs` defines the allowed requests, and `visits/guest.rs` checks them on the other node.
 
 mod execs;

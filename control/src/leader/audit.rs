@@ -1,7 +1,8 @@
 //! Compares the managers' states, which must be equal. A manager whose state differs from the majority's state loses its vote.
 //! `raft/audit.rs` hashes the states and stops such a manager.
 //!
-//! Such a manager keeps its vote if the quorum needs that vote. With two managers, nobody can tell which state is right.
+//! There is one exception: the manager keeps its vote if the quorum needs that vote. With two managers, nobody can tell which state is
+//! right.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,8 +2,9 @@
 //! copy the swarm's data, and cleans up after a failed join. `raft/catch_up.rs` decides when the newcomer has caught up. `run/join.rs`
 //! is the newcomer's side.
 //!
-//! The newcomer starts as a learner, which does not count in any quorum. It repeats its join request, and becomes a voter only during
-//! such a request. A refusal guarantees that the newcomer is not a voter, so the newcomer can safely remove its data.
+//! The newcomer starts as a learner, which does not count in any quorum. The newcomer sends its join request repeatedly, and becomes a
+//! voter only while the leader handles one of these requests. A refusal guarantees that the newcomer is not a voter, so the newcomer
+//! can safely remove its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Regularly tells the nodes the newest committed index of the swarm's log. A node repeats the index to the next manager that it
-//! connects to, so that the manager can notice if it has lost entries (`raft/recall.rs`).
+//! Regularly tells the nodes the newest committed index of the swarm's log. When a node next connects to a manager, the node reports
+//! this index. The manager can then notice if its own log has lost entries (`raft/recall.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Finishes an upgrade of Skep automatically by raising the swarm's level (the version of its rules). All nodes must first support the
-//! next level for the time set in `swarm/src/core/level.rs`. `skep upgrade finish` raises the level sooner.
+//! Finishes an upgrade of Skep automatically by raising the swarm's level (the version of its rules). This happens once all nodes have
+//! supported the next level for a while. `swarm/src/core/level.rs` sets how long. `skep upgrade finish` raises the level sooner.
 
 use std::sync::Arc;
 use std::time::Duration;

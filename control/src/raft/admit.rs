@@ -1,5 +1,5 @@
-//! Checks a leader's requests before openraft gets them, because a manager's disk may have been rolled back. If the leader lacks
-//! entries that were applied here, this manager stops: "This manager has entries ..., which the other managers do not have".
+//! Checks a leader's requests before openraft gets them, because a manager's disk may have been rolled back. If this manager has
+//! applied entries that the leader lacks, this manager stops: "This manager has entries ..., which the other managers do not have".
 //!
 //! openraft assumes that a member's log matches the leader's log up to the member's commit index. It also assumes that a member keeps
 //! every entry that it has confirmed. A disk rollback breaks both assumptions, and the two logs could then differ unnoticed.

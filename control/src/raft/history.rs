@@ -1,5 +1,5 @@
-//! Records which log entries this manager has stored and applied, and which entries it is known to have had earlier. `admit.rs`,
-//! `recall.rs` and `audit.rs` use this history to detect a disk that was rolled back.
+//! Records which log entries this manager has stored and applied. Also records what is known about the entries that it had earlier.
+//! `admit.rs`, `recall.rs` and `audit.rs` use this history to detect a disk that was rolled back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

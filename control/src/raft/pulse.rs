@@ -1,6 +1,6 @@
 //! Sends pulses, the leader's heartbeats to the other managers. Before a read or a membership change, the leader also holds a roll
-//! call to learn which managers hear it. This file sets the roll call's timeout. It also sets how soon a leader with a hanging disk
-//! allows a new election. `timing.rs` sets the pulse interval, and `rounds.rs` counts the answers.
+//! call to learn which managers hear the leader. This file sets the roll call's timeout. It also sets how soon a leader with a hanging
+//! disk allows a new election. `timing.rs` sets the pulse interval, and `rounds.rs` counts the answers.
 //!
 //! Pulses have their own thread and connections, so they never wait for data, disks or planning. A leader that is merely slow thus
 //! stays leader. Elections run on the same thread.

@@ -1,7 +1,8 @@
 //! Encrypts the Raft data that a manager stores. The keys are in `raft.key`, which can be locked with the unlock key (`ca/lock.rs`).
 //! Contains the errors for a locked or damaged key file and for damaged records.
 //!
-//! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, and can be opened only at its original position.
+//! Each record is sealed with XChaCha20-Poly1305 under a data key of this node, and can be decrypted only at the position for which it
+//! was written.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

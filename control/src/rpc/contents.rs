@@ -2,7 +2,8 @@
 //! larger than one message, and a node that switches to another manager gets only the contents that it lacks.
 //!
 //! The content of a secret or config never changes, so its id identifies the content. Contents are sent before the assignments, so a
-//! node acts on a set only when it has all parts. Older versions of Skep keep the contents inside the assignments.
+//! node acts on a set of assignments only after all its contents have arrived. Older versions of Skep keep the contents inside the
+//! assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
 

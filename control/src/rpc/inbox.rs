@@ -1,6 +1,6 @@
-//! Waits for the logs (`docker service logs`) and connections (`docker exec` on another node) that this manager has requested from
-//! nodes. Each request has an id, which links the node's stream to the waiting client. A node counts as unavailable if its stream does
-//! not start in time.
+//! Waits for the streams that this manager has requested from nodes. A stream is a log (`docker service logs`) or a connection
+//! (`docker exec` on another node). Each request has an id, which links the node's stream to the waiting client. A node counts as
+//! unavailable if its stream does not start in time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //! ignored here; `swarm/src/core/trust.rs` decides when it matters.
 //!
 //! A handshake between members proves only that the other end has the key of a certificate signed by the swarm's root. If TLS checked
-//! the expiry, a wrong clock would disconnect its node. A swarm could also never restart if its certificates expired while it was off.
-//! `swarm/src/core/trust.rs` explains the trade-off.
+//! the expiry, a node with a wrong clock would be disconnected. Also, a swarm whose certificates expired while it was off could never
+//! restart. `swarm/src/core/trust.rs` explains the trade-off.
 
 use std::sync::Arc;
 use std::time::Duration;

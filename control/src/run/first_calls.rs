@@ -1,8 +1,8 @@
 //! The first calls of a joining node, with their timeouts and errors such as "remote CA does not match fingerprint". The other steps
 //! of a join are in `join.rs`.
 //!
-//! The node fetches the root certificate from whoever answers, and checks it against the token before it sends the
-//! token. Then it asks for a certificate over TLS pinned to that root.
+//! The node fetches the root certificate from whoever answers, and checks that certificate against the join token. Only then does the
+//! node send the token and ask for its own certificate. For that call, TLS trusts only this root.
 
 use std::sync::Arc;
 use std::time::Duration;

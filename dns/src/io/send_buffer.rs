@@ -1,7 +1,7 @@
 //! Enlarges the send buffer of the servers' UDP sockets, to hold replies that wait for ARP or neighbour discovery.
 //!
-//! The kernel keeps a datagram for an absent neighbour for 3 s, and counts it against the socket's send buffer all that time. With the
-//! default buffer, 100 queries a second from forged local addresses leave no room for any other reply.
+//! If a neighbour is absent, the kernel keeps each datagram to that neighbour for 3 s. While the datagram waits, it counts against the
+//! socket's send buffer. With the default buffer, 100 queries a second from forged local addresses leave no room for any other reply.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -2,12 +2,13 @@
 //! fragmented packets. `state.rs` has the idle timeouts, and `ebpf/loader/src/core/sizes.rs` decides how many flows fit.
 //!
 //! A VIP flow is stored on the client's node. Its key is the tuple that the client dialed. This key is exact, has no collisions, and
-//! does not depend on the list of tasks. Replies find the flow too, because the task's endpoint names its service's VIP.
+//! does not depend on the list of tasks. Replies find the flow too, because the task's endpoint contains the VIP of the task's
+//! service.
 //!
-//! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry only that tuple. A packet
-//! from the client finds the flow by trying each task in the client's row of the port's table. A client may connect from one port to
-//! several nodes at once, and all these connections may reach one task. The later flow then gets a substitute client port
-//! ([`crate::hash::stand_in_port`]). Look-ups for packets from the client try that port as well.
+//! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry only that tuple. To find
+//! the flow for a packet from the client, the program tries each task in the client's row of the published port's table. A client may
+//! connect from one source port to several nodes at once, and all these connections may reach one task. The later flow then gets a
+//! substitute client port ([`crate::hash::stand_in_port`]). Look-ups for packets from the client try that port as well.
 
 use crate::Address;
 

@@ -1,8 +1,8 @@
 //! Decides when a TCP or UDP flow counts as established or closed, and when an idle flow expires. Also decides which table holds a
 //! flow before it is established.
 //!
-//! Anybody can forge a packet from an outside client. Such a packet therefore counts only with a sequence number that a forger cannot
-//! know. A task's packets always count, because the task's node has checked the sender.
+//! Anybody can send a packet with an outside client's address. So an outside client's packet counts only if it has a sequence number
+//! that a forger cannot know. A task's packets always count, because the task's node has checked the sender.
 
 use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_ELSEWHERE, FLOW_VIP, FlowValue, NUMBERED, RST, SEEN, WARY};
 

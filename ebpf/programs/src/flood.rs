@@ -2,7 +2,8 @@
 //!
 //! An attacker sends each SYN only once, with a false source address. A real client that gets no answer sends its SYN again after a
 //! second (RFC 6298, 2.1). That second SYN is let in. The check costs one table look-up, whereas a task's answer costs the node twenty
-//! times as much. After a client has finished a handshake, it is admitted at once for a while. This helps load balancers, for example.
+//! times as much. After a client has finished a handshake, it is admitted at once for a while. This helps clients such as load
+//! balancers.
 //!
 //! A UDP client may never send again, so no datagram is dropped. Instead, each sender has a share of the table: [`Opened`].
 

@@ -1,6 +1,6 @@
 //! Chooses the task for a packet to a published port. A known connection stays with its task. A new connection gets the best-ranked
-//! task that is alive and not draining. If there is no such task, a task on a node whose agent is down is used. This file also limits
-//! how often nodes may forward a packet. `bin/datapath/mesh.rs` translates and sends the packet.
+//! task that is alive and not draining. If there is no such task, the connection goes to a task on a node whose agent is down. This
+//! file also limits how often nodes may forward a packet. `bin/datapath/mesh.rs` translates and sends the packet.
 
 use skep_ebpf_common::{ASKED, COLUMNS};
 

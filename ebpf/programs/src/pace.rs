@@ -1,5 +1,5 @@
-//! Decides which packets the programs report while `skep flows` runs. At low rates, all packets are reported. At higher rates, a
-//! sample is reported, in which each packet stands for many. Dropped packets have a separate budget.
+//! Decides which packets the programs report while `skep flows` runs. At low rates, all packets are reported. At higher rates, only a
+//! sample is reported, and each reported packet stands for many. Dropped packets have a separate budget.
 
 /// So many packets are told of in each piece of time,
 const FIRST: u32 = 64;

@@ -1,6 +1,6 @@
 //! The rules for sockets of a node's own processes: which connections go to a published port, and which ports cannot be bound. DNS
-//! resolvers keep their ports, and so do listeners that existed before a port was published. `bin/datapath/sockets.rs` applies the
-//! rules.
+//! resolvers keep their ports, and a listener keeps its port if it was listening before the port was published.
+//! `bin/datapath/sockets.rs` applies the rules.
 
 use skep_ebpf_common::{Address, DIALED_SLOTS, Dialed, DialedValue, LocalAddressValue};
 

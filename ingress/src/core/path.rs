@@ -5,7 +5,7 @@
 //! `normalizePath`, `sanitizePath`). [`clean`] does the same, and both rules and tasks see the result. In Traefik, a path with an
 //! encoded slash or in upper case still bypasses the router for `/admin`. A server that reads this path as `/admin` then answers
 //! without a password. To prevent that, [`clean`] refuses `..` after an encoded slash. In addition, a router with access control
-//! matches every path that some server might read as the protected path ([`Reading::loose`]).
+//! matches a path if some server might read it as the protected path ([`Reading::loose`]).
 
 use std::borrow::Cow;
 use std::cell::OnceCell;

@@ -1,5 +1,5 @@
-//! Chooses what to evict when the gateway is full: the connections and requests that have waited longest. Clients within their share
-//! are spared.
+//! Chooses what to evict when the gateway is full: the connections and requests that have waited longest. A client that uses no more
+//! than its share of the limit loses nothing.
 
 use std::collections::HashMap;
 use std::time::Duration;

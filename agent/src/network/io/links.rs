@@ -1,5 +1,5 @@
-//! Makes and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Fails if another VXLAN
-//! device has the port of `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
+//! Makes and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Creating the VXLAN device
+//! fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
 
 pub mod read;
 mod tunnel;
@@ -229,7 +229,8 @@ impl Links {
         Ok(route.and_then(|route| read_hops(&route).first().map(|(interface, _)| *interface)))
     }
 
-    /// Makes the node's own interfaces, unless they exist: the VXLAN devices, and the veth pair with its addresses and routes.
+    /// Makes those of the node's own interfaces that are missing. They are the VXLAN devices and one veth pair. The veth pair also
+    /// gets its addresses and routes.
     ///
     /// # Errors
     /// When another VXLAN device has the port, or the kernel refuses a change. Earlier changes are not undone.

@@ -32,7 +32,8 @@ impl NftEvents {
         Ok(Self(readable(socket)?))
     }
 
-    /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, which may have reported a removal.
+    /// Waits until Skep's rules are removed. Also returns if the kernel dropped unread messages, because one of them may have reported
+    /// a removal.
     ///
     /// # Errors
     /// When the socket fails.

@@ -1,4 +1,4 @@
-//! Registers a socket of another crate with tokio, so that a task can wait until it is readable.
+//! Registers another crate's socket with tokio, so that a task can wait until the socket is readable.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};

@@ -60,8 +60,9 @@ impl RecordsFile {
         memory.or(disk).unwrap_or_default()
     }
 
-    /// Writes the records to both files. With `durable`, they are synced to disk before this returns. Only networks need that, because
-    /// endpoints never outlive a reboot. A failed write to the disk is repeated later: see [`RecordsFile::is_behind`].
+    /// Writes the records to both files. With `durable`, they are synced to disk before this returns. Only changes to networks need
+    /// `durable`, because endpoints never outlive a reboot. A failed write to the disk is repeated later: see
+    /// [`RecordsFile::is_behind`].
     ///
     /// # Errors
     /// When the file in memory cannot be written. Its old content then stays.

@@ -67,7 +67,7 @@ pub async fn lead_names(namespace: PathBuf) -> Result<(), SandboxError> {
 async fn lead(namespace: &Path) -> Result<(), SandboxError> {
     let script = names_table(RESOLVER);
     nft::apply_inside(namespace, "lead a container's names", &script).await?;
-    // `route_localnet` is enabled only after the nftables rules, because those rules keep other hosts away from the loopback.
+    // The nftables rules keep other hosts away from the loopback. So they must be in place before `route_localnet` is enabled.
     route_localnet(namespace, true)
 }
 

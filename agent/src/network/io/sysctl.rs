@@ -26,8 +26,8 @@ pub enum SysctlError {
 /// # Errors
 /// When a setting cannot be written.
 pub fn container_facing(interface: &str) -> Result<(), SysctlError> {
-    // Loose reverse-path filtering (2) is needed, because a container on two networks may send through either one. This overrides a
-    // strict setting (1) in `all`, because the kernel uses the larger of the two values.
+    // Loose reverse-path filtering (2) is needed, because a container on two networks may send through either one. The loose setting
+    // overrides a strict setting (1) in `all`, because the kernel uses the larger of the two values.
     write_ipv4(interface, "rp_filter", "2")?;
     write_ipv4(interface, "send_redirects", "0")?;
     write_ipv4(interface, "forwarding", "1")?;
@@ -73,8 +73,8 @@ pub fn is_forwarding() -> Result<bool, SysctlError> {
     Ok(value.trim() == "1")
 }
 
-/// Turns on IP forwarding. Call this only after dockerd has installed its rules, because dockerd sets the FORWARD policy to DROP only
-/// if it finds forwarding off.
+/// Turns on IP forwarding. Call this only after dockerd has installed its rules. If dockerd finds forwarding already on, it does not
+/// set the FORWARD policy to DROP.
 ///
 /// # Errors
 /// When the setting cannot be written.

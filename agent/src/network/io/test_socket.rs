@@ -1,5 +1,5 @@
-//! Sockets for the packets with which nodes test the path of overlay networks. These packets leave as VXLAN packets, and come in
-//! through the VXLAN device. `network/core/reach/frame.rs` defines their format.
+//! Sockets for test packets. Nodes use these packets to test the path that overlay traffic takes. The packets leave as VXLAN packets,
+//! and come in through the VXLAN device. `network/core/reach/frame.rs` defines their format.
 
 use std::io::{self, Read};
 use std::net::{Ipv4Addr, UdpSocket};

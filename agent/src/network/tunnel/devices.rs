@@ -21,7 +21,7 @@ use crate::network::io::key_file::KeyFileError;
 use crate::network::io::links::{LinkError, Links};
 use crate::network::io::namespace::{Namespace, NamespaceError};
 
-/// The time limit for creating a device. It covers the waits for the name to become free and for the first answer.
+/// The time limit for creating a device. It covers two waits: until the device's name is free, and until the device first answers.
 const START: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
 /// A `skep tunnel` process that does not answer for this long is replaced.
@@ -197,7 +197,7 @@ async fn start(site: &Site, slot: u32, deadline: Instant, died: Arc<Notify>) -> 
             }
         }
     };
-    // This path names the running program, even if its file was replaced meanwhile.
+    // `/proc/self/exe` refers to the running program, even if the program's file has been replaced.
     let mut command = Command::new("/proc/self/exe");
     command
         .arg("tunnel")

@@ -1,6 +1,6 @@
 //! Chooses the certificate for DNS over TLS. A gateway certificate is used if it covers the name that the client asks for. If the
-//! client sends no name, the zones' names are tried instead. Without a match, the node's own certificate is used, which a client can
-//! check against the swarm's authority (`docker swarm ca`).
+//! client sends no name, the zones' names are tried instead. If no gateway certificate matches, the node uses its own certificate. A
+//! client can check that certificate against the swarm's authority (`docker swarm ca`).
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ struct Known {
     own: Option<(String, Arc<CertifiedKey>)>,
     items: Vec<CertificateItem>,
     gateway: Vec<(Names, Arc<CertifiedKey>)>,
-    /// The names for which a certificate is looked up if the client sends no server name (SNI).
+    /// If the client sends no server name (SNI), the certificate is looked up under these names.
     usual: Vec<String>,
 }
 

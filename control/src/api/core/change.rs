@@ -1,6 +1,6 @@
 //! Turns changes of services, nodes, networks, secrets and configs into entries for `docker events`. The entries have attributes such
-//! as `replicas.old` and `state.new`. The names follow moby (daemon/cluster, daemon/events.go). Also matches events against filters.
-//! `api/events.rs` serves the stream.
+//! as `replicas.old` and `state.new`. The attribute names come from moby (daemon/cluster, daemon/events.go). Also matches events
+//! against filters. `api/events.rs` serves the stream.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Builds a volume's row in `skep volume ls`, which names the volume's node and the services that use the volume there. Also builds
-//! the `docker events` entry for the removal of a volume on another node.
+//! Builds a volume's row in `skep volume ls`. The row shows the volume's node, and the services that use the volume on that node. Also
+//! builds the `docker events` entry for the removal of a volume on another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

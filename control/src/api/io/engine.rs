@@ -1,8 +1,8 @@
 //! Sends the requests of API clients to the node's Docker Engine. Sets the timeout ("the Docker Engine of this node did not answer")
 //! and the size limit for answers. Rereads the Engine's version regularly. The agent's own calls are in `agent/src/io/docker.rs`.
 //!
-//! Each request has its own connection, because hijacked and endless streams would block a pool. Skep thus also notices a restart of
-//! the Engine at once.
+//! Each request has its own connection, because hijacked and endless streams would block a pool. With a new connection for each
+//! request, Skep also notices a restart of the Engine at once.
 
 use std::path::PathBuf;
 use std::sync::Arc;

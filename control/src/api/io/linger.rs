@@ -1,4 +1,4 @@
-//! Keeps a connection open for a moment after its request was refused, so that a client that is still sending can read the error.
+//! Keeps a connection open for a moment after the API has refused its request. A client that is still sending can then read the error.
 //! Closing before the whole body is read would reset the connection, and the client might never see the answer.
 
 use std::io;

@@ -1,5 +1,5 @@
-//! Reads one container's log from this node's Docker Engine or from another node. A removed container has an empty log. A request to
-//! another node goes through the leader, but that node sends the log directly to this manager.
+//! Reads one container's log from this node's Docker Engine or from another node. A removed container has an empty log. A request for
+//! another node's log goes through the leader. The log itself comes directly from the node to this manager.
 
 use std::path::Path;
 

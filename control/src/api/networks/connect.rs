@@ -1,5 +1,5 @@
-//! Handles `docker network connect` and `disconnect` for overlay networks. The container gets an address from the swarm. Returns the
-//! error "is already attached to network".
+//! Handles `docker network connect` and `disconnect` for overlay networks. `connect` gets an address for the container from the swarm.
+//! If the container is running and is already on the network, `connect` fails with "is already attached to network".
 
 use hyper::body::Incoming;
 use hyper::{Method, StatusCode};

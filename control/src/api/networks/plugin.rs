@@ -1,5 +1,6 @@
-//! Handles `docker network create` with a plugin's driver. The Docker Engine creates local networks. Skep refuses networks with swarm
-//! scope. If Swarm refuses such a network too, Skep returns the same error ("legacy plugin ... is not supported in swarm mode").
+//! Handles `docker network create` with a plugin's driver. If the network has local scope, the Docker Engine creates it. If it has
+//! swarm scope, Skep refuses it. Where Swarm would refuse the network too, Skep returns Swarm's error ("legacy plugin ... is not
+//! supported in swarm mode").
 //!
 //! Only the Engine knows whether a plugin exists and which scope its driver has. Its API has no query for either fact, so Skep infers
 //! both from the Engine's errors.

@@ -1,5 +1,5 @@
-//! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only member (`run/alone.rs`
-//! has the other steps). Without that option, a former leader starts as a follower.
+//! Changes the Raft log before the manager starts. With `--force-new-cluster`, this manager becomes the only member. `run/alone.rs`
+//! has the other steps for that option. Without the option, a former leader starts as a follower.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
-//! Limits the connections to the managers' port that have not shown a node certificate yet, both per address and in total.
-//! `share/src/core/table.rs` chooses which connection to close. `core/joins.rs` limits how fast nodes can join.
+//! Limits connections to the managers' port whose caller has not shown a node certificate yet. There is a limit per address and a
+//! total limit. `share/src/core/table.rs` chooses which connection to close. `core/joins.rs` limits how fast nodes can join.
 //!
 //! A new connection is always accepted, and an old one is closed if necessary. A node needs its slot only during the handshake, so
-//! idle connections cannot keep it out. The addresses of the swarm's nodes have reserved slots, which no other address can take.
+//! idle connections cannot lock the node out. The addresses of the swarm's nodes have reserved slots, which no other address can take.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

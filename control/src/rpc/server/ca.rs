@@ -1,8 +1,8 @@
 //! Issues certificates to new nodes with a valid join token, and renews the certificates of members. Also adds a new node to the
 //! swarm. `joining.rs` limits joins, and `ca/authority.rs` sets the lifetime of certificates.
 //!
-//! A certificate repeats what the state says about the node, and names the Raft index of that state. So a new node is added to
-//! the state before it gets its certificate.
+//! A certificate contains what the swarm's state says about the node, and the Raft index of that state. So a new node must be in the
+//! state before the node can get its certificate.
 
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::core::{root, trust};

@@ -1,5 +1,6 @@
-//! Asks a node to open a connection for a request about one of its containers, such as a remote `docker exec`. Sends that message
-//! through the leader, and accepts the connection. `rpc/inbox.rs` sets the timeout, and `api/visits.rs` handles the API request.
+//! Asks a node to open a connection for a request about one of its containers, such as a remote `docker exec`. The message to the node
+//! goes through the leader. This file then accepts the node's connection. `rpc/inbox.rs` sets the timeout, and `api/visits.rs` handles
+//! the API request.
 
 use std::pin::Pin;
 

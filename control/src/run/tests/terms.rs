@@ -1,5 +1,5 @@
-//! The terms of a leader (`leader.rs`): sessions and loops begin and end with a term, and nothing of one term reaches the next.
-//! The tests play the nodes' side at the dispatcher, so no client reconnects by itself.
+//! Tests a leader's Raft terms (`leader.rs`). Sessions and loops must begin and end with a term, and nothing may carry over to the
+//! next term. The tests act as the nodes and talk to the dispatcher directly, so no client reconnects by itself.
 
 use tokio::sync::{Mutex, mpsc};
 

@@ -1,5 +1,6 @@
 //! Turns the agent's tables into the contents of the eBPF maps: networks, nodes, endpoints, VIPs with their tasks, ingress addresses.
-//! A task that left its service keeps its VIP here while it drains. Published ports are written by `datapath/publish.rs`.
+//! While a task drains after leaving its service, the maps still give it the service's VIP. Published ports are written by
+//! `datapath/publish.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

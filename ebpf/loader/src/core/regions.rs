@@ -1,4 +1,4 @@
-//! Finds free space for a list of tasks or a table of rows in the large arrays that all published ports share.
+//! All published ports share large arrays, which hold their task lists and lookup tables. This file finds free space in these arrays.
 
 use std::collections::BTreeSet;
 

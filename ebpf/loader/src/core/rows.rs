@@ -7,8 +7,8 @@
 //! still find their task.
 //!
 //! The columns after the ranks list the best-ranked draining tasks. These tasks keep their flows but get no new ones. If no task is
-//! draining, the first of these columns holds a fallback task, whose node runs none of the ranked tasks. The fallback serves clients
-//! for the few seconds after all nodes of the ranked tasks have died.
+//! draining, the first of these columns holds a fallback task. The fallback is on a node that runs none of the ranked tasks. If all
+//! nodes of the ranked tasks die, the fallback serves the clients for the next few seconds.
 
 pub use skep_ebpf_common::ranking::Candidate;
 use skep_ebpf_common::ranking::Ranking;

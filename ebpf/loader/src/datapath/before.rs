@@ -1,4 +1,4 @@
-//! Finds eBPF programs with a different map layout that an earlier agent left attached. `places.rs` replaces them.
+//! Finds an earlier agent's eBPF programs if they are still attached and have a different map layout. `places.rs` replaces them.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

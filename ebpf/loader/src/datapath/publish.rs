@@ -1,6 +1,6 @@
 //! Writes published ports with their tasks and rows to the eBPF maps. Each new task list is written beside the old one, so that
-//! clients notice nothing. Reports ports that could not be written as wanted. `core/rows.rs` decides which task a client gets, and
-//! `core/slots.rs` allocates the space in the arrays.
+//! clients notice nothing. Reports each port that could not be written in the requested form. `core/rows.rs` decides which task a
+//! client gets, and `core/slots.rs` allocates the space in the arrays.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Pins the loaded eBPF programs, so that a restarted agent with the same build and constants need not load them again.
 //!
-//! A hash of the build and the constants is stored as the name of an empty directory beside the pins. A program that is loaded later
-//! (IPv6, `skep flows`) must share all maps with the pinned programs, including the maps that have no pin.
+//! One hash covers both the build and the constants. The hash is stored as the name of an empty directory beside the pins. The
+//! programs for IPv6 and `skep flows` are loaded later. They must share all maps with the pinned programs, including the maps that
+//! have no pin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

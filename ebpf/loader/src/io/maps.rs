@@ -1,5 +1,5 @@
-//! Opens the eBPF maps as typed tables and remembers what they hold. Refuses pinned maps whose entries have other sizes ("it was made
-//! by another build"). See `ebpf/programs/src/bin/datapath/maps.rs` for how many entries a map can have.
+//! Opens the eBPF maps as typed tables and remembers what they hold. Refuses a pinned map if its entries do not have the expected size
+//! ("it was made by another build"). See `ebpf/programs/src/bin/datapath/maps.rs` for how many entries a map can have.
 
 use std::collections::BTreeMap;
 use std::fs;

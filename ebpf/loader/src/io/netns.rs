@@ -1,4 +1,4 @@
-//! Reads the cookie of the caller's network namespace, by which the eBPF programs recognise the sockets of their node.
+//! Reads the cookie of the caller's network namespace. The eBPF programs use this cookie to recognise the sockets of their node.
 
 use std::io;
 use std::os::fd::AsRawFd;

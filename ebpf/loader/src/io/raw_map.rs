@@ -1,5 +1,5 @@
-//! Reads and writes pinned hash maps as plain bytes. A whole flow table thus takes only a few system calls, even if another version of
-//! Skep wrote it. Also reads how much kernel memory a map takes.
+//! Reads and writes pinned hash maps as plain bytes. Reading a whole flow table thus takes only a few system calls, even if another
+//! version of Skep wrote it. Also reads how much kernel memory a map takes.
 //!
 //! This needs BPF_MAP_LOOKUP_BATCH (kernel 5.6), which aya does not have.
 

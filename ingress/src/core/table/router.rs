@@ -1,4 +1,4 @@
-//! A router that takes requests, and the tasks that it leads to.
+//! Defines [`Router`], which takes requests, and [`Target`], which lists the tasks that answer a router's requests.
 
 use std::sync::Arc;
 

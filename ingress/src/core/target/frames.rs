@@ -1,7 +1,8 @@
 //! Percent-encodes the request targets in the frames that an HTTP/2 client sends (RFC 9113, 4.1 and 6.2; RFC 7541, 6).
 //!
-//! A `:path` is changed only if the client keeps it out of the HPACK table, as curl and all other users of nghttp2 do. A longer table
-//! entry would push out entries that the client still relies on. Anything that this code does not understand passes unchanged.
+//! This code changes a `:path` only if the client keeps it out of the HPACK table, as curl and all other users of nghttp2 do. Encoding
+//! makes a path longer. In the table, the longer path would push out entries that the client still relies on. Anything that this code
+//! does not understand passes unchanged.
 
 use super::{Line, huffman};
 

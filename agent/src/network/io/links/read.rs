@@ -13,7 +13,8 @@ use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use crate::network::core::fixed::PROTOCOL;
 use crate::network::core::links::{Link, Vxlan};
 
-/// Reads an address and its prefix. IFA_LOCAL is used if present (IPv6 may omit it), because IFA_ADDRESS may be a point-to-point peer.
+/// Reads an address and its prefix. Prefers IFA_LOCAL, because IFA_ADDRESS may be the address of a point-to-point peer. Falls back to
+/// IFA_ADDRESS, because IPv6 may omit IFA_LOCAL.
 pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
     let local = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(address) => Some(*address),

@@ -1,7 +1,7 @@
 //! The members of a network in `docker network inspect`: its nodes (`Peers`), its services and tasks (`--verbose`), and the number of
 //! used addresses (`Status`). The other fields are in `api/core/shape/network.rs`.
 //!
-//! The types follow moby (api/types/network PeerInfo, SubnetStatus, ServiceInfo). Swarm shows these fields only for networks that the
+//! The types follow moby (api/types/network PeerInfo, SubnetStatus, ServiceInfo). Swarm shows the members only for networks that the
 //! answering node uses. Skep shows them for all networks.
 
 use std::collections::{BTreeMap, BTreeSet};

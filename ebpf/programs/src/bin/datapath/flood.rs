@@ -1,5 +1,5 @@
-//! Protects published ports from floods. During a SYN flood, a client's first packet may be dropped, so that the client must send it
-//! again. This file also counts the UDP flows of each sender. See `src/flood.rs` for the limits and times.
+//! Protects published ports from floods. During a SYN flood, this file may drop a client's first packet, to make the client send the
+//! packet again. This file also counts the UDP flows of each sender. See `src/flood.rs` for the limits and times.
 
 use skep_ebpf_common::hash::{client_hash, flow_hash};
 use skep_ebpf_common::{Address, HEARD_GROUPS, SENDER_GROUPS};

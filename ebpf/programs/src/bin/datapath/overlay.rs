@@ -1,6 +1,6 @@
-//! Handles VXLAN packets from other nodes. A packet is dropped if the sending node is unknown or does not have the source address.
-//! Packets for a network that is not on this node are dropped too. So are packets of an encrypted network that arrive outside the
-//! tunnel. `mesh.rs` handles packets of published ports.
+//! Handles VXLAN packets from other nodes. A packet is dropped if the sending node is unknown, or if the packet's source address does
+//! not belong to that node. Packets for a network that is not on this node are dropped too. So are packets of an encrypted network
+//! that arrive outside the tunnel. `mesh.rs` handles packets of published ports.
 
 use aya_ebpf::bindings::bpf_tunnel_key;
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;

@@ -1,5 +1,5 @@
-//! A shortcut that adds and removes VXLAN headers directly in eBPF. It bypasses the VXLAN device and the node's network stack, which
-//! cause most of the cost of a small packet.
+//! A shortcut that adds and removes VXLAN headers directly in eBPF. The shortcut bypasses the VXLAN device and the node's network
+//! stack, because these two cause most of the cost of a small packet.
 //!
 //! Incoming packets above a size limit still go through the device. There the kernel merges the segments of a stream (GRO), which
 //! saves more than the shortcut does. After a large packet, the small packets of that stream also use the device for a while. This

@@ -1,5 +1,5 @@
-//! eBPF programs on the sockets of a node's own processes. They redirect connections to published ports. They also stop processes from
-//! binding a published port ("address in use"). See `src/sockets.rs` for the rules.
+//! eBPF programs on the sockets of a node's own processes. If a process connects to a published port, they redirect the connection.
+//! They also stop processes from binding a published port ("address in use"). See `src/sockets.rs` for the rules.
 //!
 //! The programs run for every process of the machine, so they first check whether the socket is in this node's network namespace. If
 //! the socket dials a published port, the routing mesh's address replaces the destination. The program `from_host` then handles the

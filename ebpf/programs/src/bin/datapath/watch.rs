@@ -2,8 +2,8 @@
 //! which node reports it. See `src/pace.rs` for how many packets are reported.
 //!
 //! These programs are loaded only while `skep flows` runs. At other times, the tail call to them leads nowhere and costs nothing. Once
-//! they are loaded, they see every packet. They call no kernel helper for an unreported packet, because one such call would cost more
-//! than all their other work.
+//! they are loaded, they see every packet. For a packet that they do not report, they call no kernel helper. A single helper call
+//! would cost more than all their other work.
 
 use aya_ebpf::bindings::{BPF_RB_NO_WAKEUP, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::classifier;
