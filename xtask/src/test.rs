@@ -38,18 +38,13 @@ pub enum Layer {
     Machines,
 }
 
-/// Those that measure how long connections are interrupted come last: in CI, lint runs beside the first ones.
-const ALL: [Layer; 10] = [
-    Layer::Unit,
-    Layer::Pages,
-    Layer::Ebpf,
-    Layer::Node,
-    Layer::Oracle,
-    Layer::Swarm,
-    Layer::Web,
-    Layer::Cluster,
-    Layer::Ingress,
-    Layer::Machines,
+/// The order of the layers. Each stage has two lanes that run side by side, because their tests mostly wait. Layers that measure how
+/// long connections are interrupted run alone and last: in CI, lint runs beside the first stages.
+const STAGES: [[&[Layer]; 2]; 4] = [
+    [&[Layer::Unit], &[]],
+    [&[Layer::Ebpf, Layer::Node], &[Layer::Pages, Layer::Oracle]],
+    [&[Layer::Swarm], &[Layer::Web, Layer::Cluster]],
+    [&[Layer::Ingress, Layer::Machines], &[]],
 ];
 
 impl Layer {
@@ -88,12 +83,6 @@ impl Layer {
     }
 }
 
-/// What runs beside another layer if both are wanted, one after the other: these mostly wait, and measure nothing.
-const BESIDE: [(Layer, &[Layer]); 2] = [
-    (Layer::Ebpf, &[Layer::Pages, Layer::Oracle]),
-    (Layer::Swarm, &[Layer::Web, Layer::Cluster]),
-];
-
 /// Unit tests at a time. Those of Raft mostly wait.
 const UNIT_THREADS: &str = "8";
 
@@ -104,7 +93,8 @@ type Outcome = (Layer, Duration, Result<()>);
 
 /// Runs `layers`, or all of them; prints what each took and fails if one did.
 pub fn run(layers: &[Layer], release: bool) -> Result<()> {
-    let layers = if layers.is_empty() { &ALL } else { layers };
+    let all = Layer::value_variants();
+    let layers = if layers.is_empty() { all } else { layers };
     if layers.iter().any(|layer| *layer != Layer::Unit) {
         need_root("testing")?;
     }
@@ -119,28 +109,23 @@ pub fn run(layers: &[Layer], release: bool) -> Result<()> {
     fs::write(&failures, "").with_context(|| failures.display().to_string())?;
     build(layers, release)?;
     let mut results = Vec::new();
-    for layer in layers.iter().copied() {
-        if host(layer, layers).is_none() {
-            let aside = layers.iter().copied();
-            let aside: Vec<Layer> = aside
-                .filter(|other| host(*other, layers) == Some(layer))
-                .collect();
-            results.extend(test_with(layer, &aside, release)?);
-        }
+    for stage in STAGES {
+        let [shown, aside] = lanes(stage, layers);
+        results.extend(test_stage(&shown, &aside, release)?);
     }
     summary(&results)
 }
 
-/// The wanted layer beside which this one runs.
-fn host(layer: Layer, wanted: &[Layer]) -> Option<Layer> {
-    let mut hosts = BESIDE.iter().filter(|(host, _)| wanted.contains(host));
-    hosts
-        .find(|(_, guests)| guests.contains(&layer))
-        .map(|(host, _)| *host)
+/// The wanted layers of a stage. The second lane moves to the first place if the first lane is empty.
+fn lanes(stage: [&[Layer]; 2], wanted: &[Layer]) -> [Vec<Layer>; 2] {
+    let mut lanes =
+        stage.map(|lane| Vec::from_iter(lane.iter().copied().filter(|layer| wanted.contains(layer))));
+    lanes.sort_by_key(Vec::is_empty);
+    lanes
 }
 
-/// The output of those beside it comes when all have ended.
-fn test_with(layer: Layer, aside: &[Layer], release: bool) -> Result<Vec<Outcome>> {
+/// Runs two lanes side by side. The output of `shown` appears at once, and the output of `aside` when both lanes have ended.
+fn test_stage(shown: &[Layer], aside: &[Layer], release: bool) -> Result<Vec<Outcome>> {
     let log = |layer: &Layer| skep_tests::target_dir().join(format!("test-{}.log", layer.name()));
     let others = || -> Vec<Outcome> {
         let run = |layer: &Layer| {
@@ -152,7 +137,8 @@ fn test_with(layer: Layer, aside: &[Layer], release: bool) -> Result<Vec<Outcome
     };
     let outcomes = std::thread::scope(|scope| {
         let others = scope.spawn(others);
-        let mut outcomes = vec![test(layer, release, |command| step::loud("tests", command))];
+        let run = |layer: &Layer| test(*layer, release, |command| step::loud("tests", command));
+        let mut outcomes: Vec<Outcome> = shown.iter().map(run).collect();
         let others = others.join();
         outcomes.extend(others.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         outcomes
@@ -244,6 +230,20 @@ fn test_command(arguments: &[&str]) -> Command {
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum;
+
+    use super::{Layer, STAGES, lanes};
+
+    #[test]
+    fn each_layer_runs_once_and_is_shown_if_it_runs_alone() {
+        for layer in Layer::value_variants() {
+            let stages = STAGES.map(|stage| lanes(stage, &[*layer]));
+            let shown: Vec<&Layer> = stages.iter().flat_map(|[shown, _]| shown).collect();
+            assert_eq!(shown, [layer]);
+            assert!(stages.iter().all(|[_, aside]| aside.is_empty()));
+        }
+    }
+
     #[test]
     fn each_failure_is_named_with_its_beginning() {
         let long = format!(
