@@ -165,8 +165,7 @@ impl Tunnel {
                     tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 }
                 state.problem = Some(format!("encrypted networks do not work on this node: {error}"));
-                // The state keeps the peers' tunnel addresses. Packets to the peers therefore wait for the device, and take no other
-                // path.
+                // Keep the peers' previous tunnel addresses, so that packets wait for the device and take no other path.
                 state.ways = before.ways;
             }
         }

@@ -1,4 +1,4 @@
-//! Serves DNS queries over UDP. Limits the query size, and the number of queries that are answered without a pause. `core/message.rs`
+//! Serves DNS queries over UDP. Limits the size of a query, and yields to other tasks after a batch of queries. `core/message.rs`
 //! limits the reply size.
 
 use std::io::{self, ErrorKind};

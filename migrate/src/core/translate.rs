@@ -1,8 +1,7 @@
-//! Builds Skep's state from the old Docker swarm, keeping all ids. Every object passes the same checks and `apply` as an API request.
-//! So all invariants hold, and refused objects are reported. This file also finds the local host among the old nodes.
-//! `translate/services.rs` translates the services.
+//! Builds Skep's state from the old Docker swarm, keeping all ids. Every object is checked and applied like an API request, so all
+//! invariants hold. Refused objects are reported. `translate/services.rs` translates the services.
 //!
-//! `skep restore` takes the result. The local host is then the only manager, and waits for the other nodes
+//! The result is a backup, which the agent restores. The local host is then the only manager, and waits for the other nodes
 //! (`swarm/src/core/awaited.rs`).
 
 mod builder;

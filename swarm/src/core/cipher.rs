@@ -38,7 +38,7 @@ impl Cipher {
         Some(opened)
     }
 
-    /// Derives a key from the first 16 bytes of `nonce` (XChaCha draft, 2.3). The short nonce is 4 zero bytes plus the last 8 bytes.
+    /// Derives a key from the first 16 bytes of `nonce`, and a 12-byte nonce from its last 8 bytes (XChaCha draft, 2.3).
     fn derive(&self, nonce: [u8; 24]) -> Option<(LessSafeKey, Nonce)> {
         let (of_key, rest) = nonce.split_at(16);
         let key = hchacha::<R20>(&(*self.0).into(), of_key.try_into().ok()?);

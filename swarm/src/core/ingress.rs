@@ -1,6 +1,6 @@
-//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Limits the number
-//! of owners, which are the nodes in an address's failover order. Reads the labels `skep.ingress.mode` and `skep.ingress.address`.
-//! `core/plan/ingress.rs` ranks the owners.
+//! Decides which nodes may hold an ingress address, and explains why a node may not ("its availability is drain"). Reads the labels
+//! `skep.ingress.mode` and `skep.ingress.address`. The nodes in an address's failover order are its *owners*. This file limits their
+//! number, and `core/plan/ingress.rs` ranks them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

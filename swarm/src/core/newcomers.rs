@@ -10,9 +10,9 @@ pub const PATIENCE: Nanos = 3600 * 1_000_000_000;
 
 /// The ids of the nodes to remove. Excludes the Raft `members`, and migrated nodes that still wait for their host (`awaited.rs`).
 ///
-/// The wait starts when a leader marks the node down. The state stores the start of the wait, so a new leader does not restart the
-/// wait. The join time is not used, because it can come from any manager's clock. A wrong clock could remove a node that is still
-/// joining.
+/// A node is removed some time after a leader has marked it down. The state stores the time of that mark, so a new leader does not
+/// count from zero. The join time is not used, because it can come from any manager's clock. A wrong clock could remove a node that
+/// is still joining.
 pub fn overdue<'a>(
     state: &'a ClusterState,
     members: &'a BTreeSet<u64>,

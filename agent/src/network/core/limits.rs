@@ -1,6 +1,6 @@
-//! Enforces `skep.ingress.allow` in two special cases. Ports that the Docker Engine publishes (`mode=host`) get data plane entries of
-//! their own. Firewall rules check all packets that reach the node's stack, such as packets from a VPN. `swarm/src/core/allow.rs`
-//! decides who may connect.
+//! Enforces `skep.ingress.allow` in two special cases. `swarm/src/core/allow.rs` decides who may connect.
+//! - Ports that the Docker Engine publishes (`mode=host`) get data plane entries of their own.
+//! - Packets that reach the node's network stack, such as packets from a VPN, are checked by firewall rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
 //! Adds up the packets that the eBPF programs report for `skep flows`, and finds the services, tasks and nodes behind their addresses.
-//! If a dropped packet's destination is unknown in the packet's network, looks for its owner in the other networks.
+//! A dropped packet may go to an address that is unknown in the sender's network. This file then looks up the address in the others.
 
 use std::collections::BTreeMap;
 use std::mem::take;

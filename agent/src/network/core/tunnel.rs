@@ -1,8 +1,8 @@
 //! The rules of encrypted networks: the lifetime of WireGuard key pairs, the UDP ports, the peers and the MTU. The task in
 //! `network/tunnel.rs` applies these rules.
 //!
-//! Each key pair has its own WireGuard device. The device's number is called the *slot*. Because the old device keeps working, all
-//! nodes can learn a new key before that key is used. So no packet is delayed or lost during a key rotation.
+//! Each key pair has its own WireGuard device. The device's number is called the *slot*. During a key rotation, the old key's device
+//! keeps working until all nodes have learned the new key. So no packet is delayed or lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};

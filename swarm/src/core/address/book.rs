@@ -70,8 +70,8 @@ impl Places {
 /// Tracks the addresses in use while one command is applied.
 pub struct AddressBook {
     places: BTreeMap<String, Places>,
-    /// For each subnet, the address at which the search for a fresh address resumes. Fresh means neither in use nor recently freed. No
-    /// lower address can be fresh, because nothing is freed while the book exists.
+    /// For each subnet, the address at which the next search begins. All addresses below it are in use or were recently freed. That
+    /// stays true, because nothing is freed while the book exists.
     cursor: BTreeMap<(String, IpNet), u128>,
 }
 

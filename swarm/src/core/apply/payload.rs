@@ -1,5 +1,5 @@
-//! Creates, changes and removes secrets and configs. `core/payload.rs` limits their names and sizes. Returns the errors
-//! "only updates to Labels are allowed" and "is in use by the following services".
+//! Creates, changes and removes secrets and configs. Returns the errors "only updates to Labels are allowed" and
+//! "is in use by the following services". `core/payload.rs` limits their names and sizes.
 //!
 //! In Swarm: swarmkit manager/controlapi/secret.go, config.go.
 
