@@ -27,6 +27,9 @@ use crate::publish::publish;
 const LOOK: Duration = Duration::from_secs(3600);
 /// How soon is noticed that this node's manager stopped because its disk took no writes, and that the disk does again.
 const DISK: Duration = Duration::from_secs(5);
+/// The leader's answer to [`Step::Enter`] can arrive before the log entries that make this manager a member. The entries get this long
+/// before the leader is asked again.
+const ENTRIES: Duration = Duration::from_millis(300);
 
 /// The manager of this node, shared with whoever ends the membership.
 pub type Running = Arc<Mutex<Option<RunningManager>>>;
@@ -116,6 +119,9 @@ pub async fn run(mut setup: Setup) {
                     .await;
             }
             (Ok(()), Step::Renew) => (chance, renewed) = (rand::random(), Some(Instant::now())),
+            (Ok(()), Step::Enter) if !setup.own(false).await.member => {
+                shutdown.run_until_cancelled(tokio::time::sleep(ENTRIES)).await;
+            }
             (Ok(()), _) => {}
             (Err(error), _) => {
                 tracing::warn!(error = %chain(&error), "role of this node");
