@@ -39,7 +39,7 @@ pub async fn promote(
     if facts.raft_id == raft_id {
         return start::start(ManagerConfig { unlock, ..config }).await;
     }
-    files::clear_raft(state_dir)?;
+    remove_store(state_dir).await?;
     files::make_dir(&files::raft_dir(state_dir))?;
     let (facts, store) = (Facts { raft_id, ..facts }, Store::new(config.newest_level));
     let running = start::assemble(config, store).await?;
@@ -89,5 +89,12 @@ pub async fn demote(
         }
     }
     files::store_facts(state_dir, &Facts { raft_id: 0, ..facts })?;
-    files::clear_raft(state_dir)
+    remove_store(state_dir).await
+}
+
+/// Removes the Raft store outside the async threads, because deleting a large file can take seconds.
+async fn remove_store(state_dir: &Path) -> Result<(), RunError> {
+    let state_dir = state_dir.to_path_buf();
+    let removed = tokio::task::spawn_blocking(move || files::clear_raft(&state_dir)).await;
+    removed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
