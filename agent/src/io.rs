@@ -7,6 +7,7 @@
 //! - [`ledger`]: the assignments on disk.
 //! - [`local_networks`]: the networks that this node has besides the swarm's.
 //! - [`memory`]: gives unused memory back to the kernel, and forbids core dumps.
+//! - [`old_swarm`]: removes what Docker's own Swarm mode leaves on the host.
 //! - [`seen`]: the newest Raft index that this node heard of, on disk.
 //! - [`sockets`]: a container's TCP sockets.
 //! - [`system`]: host facts: interfaces, names, capabilities.
@@ -21,6 +22,7 @@ pub mod docker;
 pub mod ledger;
 pub mod local_networks;
 pub mod memory;
+pub mod old_swarm;
 pub mod seen;
 pub mod sockets;
 pub mod system;

@@ -17,6 +17,7 @@ use super::hosts::{self, AROUND_REMEDY, Hosts, Listening, around};
 use super::{DROP_IN, MOVED, PLAIN, is_taken, live_restore, of_engine};
 use crate::docker_socket::in_swarm_mode;
 use crate::io::docker::Engine;
+use crate::io::old_swarm;
 use crate::io::systemd::{is_active, property, systemctl};
 
 pub const SETTINGS: &str = "/etc/docker/daemon.json";
@@ -50,6 +51,7 @@ pub async fn take() -> anyhow::Result<()> {
         bail!("{text}. To mend it, {remedy}");
     }
     let started_by = dockerd_command().await?;
+    remove_swarm_leftovers(&started_by).await?;
     let was_off = switch_live_restore_on(&engine, &started_by).await? || has_remark(DROP_IN);
     say!("moving the Docker Engine's socket to {MOVED}; Docker restarts, and all containers go on");
     // If an earlier try was interrupted, it has stopped Docker.
@@ -119,6 +121,23 @@ async fn refuse_swarm_mode(engine: &Engine) -> anyhow::Result<()> {
         Err(_) => data_root().join("swarm/docker-state.json").exists(),
     };
     ensure!(!is_in_swarm_mode, in_swarm_mode(engine.socket()));
+    Ok(())
+}
+
+/// Every way from Docker's Swarm mode to Skep takes the socket, so the leftovers are removed here.
+async fn remove_swarm_leftovers(started_by: &str) -> anyhow::Result<()> {
+    // Up to version 20.10, an Engine with this option has overlay networks that are in use outside of Swarm mode.
+    let settings = fs::read_to_string(SETTINGS).unwrap_or_default();
+    if started_by.contains("cluster-store") || settings.contains("cluster-store") {
+        return Ok(());
+    }
+    let removed = old_swarm::remove_leftovers().await?;
+    if !removed.is_empty() {
+        say!(
+            "removed what Docker's Swarm mode left behind: {}",
+            removed.join(", ")
+        );
+    }
     Ok(())
 }
 
