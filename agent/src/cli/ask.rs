@@ -45,10 +45,15 @@ pub async fn request(method: Method, path: &str, body: Option<&Value>) -> anyhow
 
 /// Posts any bytes, for work that grows with the swarm's state. What the agent refuses is an error in its words.
 pub async fn post_slowly(page: &str, body: Bytes) -> anyhow::Result<Bytes> {
-    let (socket, path) = (agent()?, format!("/skep/{page}"));
-    let request = Request::post(&path).header("Host", "skep");
+    post_path_slowly(&format!("/skep/{page}"), body).await
+}
+
+/// As [`post_slowly`], for any path of the Docker API.
+pub async fn post_path_slowly(path: &str, body: Bytes) -> anyhow::Result<Bytes> {
+    let socket = agent()?;
+    let request = Request::post(path).header("Host", "skep");
     let request = request.body(Full::new(body))?;
-    let call = async { read(&socket, &path, send(&socket, request).await?).await };
+    let call = async { read(&socket, path, send(&socket, request).await?).await };
     timeout(SLOW_DEADLINE, call)
         .await
         .with_context(|| silent(&socket))?

@@ -1,6 +1,7 @@
-//! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommands `plan` and `rescue`, and `migrate/progress.rs`
-//! implements `status`. The crate `skep-migrate` reads and translates the old swarm.
+//! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommands `plan` and `rescue`. `migrate/in_place.rs`
+//! implements `run` and `undo`, and `migrate/progress.rs` implements `status`. The crate `skep-migrate` reads and translates the old swarm.
 
+mod in_place;
 mod progress;
 mod reading;
 
@@ -23,8 +24,23 @@ pub enum MigrateCommand {
         #[command(flatten)]
         source: Source,
     },
+    /// Move a swarm of one host to Skep, in place. Its services stop, and start again
+    Run {
+        #[command(flatten)]
+        source: Source,
+        #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
+        addresses: Addresses,
+    },
     /// Show how far a move is: which services run, and how the other hosts join
     Status,
+    /// Go back to Docker Swarm as it was before `skep migrate run`
+    Undo {
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Make a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
     Rescue {
         /// A copy of a manager's /var/lib/docker/swarm
@@ -47,7 +63,13 @@ pub enum MigrateCommand {
 pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
     match command {
         MigrateCommand::Plan { folder, source } => plan(folder, source).await,
+        MigrateCommand::Run {
+            source,
+            consent,
+            addresses,
+        } => in_place::run(source, consent, addresses.into()).await,
         MigrateCommand::Status => status().await,
+        MigrateCommand::Undo { yes } => in_place::undo(yes).await,
         MigrateCommand::Rescue {
             folder,
             node,
@@ -73,7 +95,14 @@ async fn plan(folder: Option<PathBuf>, source: Source) -> anyhow::Result<()> {
     };
     let translated = reader.translate(&old, node_named(&old, &name))?;
     say!("{}\n", reader.plan(&old, &translated));
-    say!("Nothing was changed. The steps of a move: /usr/share/doc/skep/docs/move.md");
+    let next = match (is_own, old.nodes.len()) {
+        (false, _) => "`skep migrate rescue` makes a Skep swarm from these files.",
+        (true, 1) => {
+            "`skep migrate run` moves this host. Its services pause while their containers stop and start."
+        }
+        (true, _) => in_place::SEVERAL_HOSTS,
+    };
+    say!("Nothing was changed. {next}");
     Ok(())
 }
 
@@ -113,5 +142,11 @@ async fn status() -> anyhow::Result<()> {
         say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
         return Ok(());
     }
-    progress::show().await
+    if in_place::is_half_moved(&folder).await {
+        say!("{}.", in_place::HALF_MOVED);
+        return Ok(());
+    }
+    progress::show().await?;
+    in_place::say_way_back(&folder);
+    Ok(())
 }

@@ -44,12 +44,7 @@ pub async fn take() -> anyhow::Result<()> {
     let has_moved = is_taken() && Path::new(MOVED).exists();
     let engine = Engine::new(if has_moved { MOVED } else { PLAIN }.into());
     refuse_swarm_mode(&engine).await?;
-    // The unit may have been mended since Docker started.
-    systemctl(&["daemon-reload"]).await?;
-    let listening = listening().await?;
-    if let Some((text, remedy)) = listening.obstacle {
-        bail!("{text}. To mend it, {remedy}");
-    }
+    let listening = without_obstacle().await?;
     let started_by = dockerd_command().await?;
     remove_swarm_leftovers(&started_by).await?;
     let was_off = switch_live_restore_on(&engine, &started_by).await? || has_remark(DROP_IN);
@@ -87,6 +82,25 @@ pub async fn release() -> anyhow::Result<()> {
     say!("docker commands reach the Docker Engine now");
     name_those_that_lost_it().await;
     Ok(())
+}
+
+/// Changes nothing.
+///
+/// # Errors
+/// When [`take`] would refuse for another reason than Swarm mode.
+pub async fn check() -> anyhow::Result<()> {
+    check_host()?;
+    without_obstacle().await.map(drop)
+}
+
+async fn without_obstacle() -> anyhow::Result<Listening> {
+    // The unit may have been mended since Docker started.
+    systemctl(&["daemon-reload"]).await?;
+    let listening = listening().await?;
+    if let Some((text, remedy)) = &listening.obstacle {
+        bail!("{text}. To mend it, {remedy}");
+    }
+    Ok(listening)
 }
 
 fn check_host() -> anyhow::Result<()> {

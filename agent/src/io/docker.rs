@@ -224,6 +224,21 @@ impl Engine {
         Ok(list.into_iter().filter_map(|c| c.id).collect())
     }
 
+    /// Names of the running containers that belong to no task.
+    pub async fn running_plain_containers(&self) -> Result<Vec<String>, EngineError> {
+        let docker = self.client("list", "containers")?;
+        let list = within("list", "containers", READ, docker.list_containers(None)).await?;
+        let is_task = |container: &ContainerSummary| {
+            let labels = container.labels.as_ref();
+            labels.is_some_and(|labels| labels.contains_key(label::TASK_ID))
+        };
+        let plain = list.into_iter().filter(|container| !is_task(container));
+        let names = plain.filter_map(|container| container.names?.pop());
+        Ok(names
+            .map(|name| name.trim_start_matches('/').to_string())
+            .collect())
+    }
+
     /// Ids of the containers that run on a network.
     pub async fn users_of(&self, network_id: &str) -> Result<Vec<String>, EngineError> {
         let docker = self.client("list", "containers")?;

@@ -63,8 +63,9 @@ UNIT
 fi
 
 export SYSTEMD_NSPAWN_API_VFS_WRITABLE=yes
+# systemd-nspawn keeps files by the name in --machine, so that name differs between runs.
 # /var/lib/docker is a plain folder: Docker's overlays do not stand on an overlay.
 exec systemd-nspawn --quiet --directory="$root" --boot --register=no --keep-unit --resolv-conf=off --console=pipe \
-  --machine="$name" --network-namespace-path="$network" --capability=all \
+  --machine="$group-$name" --hostname="$name" --network-namespace-path="$network" --capability=all \
   --system-call-filter='@mount @keyring @debug @module bpf perf_event_open' \
   --bind=/dev/net/tun --bind="$own/docker:/var/lib/docker"

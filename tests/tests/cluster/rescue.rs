@@ -79,6 +79,11 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
         plan.contains(&format!("task 1 runs only on {}", two.name())),
         "{plan}"
     );
+    let refusal = one.skep_output(&["migrate", "run", "--yes"])?;
+    ensure!(
+        refusal.stderr.contains("moves only a swarm of one host"),
+        "{refusal}"
+    );
     sh(
         one,
         &format!("cp -a --sparse=always /var/lib/docker/swarm {COPY}"),

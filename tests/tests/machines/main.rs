@@ -1,11 +1,12 @@
 //! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow docs/move.md and run in order. First, a
 //! host moves from Docker Swarm to Skep (`moving`). Then a swarm goes through restarts, upgrades and power cuts (`living`). Finally,
-//! Skep is removed (`moving` again).
+//! Skep is removed (`moving` again). `skep migrate run` is tested at the same time, on a fourth machine (`in_place`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as an older version,
 //! and supports only the previous feature level (docs/upgrade.md).
 
 mod firewall;
+mod in_place;
 mod inventory;
 mod living;
 mod moving;
@@ -42,26 +43,44 @@ impl Stage {
 }
 
 fn main() -> ExitCode {
-    let tests: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
-    suite::run(build, &tests)
+    let story: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
+    std::thread::scope(|scope| {
+        let beside = scope.spawn(|| suite::run(|| boot(&[0]), in_place::TESTS));
+        let story = suite::run(build, &story);
+        match beside.join() {
+            Ok(code) if code == ExitCode::SUCCESS => story,
+            _ => ExitCode::FAILURE,
+        }
+    })
 }
 
 fn build() -> Result<Stage> {
+    let machines = boot(&[0, 0, SMALL])?;
+    println!("three machines in {:.1?}", machines.built_in);
+    Ok(Stage {
+        machines,
+        bare: Mutex::new(None),
+    })
+}
+
+/// Boots machines as [`Machines::boot`] does, and copies both packages to them.
+fn boot(memory: &[u64]) -> Result<Machines> {
+    /// The first boot makes the files that all machines share.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let package = |name: &str| -> Result<PathBuf> {
         let path = std::env::var_os(name).with_context(|| format!("{name} names no package"))?;
         Ok(PathBuf::from(path))
     };
     let (package, package_before) = (package("SKEP_PACKAGE")?, package("SKEP_PACKAGE_BEFORE")?);
-    let machines = Machines::boot(&[0, 0, SMALL])?;
-    println!("three machines in {:.1?}", machines.built_in);
+    let machines = {
+        let _turn = ONE_AT_A_TIME.lock();
+        Machines::boot(memory)?
+    };
     machines.on_all(|machine| {
         machine.put(&package, "/root/skep.deb")?;
         machine.put(&package_before, "/root/skep-before.deb")
     })?;
-    Ok(Stage {
-        machines,
-        bare: Mutex::new(None),
-    })
+    Ok(machines)
 }
 
 /// Installs a package as a user does; what apt and the package said.

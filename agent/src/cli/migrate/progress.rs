@@ -2,14 +2,20 @@
 //! for each host of the old swarm.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::Context;
 use hyper::Method;
 use serde_json::Value;
 use skep_swarm::core::awaited;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::ask::request;
 use crate::cli::show::{list, text};
+
+/// How long `skep migrate run` watches tasks start.
+const PATIENCE: Duration = Duration::from_secs(60);
+const LOOK: Duration = Duration::from_millis(500);
 
 pub async fn get(path: &str) -> anyhow::Result<Value> {
     let answer = request(Method::GET, path, None).await?;
@@ -43,6 +49,23 @@ pub async fn show() -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Waits until all tasks run. Returns false if the patience ends first.
+pub async fn watch() -> anyhow::Result<bool> {
+    let (end, mut shown) = (Instant::now() + PATIENCE, 0);
+    while Instant::now() < end {
+        // The planners need a moment to create the first tasks.
+        sleep(LOOK).await;
+        let count = waiting(&get("/services").await?, &get("/tasks").await?).len();
+        if count == 0 {
+            return Ok(true);
+        }
+        if std::mem::replace(&mut shown, count) != count {
+            say!("waiting for tasks to start: {count}");
+        }
+    }
+    Ok(false)
 }
 
 /// One line for each task that is to run and does not.

@@ -1,0 +1,146 @@
+//! Tests `skep migrate run`, `status` and `undo` on a machine that is a one-node Docker swarm: rules in `DOCKER-USER` block the move,
+//! leftovers of Docker's Swarm mode and a power cut in the middle do no harm, and the way back works.
+
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::machines::Machines;
+use skep_tests::suite::Test;
+use skep_tests::{Machine, until};
+
+use super::{PATIENCE, install};
+
+pub const TESTS: &[Test<Machines>] = &[(
+    "one_host_moves_in_place_and_back",
+    one_host_moves_in_place_and_back,
+)];
+
+const OLD_SWARM: &str = "docker swarm init
+printf swordfish | docker secret create key -
+docker network create --driver overlay shop
+docker run --detach --init --name plain busybox sleep 100000
+docker service create --quiet --name shop --init --secret key --network shop --restart-delay 1s \
+    --mount type=volume,source=shop,target=/data --publish published=8090,target=80,mode=host --publish 8080:80 \
+    busybox httpd -f -h /run/secrets
+docker exec $(docker ps --quiet --filter name=shop.1) sh -c 'echo kept >/data/file'
+iptables -I DOCKER-USER -s 203.0.113.0/24 -j DROP";
+
+/// What dockerd leaves behind when it exits too early, which happens only on some runs.
+const LEFT_NAMESPACE: &str = "left=/run/docker/netns/1-leftbehind
+touch $left; unshare --net=$left true
+ip link add left netns $left type vxlan id 4999 dstport 4789
+nsenter --net=$left ip link set left up";
+/// Such a rule stays if dockerd is killed. An Engine in Swarm mode can flush the chain when it stops.
+const LEFT_RULE: &str = "iptables -t nat -N DOCKER-INGRESS
+iptables -t nat -I PREROUTING -m addrtype --dst-type LOCAL -j DOCKER-INGRESS
+iptables -t nat -I DOCKER-INGRESS -p tcp --dport 8080 -j DNAT --to-destination 172.18.0.2:8080";
+
+const IDS: &str = "docker info --format '{{.Swarm.Cluster.ID}} {{.Swarm.NodeID}}'";
+const RUN: &str = "skep migrate run --yes --allow all";
+const EVIDENCE: &str = "exec 2>&1; set +e
+docker service ps --no-trunc shop; docker ps --all; ls /run/docker/netns
+for unit in skep docker; do journalctl --unit $unit --lines 30 --no-pager | cut -c 1-300; done";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Swarm {
+    Docker,
+    Skep,
+}
+
+fn one_host_moves_in_place_and_back(machines: &Machines) -> Result<()> {
+    steps(machines).map_err(|error| {
+        let evidence = machines.machine(1).sh(EVIDENCE);
+        let evidence = evidence.unwrap_or_else(|error| format!("no evidence: {error:#}"));
+        anyhow::anyhow!("{error:#}\n{evidence}")
+    })
+}
+
+fn steps(machines: &Machines) -> Result<()> {
+    let machine = machines.machine(1);
+    machine.sh(OLD_SWARM)?;
+    let ids = machine.sh(IDS)?;
+    let said = install(machine, "/root/skep.deb")?;
+    ensure!(
+        said.contains("`skep migrate plan` shows how to move it"),
+        "{said}"
+    );
+    let refusal = machine.run(&["skep", "migrate", "run", "--yes"])?;
+    ensure!(
+        refusal.code == 1 && refusal.stderr.contains("say with --allow"),
+        "{refusal}"
+    );
+    works(machines, &ids, Swarm::Docker).context("after the refusal")?;
+
+    machine.sh(LEFT_NAMESPACE)?;
+    let begin = Instant::now();
+    let said = machine.sh(RUN)?;
+    answers(machines, Swarm::Skep).with_context(|| format!("after the move, which said: {said}"))?;
+    println!(
+        "    the move in place paused the service for at most {:.1?}",
+        begin.elapsed()
+    );
+    ensure!(
+        said.contains("Services: 1. Secrets: 1.") && said.contains("1-leftbehind"),
+        "{said}"
+    );
+    works(machines, &ids, Swarm::Skep).context("after the move")?;
+
+    machine.sh("skep migrate undo --yes")?;
+    works(machines, &ids, Swarm::Docker).context("after undo")?;
+
+    cut_power_in_the_middle(machine)?;
+    machine.sh(&format!("{LEFT_RULE}\n{RUN}; docker start plain"))?;
+    let rules = machine.sh("iptables -t nat -S DOCKER-INGRESS")?;
+    ensure!(!rules.contains("DNAT"), "a stale rule is left: {rules}");
+    works(machines, &ids, Swarm::Skep).context("after the power cut")
+}
+
+/// The command is killed as soon as it has set the old swarm aside.
+fn cut_power_in_the_middle(machine: &Machine) -> Result<()> {
+    machine.sh(&format!(
+        "{RUN} >/root/said 2>&1 &
+        until [ -e /var/lib/docker/swarm.before-skep ]; do kill -0 $!; sleep 0.02; done; kill -9 $!"
+    ))?;
+    machine.cut_power()?;
+    machine.start()?;
+    let status = machine.sh("skep migrate status")?;
+    ensure!(status.contains("between Docker Swarm and Skep"), "{status}");
+    Ok(())
+}
+
+/// The service answers with its secret. Docker's routing mesh is not asked, because it needs IPVS, which some kernels lack.
+fn answers(machines: &Machines, swarm: Swarm) -> Result<()> {
+    let machine = machines.machine(1);
+    let ports: &[u16] = match swarm {
+        Swarm::Docker => &[8090],
+        Swarm::Skep => &[8090, 8080],
+    };
+    for port in ports {
+        let url = format!("http://{}:{port}/key", machine.address());
+        let curl = ["curl", "-sSf", "--noproxy", "*", "--max-time", "2", &url];
+        // Published ports are open to the host's own processes only inside the machine's cgroup, which nsenter does not join.
+        let as_unit = [&["systemd-run", "--quiet", "--wait", "--pipe"], &curl[..]].concat();
+        until(&url, PATIENCE, || {
+            let outside = machines.client.exec(&curl)?.ok().context("from outside")?;
+            let inside = machine.run(&as_unit)?.ok().context("from the host")?;
+            ensure!(
+                outside == "swordfish" && inside == outside,
+                "{outside:?}, {inside:?}"
+            );
+            Ok(Some(()))
+        })?;
+    }
+    Ok(())
+}
+
+/// The service answers and has its volume, the plain container runs, and the ids are the old ones.
+fn works(machines: &Machines, ids: &str, swarm: Swarm) -> Result<()> {
+    answers(machines, swarm)?;
+    let machine = machines.machine(1);
+    let file = machine.sh("docker exec $(docker ps --quiet --filter name=shop.1) cat /data/file")?;
+    ensure!(file == "kept", "the volume has {file:?}");
+    let version = machine.sh("docker version --format '{{json .Server}}'")?;
+    ensure!(version.contains("Skep") == (swarm == Swarm::Skep), "{version}");
+    ensure!(machine.sh(IDS)? == ids, "the swarm or the node has another id");
+    machine.sh("docker exec plain true").map(drop)
+}
