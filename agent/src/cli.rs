@@ -29,6 +29,7 @@ mod output;
 pub mod ps;
 pub mod restore;
 mod show;
+pub mod stack;
 pub mod stats;
 pub mod status;
 pub mod swarm;
@@ -103,6 +104,11 @@ pub enum Command {
     Volume {
         #[command(subcommand)]
         command: volume::VolumeCommand,
+    },
+    /// Write a stack file from what runs (docker stack has the other commands)
+    Stack {
+        #[command(subcommand)]
+        command: stack::StackCommand,
     },
     /// Show who talks to whom, and which packets are dropped and why
     Flows(flows::Options),

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use skep_agent::cli::gateway::GatewayCommand;
 use skep_agent::cli::{
     Command, DockerSocketCommand, NetCommand, alert, backup, config, cron, dns, explain, flows, forward,
-    gateway, ingress, licences, manuals, metrics, migrate, parse, ps, query, restore, stats, status, swarm,
-    test, ui, upgrade, volume,
+    gateway, ingress, licences, manuals, metrics, migrate, parse, ps, query, restore, stack, stats, status,
+    swarm, test, ui, upgrade, volume,
 };
 use skep_agent::daemon;
 use skep_agent::docker_socket::{self, relay, switch};
@@ -87,6 +87,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Backup(options) => runtime.block_on(backup::run(options)),
         Command::Restore(options) => runtime.block_on(restore::run(options)),
         Command::Migrate { command } => runtime.block_on(migrate::run(command)),
+        Command::Stack { command } => runtime.block_on(stack::run(command)),
         Command::Upgrade { command } => runtime.block_on(upgrade::run(command)),
         Command::Gateway { command } => {
             if let GatewayCommand::Run(log) | GatewayCommand::Work(log) = &command {

@@ -1,5 +1,7 @@
-//! Pure functions that turn a Docker Swarm manager's files into Skep's state, and into a migration plan for users.
+//! Pure functions that turn a Docker Swarm manager's files into Skep's state, and into a migration plan for users. `export` turns a running
+//! stack into a stack file.
 
+pub mod export;
 pub mod firewall;
 pub mod notes;
 pub mod old;

@@ -6,6 +6,7 @@
 //! - [`core::old`] reads swarmkit's objects.
 //! - [`core::translate`] builds Skep's state with the same commands that the API would propose.
 //! - [`core::plan`] describes the migration for users.
+//! - [`core::export`] writes a stack file from what runs, for `skep stack export`.
 
 pub mod core;
 pub mod io;

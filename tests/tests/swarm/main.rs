@@ -8,6 +8,7 @@ mod clients;
 mod cron;
 mod disks;
 mod encryption;
+mod export;
 mod flows;
 mod ipv6;
 mod isolation;
@@ -42,6 +43,7 @@ fn main() -> ExitCode {
         modes::TESTS,
         cron::TESTS,
         secrets::TESTS,
+        export::TESTS,
         options::TESTS,
         placement::TESTS,
         networks::TESTS,

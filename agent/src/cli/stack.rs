@@ -1,0 +1,35 @@
+//! `skep stack export`: prints a stack file for what runs. The translation is in `migrate/src/core/export.rs`.
+
+use anyhow::Context;
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::Value;
+use skep_migrate::core::export::export;
+
+use super::ask::request;
+
+#[derive(Debug, Subcommand)]
+pub enum StackCommand {
+    /// Print a stack file for the services of a stack. Secrets and configs are only named
+    Export {
+        /// The stack's name, as `docker stack ls` shows it
+        stack: String,
+    },
+}
+
+/// # Errors
+/// When the agent cannot be reached or refuses, or when there is no such stack.
+pub async fn run(command: StackCommand) -> anyhow::Result<()> {
+    let StackCommand::Export { stack } = command;
+    let exported = export(&stack, &all("/services").await?, &all("/networks").await?);
+    let exported =
+        exported.with_context(|| format!("there is no stack {stack}: `docker stack ls` lists the stacks"))?;
+    exported.notes.iter().for_each(|note| eprintln!("{note}"));
+    say!("{}", exported.file);
+    Ok(())
+}
+
+async fn all(path: &str) -> anyhow::Result<Vec<Value>> {
+    let answer = request(Method::GET, path, None).await?;
+    serde_json::from_slice(&answer).context("read the agent's answer")
+}

@@ -1,0 +1,78 @@
+//! Writes a stack file from the services and networks that the API shows (`skep stack export`). This is the inverse of the docker
+//! CLI's cli/compose/convert.
+//!
+//! Each setting is *taken* out of the API's JSON when it is written to the file. Whatever remains is reported, so a setting that this
+//! module does not know is never dropped silently.
+
+mod declared;
+mod service;
+mod values;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+use serde_json::{Value, json};
+
+use declared::{Declared, STACK_LABEL};
+use values::{put, remaining, text};
+
+/// A stack file, and what the file cannot express.
+#[derive(Debug)]
+pub struct Export {
+    /// YAML, without a final line break.
+    pub file: String,
+    /// One sentence for each difference between the file and what runs. Names settings, never their values.
+    pub notes: Vec<String>,
+}
+
+/// `services` and `networks` are the answers of `/services` and `/networks`. Returns `None` if the stack has no service.
+pub fn export(stack: &str, services: &[Value], networks: &[Value]) -> Option<Export> {
+    let specs = services.iter().map(|service| &service["Spec"]);
+    let mut specs: Vec<&Value> = specs
+        .filter(|spec| spec["Labels"][STACK_LABEL] == stack)
+        .collect();
+    if specs.is_empty() {
+        return None;
+    }
+    specs.sort_by_key(|spec| text(&spec["Name"]));
+    let mut declared = Declared::new(stack, networks);
+    let (mut written, mut notes) = (json!({}), Vec::new());
+    for spec in specs {
+        let name = text(&spec["Name"]);
+        let Some(key) = declared.unscoped(name) else {
+            notes.push(format!(
+                "service {name} is left out: its name does not begin with {stack}_"
+            ));
+            continue;
+        };
+        let mut rest = spec.clone();
+        let (service, mut differences) = service::write(key, &mut rest, &mut declared);
+        differences.extend(remaining(&rest));
+        notes.extend(differences.iter().map(|note| format!("service {name}: {note}")));
+        written[key] = service;
+    }
+    let (mut file, of_networks) = declared.finish();
+    notes.extend(of_networks);
+    file["version"] = json!(version(&written));
+    put(&mut file, "services", written);
+    Some(Export {
+        file: yaml::write(&file),
+        notes,
+    })
+}
+
+/// Docker CLI 20.10 reads version 3.9. A few settings need a newer version.
+fn version(services: &Value) -> &'static str {
+    let is_new = |service: &Value| {
+        let mut networks = service["networks"].as_object().into_iter().flatten();
+        !service["healthcheck"]["start_interval"].is_null()
+            || networks.any(|(_, network)| !network["driver_opts"].is_null())
+    };
+    let mut services = services.as_object().into_iter().flatten();
+    if services.any(|(_, service)| is_new(service)) {
+        "3.13"
+    } else {
+        "3.9"
+    }
+}

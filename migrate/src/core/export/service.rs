@@ -1,0 +1,331 @@
+//! One service of a stack file, made from the service's spec. A setting that a stack file has under another name is a line in the
+//! tables here.
+
+use serde_json::{Map, Value, json};
+
+use super::declared::{Declared, STACK_LABEL};
+use super::values::{
+    Setting, cpus, duration, items, put, same, size, take, take_key, text, translate, unless_zero,
+};
+
+/// The label in which the CLI records the image as the stack file has it.
+const IMAGE_LABEL: &str = "com.docker.stack.image";
+
+/// `OomScoreAdj` is missing on purpose: the CLI accepts `oom_score_adj` in a stack file, and ignores it.
+const CONTAINER: &[Setting] = &[
+    ("/Command", "entrypoint", same),
+    ("/Args", "command", same),
+    ("/Labels", "labels", same),
+    ("/Hostname", "hostname", same),
+    ("/Dir", "working_dir", same),
+    ("/User", "user", same),
+    ("/Init", "init", same),
+    ("/StopSignal", "stop_signal", same),
+    ("/StopGracePeriod", "stop_grace_period", duration),
+    ("/TTY", "tty", same),
+    ("/OpenStdin", "stdin_open", same),
+    ("/ReadOnly", "read_only", same),
+    ("/Sysctls", "sysctls", same),
+    ("/CapabilityAdd", "cap_add", same),
+    ("/CapabilityDrop", "cap_drop", same),
+    ("/Hosts", "extra_hosts", extra_hosts),
+    ("/DNSConfig/Nameservers", "dns", same),
+    ("/DNSConfig/Search", "dns_search", same),
+    ("/Healthcheck/Test", "healthcheck/test", same),
+    ("/Healthcheck/Interval", "healthcheck/interval", duration),
+    ("/Healthcheck/Timeout", "healthcheck/timeout", duration),
+    ("/Healthcheck/Retries", "healthcheck/retries", same),
+    ("/Healthcheck/StartPeriod", "healthcheck/start_period", duration),
+    (
+        "/Healthcheck/StartInterval",
+        "healthcheck/start_interval",
+        duration,
+    ),
+];
+
+/// From `TaskTemplate` to `deploy`.
+const TASK: &[Setting] = &[
+    ("/Resources/Limits/NanoCPUs", "resources/limits/cpus", cpus),
+    ("/Resources/Limits/MemoryBytes", "resources/limits/memory", size),
+    ("/Resources/Limits/Pids", "resources/limits/pids", same),
+    (
+        "/Resources/Reservations/NanoCPUs",
+        "resources/reservations/cpus",
+        cpus,
+    ),
+    (
+        "/Resources/Reservations/MemoryBytes",
+        "resources/reservations/memory",
+        size,
+    ),
+    ("/RestartPolicy/Condition", "restart_policy/condition", same),
+    ("/RestartPolicy/Delay", "restart_policy/delay", duration),
+    (
+        "/RestartPolicy/MaxAttempts",
+        "restart_policy/max_attempts",
+        unless_zero,
+    ),
+    ("/RestartPolicy/Window", "restart_policy/window", duration),
+    ("/Placement/Constraints", "placement/constraints", same),
+    ("/Placement/MaxReplicas", "placement/max_replicas_per_node", same),
+];
+
+const UPDATE: &[Setting] = &[
+    ("/Parallelism", "parallelism", same),
+    ("/Delay", "delay", duration),
+    ("/FailureAction", "failure_action", same),
+    ("/Monitor", "monitor", duration),
+    ("/MaxFailureRatio", "max_failure_ratio", unless_zero),
+    ("/Order", "order", same),
+];
+
+const LOGGING: &[Setting] = &[("/Name", "driver", same), ("/Options", "options", same)];
+const PREFERENCE: &[Setting] = &[("/Spread/SpreadDescriptor", "spread", same)];
+
+const GENERIC_RESOURCE: &[Setting] = &[
+    ("/DiscreteResourceSpec/Kind", "discrete_resource_spec/kind", same),
+    (
+        "/DiscreteResourceSpec/Value",
+        "discrete_resource_spec/value",
+        same,
+    ),
+];
+
+const PORT: &[Setting] = &[
+    ("/TargetPort", "target", same),
+    ("/PublishedPort", "published", same),
+    ("/Protocol", "protocol", same),
+    ("/PublishMode", "mode", same),
+];
+
+const MOUNT: &[Setting] = &[
+    ("/Type", "type", same),
+    ("/Source", "source", same),
+    ("/Target", "target", same),
+    ("/ReadOnly", "read_only", same),
+    ("/BindOptions/Propagation", "bind/propagation", same),
+    ("/TmpfsOptions/SizeBytes", "tmpfs/size", same),
+];
+
+const FILE: &[Setting] = &[
+    ("/File/Name", "target", same),
+    ("/File/UID", "uid", same),
+    ("/File/GID", "gid", same),
+    ("/File/Mode", "mode", same),
+];
+
+/// What the CLI or the swarm sets again at each deployment.
+const SET_AGAIN: [&str; 5] = [
+    "/Name",
+    "/TaskTemplate/ForceUpdate",
+    "/TaskTemplate/Runtime",
+    "/TaskTemplate/Placement/Platforms",
+    "/TaskTemplate/ContainerSpec/Isolation",
+];
+
+/// Takes out of `spec` what a stack file can express. `key` is the service's name in the file. Also returns notes on what a
+/// deployment of the file would change.
+pub fn write(key: &str, spec: &mut Value, declared: &mut Declared) -> (Value, Vec<String>) {
+    let mut notes = Vec::new();
+    take_key(&mut spec["Labels"], STACK_LABEL);
+    let asked_image = take_key(&mut spec["Labels"], IMAGE_LABEL);
+    let container_spec = &mut spec["TaskTemplate"]["ContainerSpec"];
+    let mut service = container(container_spec, declared, &mut notes);
+    service["image"] = image(take(container_spec, "/Image"), asked_image);
+    put(
+        &mut service,
+        "logging",
+        translate(&mut spec["TaskTemplate"]["LogDriver"], LOGGING),
+    );
+    put(
+        &mut service,
+        "networks",
+        networks(key, spec, declared, &mut notes),
+    );
+    let ports = items(spec, "/EndpointSpec/Ports");
+    check_order(
+        "ports",
+        ports.iter().map(|port| port["PublishedPort"].as_u64()),
+        &mut notes,
+    );
+    put(&mut service, "ports", each(ports, PORT));
+    put(&mut service, "deploy", deploy(spec, &mut notes));
+    for pointer in SET_AGAIN {
+        take(spec, pointer);
+    }
+    (service, notes)
+}
+
+/// The image that runs, with its digest. Leaves out the tag `latest` if the CLI added it.
+fn image(running: Value, asked: Value) -> Value {
+    if text(&running).strip_suffix(":latest") == Some(text(&asked)) {
+        asked
+    } else {
+        running
+    }
+}
+
+fn container(spec: &mut Value, declared: &mut Declared, notes: &mut Vec<String>) -> Value {
+    if take_key(&mut spec["Labels"], STACK_LABEL).is_null() {
+        notes.push("a deployment adds the stack's label to the containers, which replaces the tasks".into());
+    }
+    let mut service = translate(spec, CONTAINER);
+    put(&mut service, "environment", environment(spec, notes));
+    put(&mut service, "ulimits", ulimits(spec, notes));
+    let mounts = items(spec, "/Mounts").iter_mut();
+    put(
+        &mut service,
+        "volumes",
+        mounts.map(|item| mount(item, declared)).collect(),
+    );
+    for (kind, section) in [("Secret", "secrets"), ("Config", "configs")] {
+        let (name, id) = (format!("/{kind}Name"), format!("/{kind}ID"));
+        let references = items(spec, &format!("/{kind}s"));
+        let names: Vec<Value> = references.iter_mut().map(|item| take(item, &name)).collect();
+        check_order(section, names.iter().map(text), notes);
+        let files = references.iter_mut().zip(&names).map(|(reference, name)| {
+            take(reference, &id);
+            let mut file = translate(reference, FILE);
+            file["source"] = json!(declared.external(section, text(name)));
+            file
+        });
+        put(&mut service, section, files.collect());
+    }
+    service
+}
+
+fn environment(spec: &mut Value, notes: &mut Vec<String>) -> Value {
+    let mut lines = take(spec, "/Env");
+    let lines: Vec<&str> = items(&mut lines, "").iter().map(text).collect();
+    check_order("environment", lines.iter(), notes);
+    let mut variables = Map::new();
+    for line in lines {
+        let (name, value) = match line.split_once('=') {
+            Some((name, value)) => (name, json!(value)),
+            None => (line, Value::Null),
+        };
+        if variables.insert(name.to_string(), value).is_some() {
+            notes.push(format!(
+                "the variable {name} is set twice, and the file has the last value"
+            ));
+        }
+    }
+    Value::Object(variables)
+}
+
+fn ulimits(spec: &mut Value, notes: &mut Vec<String>) -> Value {
+    let mut list = take(spec, "/Ulimits");
+    let list = &*items(&mut list, "");
+    check_order("ulimits", list.iter().map(|limit| text(&limit["Name"])), notes);
+    let entry = |limit: &Value| {
+        let number = |key: &str| limit[key].as_i64().unwrap_or_default();
+        (
+            text(&limit["Name"]).to_string(),
+            json!({"soft": number("Soft"), "hard": number("Hard")}),
+        )
+    };
+    Value::Object(list.iter().map(entry).collect())
+}
+
+/// From `IP name alias` to `name alias:IP`.
+fn extra_hosts(mut lines: Value) -> Value {
+    let turned = |line: &Value| match text(line).split_once(' ') {
+        Some((address, names)) => json!(format!("{names}:{address}")),
+        None => line.clone(),
+    };
+    items(&mut lines, "").iter().map(turned).collect()
+}
+
+fn mount(spec: &mut Value, declared: &mut Declared) -> Value {
+    let mut mount = translate(spec, MOUNT);
+    // The CLI ignores the options of an anonymous volume.
+    if mount["type"] == "volume" && mount["source"].is_string() {
+        let options = &mut spec["VolumeOptions"];
+        mount["source"] = json!(declared.volume(text(&mount["source"]), options));
+        put(&mut mount, "volume/nocopy", take(options, "/NoCopy"));
+    }
+    mount
+}
+
+fn networks(key: &str, spec: &mut Value, declared: &mut Declared, notes: &mut Vec<String>) -> Value {
+    let (current, deprecated) = (take(spec, "/TaskTemplate/Networks"), take(spec, "/Networks"));
+    let mut attachments = if current.is_null() { deprecated } else { current };
+    let (mut written, mut names) = (json!({}), Vec::new());
+    for attachment in items(&mut attachments, "") {
+        let (network, name) = declared.network(text(&attachment["Target"]));
+        let mut aliases = attachment["Aliases"].as_array().cloned().unwrap_or_default();
+        // The CLI appends the service's name, except on the predefined networks.
+        if aliases.pop_if(|last| *last == key).is_none() && !matches!(name.as_str(), "host" | "bridge") {
+            notes.push(format!(
+                "a deployment adds the alias {key} on {name}, which replaces the tasks"
+            ));
+        }
+        let mut options = json!({});
+        put(&mut options, "aliases", Value::Array(aliases));
+        put(&mut options, "driver_opts", take(attachment, "/DriverOpts"));
+        written[network] = options;
+        names.push(name);
+    }
+    if names.is_empty() {
+        notes.push("a deployment adds the stack's default network, which replaces the tasks".into());
+    }
+    check_order("networks", names.iter(), notes);
+    written
+}
+
+fn deploy(spec: &mut Value, notes: &mut Vec<String>) -> Value {
+    let task = &mut spec["TaskTemplate"];
+    let mut deploy = translate(task, TASK);
+    let preferences = each(items(task, "/Placement/Preferences"), PREFERENCE);
+    put(&mut deploy, "placement/preferences", preferences);
+    let generic = each(
+        items(task, "/Resources/Reservations/GenericResources"),
+        GENERIC_RESOURCE,
+    );
+    put(&mut deploy, "resources/reservations/generic_resources", generic);
+    put(
+        &mut deploy,
+        "update_config",
+        translate(&mut spec["UpdateConfig"], UPDATE),
+    );
+    put(
+        &mut deploy,
+        "rollback_config",
+        translate(&mut spec["RollbackConfig"], UPDATE),
+    );
+    put(&mut deploy, "labels", take(spec, "/Labels"));
+    let endpoint_mode = take(spec, "/EndpointSpec/Mode");
+    if endpoint_mode != "vip" {
+        put(&mut deploy, "endpoint_mode", endpoint_mode);
+    }
+    let mode = take(spec, "/Mode");
+    put(&mut deploy, "replicas", mode["Replicated"]["Replicas"].clone());
+    for (member, word) in [
+        ("Global", "global"),
+        ("GlobalJob", "global-job"),
+        ("ReplicatedJob", "replicated-job"),
+    ] {
+        if mode[member].is_object() {
+            deploy["mode"] = json!(word);
+        }
+    }
+    let job = &mode["ReplicatedJob"];
+    put(&mut deploy, "replicas", job["TotalCompletions"].clone());
+    if job["MaxConcurrent"] != job["TotalCompletions"] {
+        notes.push("a stack file cannot express Mode.ReplicatedJob.MaxConcurrent".into());
+    }
+    deploy
+}
+
+/// Translates each item of a list, and leaves out the items of which nothing can be written.
+fn each(list: &mut [Value], settings: &[Setting]) -> Value {
+    let written = list.iter_mut().map(|item| translate(item, settings));
+    written.filter(|item| *item != json!({})).collect()
+}
+
+/// `docker stack deploy` sorts some lists that `docker service update` does not sort.
+fn check_order<T: PartialOrd>(what: &str, keys: impl Iterator<Item = T>, notes: &mut Vec<String>) {
+    if !keys.is_sorted() {
+        notes.push(format!("a deployment sorts the {what}, which replaces the tasks"));
+    }
+}

@@ -1,0 +1,99 @@
+//! Tests `skep stack export`: the docker CLI deploys the exported file, and no service or task changes.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use skep_tests::suite::Test;
+use skep_tests::{swarm, until};
+
+use super::{PATIENCE, Stage};
+
+pub const TESTS: &[Test<Stage>] = &[(
+    "an_exported_stack_changes_nothing",
+    an_exported_stack_changes_nothing,
+)];
+
+const STACK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/swarm/stacks/rich.yml");
+const SERVICES: [&str; 4] = ["rich_agent", "rich_idle", "rich_job", "rich_web"];
+
+fn deploy(stage: &Stage, file: &str) -> Result<String> {
+    stage.docker(&[
+        "stack",
+        "deploy",
+        "--resolve-image",
+        "never",
+        "--compose-file",
+        file,
+        "rich",
+    ])
+}
+
+fn inspect(stage: &Stage) -> Result<Vec<Value>> {
+    let shown = stage.docker(&[&["service", "inspect"], &SERVICES[..]].concat())?;
+    Ok(serde_json::from_str(&shown)?)
+}
+
+fn tasks(stage: &Stage) -> Result<String> {
+    stage.docker(&[
+        "service",
+        "ps",
+        "--format",
+        "{{.ID}} {{.DesiredState}}",
+        "rich_web",
+    ])
+}
+
+fn an_exported_stack_changes_nothing(stage: &Stage) -> Result<()> {
+    stage.docker(&["network", "create", "--driver", "overlay", "exported-outer"])?;
+    deploy(stage, STACK)?;
+    swarm::wait_for_replicas(stage.node(1), "rich_web", "2/2 (max 1 per node)", PATIENCE)?;
+    let (before, tasks_before) = (inspect(stage)?, tasks(stage)?);
+
+    let export = stage.node(2).skep_output(&["stack", "export", "rich"])?;
+    let text = export.ok()?;
+    ensure!(
+        export.stderr.is_empty() && !text.contains("swordfish"),
+        "{export}"
+    );
+    let file = stage.cluster.logs().join("exported.yml");
+    std::fs::write(&file, &text)?;
+    deploy(stage, file.to_str().context("path")?).with_context(|| text.clone())?;
+    for (old, new) in before.iter().zip(inspect(stage)?) {
+        ensure!(
+            old["Version"] != new["Version"],
+            "{} was not deployed",
+            old["Spec"]["Name"]
+        );
+        ensure!(
+            old["Spec"] == new["Spec"],
+            "before: {}\nafter: {}",
+            old["Spec"],
+            new["Spec"]
+        );
+    }
+
+    stage.docker(&[
+        "service",
+        "update",
+        "--detach",
+        "--group-add",
+        "audio",
+        "rich_idle",
+    ])?;
+    let notes = stage.node(1).skep_output(&["stack", "export", "rich"])?.stderr;
+    let expected = "service rich_idle: a stack file cannot express TaskTemplate.ContainerSpec.Groups";
+    ensure!(notes.trim() == expected, "{notes}");
+    let refusal = stage
+        .node(1)
+        .skep_output(&["stack", "export", "poor"])?
+        .refused()?;
+    ensure!(refusal.contains("there is no stack poor"), "{refusal}");
+    // The planner has had time to replace tasks by now.
+    ensure!(tasks(stage)? == tasks_before, "the deployment replaced a task");
+
+    stage.docker(&["stack", "rm", "rich"])?;
+    swarm::wait_for_removal(&stage.cluster, "rich_web", PATIENCE)?;
+    until("the removal of the external network", PATIENCE, || {
+        stage.docker(&["network", "rm", "exported-outer"]).map(Some)
+    })?;
+    Ok(())
+}
