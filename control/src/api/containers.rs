@@ -20,7 +20,7 @@ use super::core::container::{self, NewAttachment, Wish};
 use super::core::find;
 use super::core::older::{self, SEVERAL_ENDPOINTS};
 use super::core::query::{Query, encode};
-use super::io::engine::read;
+use super::io::engine::json_of;
 use super::networks::overlays::twins;
 use super::pass::{Call, pass, pass_with, stream};
 use super::visits::{self, Caller, Place};
@@ -161,13 +161,7 @@ async fn create_attached(api: &Api, call: Call, mut body: Value, attachments: &[
     if (attachments.is_empty() && later.is_empty()) || response.status() != StatusCode::CREATED {
         return Ok(stream(response));
     }
-    let bytes = read(response.into_body(), "/containers/create").await?;
-    let answer: Value = serde_json::from_slice(&bytes).map_err(|error| {
-        fail(
-            StatusCode::BAD_GATEWAY,
-            format!("the Docker Engine's answer is not JSON: {error}"),
-        )
-    })?;
+    let answer: Value = json_of(response.into_body(), "/containers/create").await?;
     let id = answer["Id"].as_str().unwrap_or("");
     if let Err(error) = settle(api, id, attachments, later).await {
         if let Err(error) = api
@@ -292,12 +286,13 @@ pub async fn attach(api: &Api, wish: Wish, names: &[String]) -> Result<Option<Ne
 /// Gives back the attachments of a container that was not created. If that fails, the agent does it later.
 pub async fn give_back(api: &Api, attachments: &[NewAttachment]) {
     for attachment in attachments {
-        if let Err(error) = api.daemon.detach(&attachment.id).await {
-            tracing::warn!(
-                error = %chain(&error), attachment = attachment.id,
-                "cannot give back an attachment to a network"
-            );
-        }
+        give_back_one(api, &attachment.id).await;
+    }
+}
+
+async fn give_back_one(api: &Api, attachment: &str) {
+    if let Err(error) = api.daemon.detach(attachment).await {
+        tracing::warn!(error = %chain(&error), attachment, "cannot give back an attachment to a network");
     }
 }
 
@@ -317,12 +312,7 @@ pub async fn detach(api: &Api, container_id: &str, network_id: Option<&str>) {
         if attachment.container_id != container_id || network_id.is_some_and(|id| id != network) {
             continue;
         }
-        if let Err(error) = api.daemon.detach(&attachment.id).await {
-            tracing::warn!(
-                error = %chain(&error), attachment = attachment.id,
-                "cannot give back an attachment to a network"
-            );
-        }
+        give_back_one(api, &attachment.id).await;
     }
 }
 

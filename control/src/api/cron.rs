@@ -20,9 +20,8 @@ const NO_SCHEDULE: &str = "it has no schedule: give it the label skep.cron.sched
 
 /// `GET /skep/cron`
 pub async fn list(api: &Api) -> Answer {
-    let manager = manager(api.daemon.membership())?;
-    manager.barrier().await?;
-    let (state, now) = (manager.state().borrow().clone(), now());
+    let (_, state) = api.fresh_state().await?;
+    let now = now();
     let services = state.services.values();
     let services = services.filter_map(|service| {
         let status = service.cron.as_ref()?;

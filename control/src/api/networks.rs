@@ -29,10 +29,11 @@ use super::core::query::Query;
 use super::core::shape::network::{driver_of, inspect as shown};
 use super::core::twin::Twins;
 use super::core::{older, unbuilt};
+use super::io::engine::json_of;
 use super::pass::{Call, pass, pass_with, stream, take_body};
 use crate::daemon::ApiError;
 use crate::manager::Manager;
-use overlays::{by_prefix, json_of, manager_for_scope, surely, twins, used_networks};
+use overlays::{by_prefix, manager_for_scope, surely, twins, used_networks};
 
 const FILTERS: [&str; 7] = ["dangling", "driver", "id", "label", "name", "scope", "type"];
 
@@ -55,7 +56,7 @@ async fn list(api: &Api, call: Call, query: &Query) -> Answer {
     if response.status() != StatusCode::OK {
         return Ok(stream(response));
     }
-    let mut networks: Vec<Value> = json_of(response.into_body()).await?;
+    let mut networks: Vec<Value> = json_of(response.into_body(), "/networks").await?;
     let twins = twins(api.daemon.as_ref());
     networks.retain(|network| {
         network["Id"]

@@ -4,10 +4,10 @@ use hyper::StatusCode;
 use serde_json::Value;
 
 use crate::api::Api;
-use crate::api::answer::{Answer, fail, json as json_answer};
+use crate::api::answer::{Answer, json as json_answer};
 use crate::api::core::filter::Filters;
 use crate::api::core::query::Query;
-use crate::api::io::engine::read;
+use crate::api::io::engine::json_of;
 use crate::api::networks::overlays::twins;
 use crate::api::pass::{Call, pass, pass_with, stream};
 
@@ -36,13 +36,7 @@ pub(super) async fn shown(api: &Api, call: Call) -> Answer {
     if response.status() != StatusCode::OK {
         return Ok(stream(response));
     }
-    let bytes = read(response.into_body(), &path).await?;
-    let mut value: Value = serde_json::from_slice(&bytes).map_err(|error| {
-        fail(
-            StatusCode::BAD_GATEWAY,
-            format!("the Docker Engine's answer is not JSON: {error}"),
-        )
-    })?;
+    let mut value: Value = json_of(response.into_body(), &path).await?;
     match &mut value {
         Value::Array(containers) => containers.iter_mut().for_each(|one| known.rewrite_container(one)),
         one => known.rewrite_container(one),

@@ -14,6 +14,7 @@ use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skep_plumbing::http::speak;
 use tokio::net::UnixStream;
@@ -229,6 +230,14 @@ pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
             source,
         })?;
     Ok(collected.to_bytes())
+}
+
+/// Reads a whole answer of the Engine as JSON. An answer that is not JSON gives the status 502.
+pub async fn json_of<T: DeserializeOwned>(body: Incoming, path: &str) -> Result<T, ApiError> {
+    serde_json::from_slice(&read(body, path).await?).map_err(|error| {
+        let text = format!("the Docker Engine's answer is not JSON: {error}");
+        fail(StatusCode::BAD_GATEWAY, text)
+    })
 }
 
 impl From<EngineError> for ApiError {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hyper::StatusCode;
-use hyper::body::Incoming;
 use skep_swarm::core::assign::network_item;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::NetworkItem;
@@ -14,7 +13,6 @@ use crate::api::Api;
 use crate::api::answer::{bad_request, fail, look_up, manager};
 use crate::api::core::find;
 use crate::api::core::twin::Twins;
-use crate::api::io::engine::read;
 use crate::daemon::{ApiError, Membership, NodeDaemon};
 use crate::manager::Manager;
 
@@ -101,14 +99,4 @@ pub(super) fn manager_for_scope(api: &Api) -> Result<Arc<Manager>, ApiError> {
         other => return manager(other),
     };
     Err(fail(StatusCode::FORBIDDEN, message))
-}
-
-pub(super) async fn json_of<T: serde::de::DeserializeOwned>(body: Incoming) -> Result<T, ApiError> {
-    let bytes = read(body, "/networks").await?;
-    serde_json::from_slice(&bytes).map_err(|error| {
-        fail(
-            StatusCode::BAD_GATEWAY,
-            format!("the Docker Engine's answer is not JSON: {error}"),
-        )
-    })
 }

@@ -9,11 +9,12 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_swarm::model::{Code, NetworkSpec, OVERLAY};
 
-use super::overlays::{NO_SWARM, json_of, manager_for_scope};
+use super::overlays::{NO_SWARM, manager_for_scope};
 use crate::api::Api;
 use crate::api::answer::{Answer, json as json_answer, not_built, rpc_error};
 use crate::api::core::json::with_member;
 use crate::api::core::query::encode;
+use crate::api::io::engine::json_of;
 use crate::api::pass::{Call, pass_with, stream};
 use crate::daemon::Membership;
 
@@ -43,7 +44,7 @@ pub async fn create(api: &Api, call: Call, body: Vec<u8>, request: &NetworkSpec)
     if response.status() != StatusCode::FORBIDDEN {
         return Ok(stream(response));
     }
-    let answer: Value = json_of(response.into_body()).await?;
+    let answer: Value = json_of(response.into_body(), "/networks").await?;
     if !answer["message"]
         .as_str()
         .is_some_and(|text| text.starts_with(for_all_nodes))

@@ -8,7 +8,7 @@ use skep_plumbing::chain;
 use skep_swarm::core::duration;
 use skep_swarm::model::{Change, RemoveNetwork, Timestamp};
 
-use super::overlays::{json_of, twins, used_networks};
+use super::overlays::{twins, used_networks};
 use crate::api::Api;
 use crate::api::answer::{Answer, bad_request, filters, ok};
 use crate::api::core::filter::Filters;
@@ -16,6 +16,7 @@ use crate::api::core::query::{Query, encode};
 use crate::api::core::time::seconds;
 use crate::api::core::twin::Twins;
 use crate::api::events::now;
+use crate::api::io::engine::json_of;
 use crate::api::pass::{Call, pass_with, stream};
 use crate::daemon::{ApiError, Membership};
 
@@ -31,7 +32,7 @@ pub async fn prune(api: &Api, call: Call, query: &Query) -> Answer {
         if response.status() != StatusCode::OK {
             return Ok(stream(response));
         }
-        let answer: Value = json_of(response.into_body()).await?;
+        let answer: Value = json_of(response.into_body(), "/networks").await?;
         deleted.extend(
             answer["NetworksDeleted"]
                 .as_array()
