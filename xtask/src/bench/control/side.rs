@@ -12,6 +12,8 @@ use super::api;
 
 /// The longest anything may take before it counts as stuck.
 const PATIENCE: Duration = Duration::from_secs(180);
+/// The time between a node's join and the reading of its memory. The node's network starts in the background meanwhile.
+const SETTLE: Duration = Duration::from_secs(10);
 /// Between two looks: short beside every figure, and long enough that looking takes little of the machine.
 const LOOK: Duration = Duration::from_millis(25);
 
@@ -57,6 +59,7 @@ impl Side {
         let cluster = build(label, 3, binary.as_ref())?;
         let before = memory(cluster.node(3))?;
         swarm::form(&cluster)?;
+        std::thread::sleep(SETTLE);
         let after = memory(cluster.node(3))?;
         Ok(Self {
             cluster,
