@@ -11,7 +11,9 @@ mod huffman;
 /// How far the first line of an HTTP/1 request has been read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Line {
+    /// Only empty lines have come so far. A server ignores them (RFC 9112, 2.2).
     #[default]
+    Start,
     Method,
     Path,
     Query,
@@ -52,9 +54,17 @@ impl Line {
         self
     }
 
+    /// How many of the next bytes are empty lines before the request.
+    pub fn padding(self, bytes: &[u8]) -> usize {
+        let is_padding = |byte: &&u8| self.next(**byte) == Line::Start;
+        bytes.iter().take_while(is_padding).count()
+    }
+
     fn next(self, byte: u8) -> Line {
         match (self, byte) {
-            (Line::Method, b' ') => Line::Path,
+            (Line::Start, b'\r' | b'\n') => Line::Start,
+            (Line::Start | Line::Method, b' ') => Line::Path,
+            (Line::Start, _) => Line::Method,
             (Line::Path, b'?') => Line::Query,
             (Line::Path | Line::Query, b' ' | b'\r' | b'\n') => Line::Rest,
             _ => self,

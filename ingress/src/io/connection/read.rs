@@ -70,11 +70,15 @@ impl Connection {
             self.take_ahead(buffer);
         }
         let read = &buffer.filled()[start..];
+        // Empty lines before a request end no head. pingora parses the whole head again after each read, so a cut at each of these
+        // lines would take quadratic time.
+        let padding = self.line.padding(read);
         self.line = self.line.after(read);
         if self.head == 0 {
             self.deadline = self.deadline.min(Instant::now() + self.link.ticket.times().head);
         }
-        if let Some(end) = memchr::memmem::find(read, b"\r\n\r\n").map(|blank| blank + 4)
+        if let Some(end) =
+            memchr::memmem::find(&read[padding..], b"\r\n\r\n").map(|blank| padding + blank + 4)
             && end < read.len()
         {
             self.ahead.splice(..0, read[end..].iter().copied());
@@ -149,6 +153,39 @@ impl AsyncRead for Connection {
             Phase::Answer => self.poll_gone(context),
             Phase::Expelled => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
             Phase::Body | Phase::Free => self.poll_free(context, buffer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::io::connection::Link;
+    use crate::io::limits::{Limits, Times};
+    use crate::io::transit::Transit;
+
+    #[tokio::test]
+    async fn empty_lines_before_a_request_come_in_one_read_with_its_head() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, peer) = listener.accept().await.unwrap();
+        let limits = Arc::new(Limits::new(None, 1, Times::default()));
+        let ticket = limits.admit(peer.ip(), false).unwrap();
+        let transit = Transit::new(ticket.place.clone());
+        let mut connection = Connection::new(Socket::Plain(stream), Link::new(peer.ip(), ticket, transit));
+
+        let head = "\r\n".repeat(200) + "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n";
+        client.write_all(head.repeat(2).as_bytes()).await.unwrap();
+        for _ in 0..2 {
+            let mut buffer = [0; AHEAD];
+            let size = connection.read(&mut buffer).await.unwrap();
+            assert_eq!(&buffer[..size], head.as_bytes());
+            connection.rest();
         }
     }
 }
