@@ -32,6 +32,8 @@ pub struct Frames {
 pub struct Heads {
     pub requests: usize,
     pub bytes: usize,
+    /// The number of all frames, with or without a head.
+    pub frames: usize,
 }
 
 impl Default for Frames {
@@ -57,6 +59,7 @@ impl Frames {
             if self.missing() == 0 {
                 self.passing = HEAD + length(&self.held) - self.held.len();
                 let frame = std::mem::take(&mut self.held);
+                heads.frames += 1;
                 if matches!(frame[3], HEADERS | CONTINUATION) {
                     heads.requests += usize::from(frame[3] == HEADERS);
                     heads.bytes += length(&frame);
