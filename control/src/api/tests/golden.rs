@@ -73,5 +73,7 @@ async fn the_swarm_itself() {
     insta::assert_snapshot!("nodes", shown(&served, "/nodes").await);
     insta::assert_snapshot!("swarm", shown(&served, "/swarm").await);
     insta::assert_snapshot!("info", shown(&served, "/info").await);
-    insta::assert_snapshot!("version", shown(&served, "/v1.24/version").await);
+    let version = shown(&served, "/v1.24/version").await;
+    let own = concat!('"', env!("CARGO_PKG_VERSION"), '"');
+    insta::assert_snapshot!("version", version.replace(own, "\"<version>\""));
 }
