@@ -14,6 +14,8 @@ const TARGET: &str = "bpfel-unknown-none";
 const BINARIES: [&str; 2] = ["skep-repeat", "skep-datapath"];
 /// The second of them with programs that log every decision.
 const TRACED: &str = "skep-trace";
+/// The folder of the objects, relative to the checkout.
+const OUTPUT: &str = "target/ebpf";
 const DEBIAN_RUSTC: &str = "/usr/bin/rustc";
 const FLAGS: [&str; 5] = [
     "-Clinker=bpf-linker",
@@ -40,11 +42,21 @@ pub fn run() -> Result<()> {
         println!("build-ebpf: {} is up to date", output_dir().display());
         return Ok(());
     }
-    let target_dir = compile("kernel", &BINARIES)?;
+    let target_dir = compile(workspace_root(), "kernel", &BINARIES, &[])?;
     for (binary, object) in BINARIES.iter().zip(&objects) {
         put(&target_dir.join(binary), object)?;
     }
     Ok(())
+}
+
+/// Builds the object that the agent embeds, in another checkout and with additional flags for rustc.
+///
+/// # Errors
+/// The same as for [`run`].
+pub fn in_checkout(root: &Path, flags: &[String]) -> Result<()> {
+    let binary = BINARIES[1];
+    let built = compile(root, "kernel", &[binary], flags)?.join(binary);
+    put(&built, &root.join(OUTPUT).join(format!("{binary}.o")))
 }
 
 /// Builds the object with programs that log every decision, and says where it is.
@@ -52,7 +64,10 @@ pub fn traced() -> Result<PathBuf> {
     let object = object_path(TRACED);
     if !is_fresh(std::slice::from_ref(&object))? {
         let binary = BINARIES[1];
-        put(&compile("trace", &[binary])?.join(binary), &object)?;
+        put(
+            &compile(workspace_root(), "trace", &[binary], &[])?.join(binary),
+            &object,
+        )?;
     }
     Ok(object)
 }
@@ -74,7 +89,7 @@ fn workspace_root() -> &'static Path {
 }
 
 fn output_dir() -> PathBuf {
-    workspace_root().join("target/ebpf")
+    workspace_root().join(OUTPUT)
 }
 
 /// The two ways to a `core` for BPF.
@@ -152,17 +167,18 @@ fn check_linker(rustc_major: u32) -> Result<()> {
 }
 
 /// Answers the folder with what was built. Each feature has one of its own, so that none builds the other's anew.
-fn compile(feature: &str, binaries: &[&str]) -> Result<PathBuf> {
+fn compile(root: &Path, feature: &str, binaries: &[&str], more_flags: &[String]) -> Result<PathBuf> {
     let compiler = Compiler::find()?;
     println!("build-ebpf: {}", compiler.describe());
     check_linker(compiler.llvm_major()?)?;
-    let target_dir = output_dir().join(match feature {
+    let target_dir = root.join(OUTPUT).join(match feature {
         "kernel" => "cargo",
         other => other,
     });
+    let flags = [&FLAGS.map(String::from)[..], more_flags].concat();
     let mut cargo = Command::new("cargo");
     cargo
-        .current_dir(workspace_root())
+        .current_dir(root)
         .args([
             "build",
             "--release",
@@ -188,7 +204,7 @@ fn compile(feature: &str, binaries: &[&str]) -> Result<PathBuf> {
         // rustup's cargo hands these to what it starts; Debian's compiler must not inherit them.
         .env_remove("RUSTUP_TOOLCHAIN")
         .env_remove("CARGO_TARGET_DIR")
-        .env("CARGO_ENCODED_RUSTFLAGS", FLAGS.join("\u{1f}"));
+        .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\u{1f}"));
     if matches!(compiler, Compiler::RustSrc) {
         cargo.arg("-Zbuild-std=core");
     }

@@ -9,6 +9,7 @@ mod demo;
 mod files;
 mod lint;
 mod package;
+mod release;
 mod setup;
 mod step;
 mod test;
@@ -46,6 +47,8 @@ enum Command {
     Lint,
     /// Makes the Debian package, and an archive for other distributions.
     Package(package::Options),
+    /// Makes a release: commit, tag, packages, and signed repositories for apt and dnf.
+    Release(release::Options),
     /// Runs the tests, all layers unless some are named.
     Test {
         #[arg(value_enum)]
@@ -106,6 +109,7 @@ fn main() -> ExitCode {
         Command::Files { words } => files::run(&words),
         Command::Lint => lint::run(),
         Command::Package(options) => package::run(&options),
+        Command::Release(options) => release::run(&options),
         Command::Test { layers, release } => test::run(&layers, release),
         Command::Vm(options) => vm::run(&options),
         Command::Page { pid } => demo::page::relay(pid),

@@ -16,7 +16,7 @@ use crate::setup::{self, Purpose};
 use crate::{build_agent, build_ebpf, step};
 
 /// Name and address.
-const MAINTAINER: &str = env!("CARGO_PKG_AUTHORS");
+pub const MAINTAINER: &str = env!("CARGO_PKG_AUTHORS");
 /// Compressing the program takes about a minute.
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -27,6 +27,32 @@ pub struct Options {
     pub debug: bool,
 }
 
+/// The checkout that a package is made from.
+pub struct Source<'a> {
+    pub root: &'a Path,
+    /// The version in the checkout's `Cargo.toml`.
+    pub version: &'a str,
+    /// The folder that gets the package and the archive.
+    pub output: PathBuf,
+    /// The time of all packed files, in seconds since 1970. `None` leaves the choice to the tools.
+    pub time: Option<i64>,
+}
+
+impl Source<'_> {
+    fn workspace() -> Self {
+        Source {
+            root: workspace(),
+            version: env!("CARGO_PKG_VERSION"),
+            output: target_dir().join("package"),
+            time: None,
+        }
+    }
+
+    fn read(&self, path: &str) -> Result<String> {
+        fs::read_to_string(self.root.join(path)).with_context(|| format!("read {path}"))
+    }
+}
+
 /// Prints the paths of the package and the archive.
 ///
 /// # Errors
@@ -35,8 +61,11 @@ pub fn run(options: &Options) -> Result<()> {
     setup::run(Purpose::PACKAGE, false)?;
     build_ebpf::run()?;
     let program = build_agent::run(!options.debug)?;
-    let package = step::timed("make the Debian package", || debian(&program, options.debug))?;
-    let archive = step::timed("make the archive", || archive(&package))?;
+    let source = Source::workspace();
+    let package = step::timed("make the Debian package", || {
+        debian(&source, &program, options.debug)
+    })?;
+    let archive = step::timed("make the archive", || archive(&source, &package))?;
     println!("{}\n{}", package.display(), archive.display());
     if MAINTAINER.ends_with(".invalid>") {
         println!(
@@ -51,7 +80,7 @@ pub fn run(options: &Options) -> Result<()> {
 /// # Errors
 /// When a package cannot be made.
 pub fn make_two_versions(program: &Path) -> Result<()> {
-    let made = debian(program, true)?;
+    let made = debian(&Source::workspace(), program, true)?;
     fs::copy(&made, now()).with_context(|| format!("copy {}", made.display()))?;
     let mut repack = Command::new("sh");
     repack.args(["-euc", OLDER, "older"]).arg(now()).arg(before());
@@ -87,9 +116,9 @@ dpkg-deb -Znone --build "$work" "$2"
 ///
 /// # Errors
 /// When a file cannot be made, or cargo-deb fails.
-fn debian(program: &Path, is_quick: bool) -> Result<PathBuf> {
+pub fn debian(source: &Source, program: &Path, is_quick: bool) -> Result<PathBuf> {
     // `package.metadata.deb` names this folder.
-    let made = workspace().join("target/package/made");
+    let made = source.root.join("target/package/made");
     if made.exists() {
         fs::remove_dir_all(&made).with_context(|| format!("remove {}", made.display()))?;
     }
@@ -99,10 +128,11 @@ fn debian(program: &Path, is_quick: bool) -> Result<PathBuf> {
     command::run(manuals.arg("manuals").arg(&share), PATIENCE)?.ok()?;
     let documents = share.join("doc/skep");
     write(&documents.join("third-party.txt"), &licences::texts(program)?)?;
-    write(&documents.join("changelog"), &changelog()?)?;
-    for page in pages()? {
-        let text = without_dead_links(&read(&page)?, &page, &pages()?);
-        write(&documents.join(&page), &text)?;
+    write(&documents.join("changelog"), &changelog(source)?)?;
+    let pages = pages(source.root)?;
+    for page in &pages {
+        let text = without_dead_links(&source.read(page)?, page, &pages);
+        write(&documents.join(page), &text)?;
     }
     for document in ["third-party.txt", "changelog"] {
         let mut gzip = Command::new("gzip");
@@ -112,8 +142,11 @@ fn debian(program: &Path, is_quick: bool) -> Result<PathBuf> {
         )?
         .ok()?;
     }
-    write(&made.join("etc/skep/skep.toml"), &read("packaging/skep.toml")?)?;
-    cargo_deb(is_quick)
+    write(
+        &made.join("etc/skep/skep.toml"),
+        &source.read("packaging/skep.toml")?,
+    )?;
+    cargo_deb(source, is_quick)
 }
 
 /// Without what only a debugger reads, which is most of a debug build.
@@ -129,22 +162,19 @@ fn put_program(program: &Path, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn read(path: &str) -> Result<String> {
-    fs::read_to_string(workspace().join(path)).with_context(|| format!("read {path}"))
-}
-
-fn write(path: &Path, text: &str) -> Result<()> {
+/// Writes a file, and makes the folders above the file first.
+pub fn write(path: &Path, text: &str) -> Result<()> {
     let folder = path.parent().context("a file has a folder")?;
     fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
     fs::write(path, text).with_context(|| format!("write {}", path.display()))
 }
 
 /// The documents that the package has, by their paths in the repository.
-fn pages() -> Result<Vec<String>> {
-    let mut pages = ["README.md", "ARCHITECTURE.md", "SECURITY.md"]
+fn pages(root: &Path) -> Result<Vec<String>> {
+    let mut pages = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md"]
         .map(String::from)
         .to_vec();
-    for entry in fs::read_dir(workspace().join("docs")).context("read docs")? {
+    for entry in fs::read_dir(root.join("docs")).context("read docs")? {
         let name = entry.context("read docs")?.file_name();
         let name = name.to_string_lossy();
         if name.ends_with(".md") {
@@ -183,9 +213,9 @@ fn without_dead_links(text: &str, page: &str, pages: &[String]) -> String {
 }
 
 /// The first entry is that of this version.
-fn changelog() -> Result<String> {
-    let text = read("packaging/changelog")?;
-    let version = env!("CARGO_PKG_VERSION");
+fn changelog(source: &Source) -> Result<String> {
+    let text = source.read("packaging/changelog")?;
+    let version = source.version;
     ensure!(
         text.starts_with(&format!("skep ({version})")),
         "packaging/changelog has no entry for version {version}: say there what is new for users"
@@ -193,43 +223,49 @@ fn changelog() -> Result<String> {
     Ok(text.replace("MAINTAINER", MAINTAINER))
 }
 
-fn cargo_deb(is_quick: bool) -> Result<PathBuf> {
-    let output = target_dir().join("package");
+fn cargo_deb(source: &Source, is_quick: bool) -> Result<PathBuf> {
     let mut cargo = Command::new("cargo-deb");
-    cargo.current_dir(workspace());
+    cargo.current_dir(source.root);
+    if let Some(time) = source.time {
+        cargo.env("SOURCE_DATE_EPOCH", time.to_string());
+    }
     cargo.args(["deb", "--package", "skep-agent", "--no-build", "--locked"]);
     // Its own compression takes minutes in the debug build that `setup` installs. It warns of files that it does not build.
     cargo.args(["--compress-system", "--quiet"]);
     if is_quick {
         cargo.args(["--fast", "--compress-type", "gz"]);
     }
-    let said = command::run(cargo.arg("--output").arg(&output), PATIENCE)?.ok()?;
+    let said = command::run(cargo.arg("--output").arg(&source.output), PATIENCE)?.ok()?;
     let path = said.lines().next_back().context("cargo-deb names no package")?;
     Ok(PathBuf::from(path.trim()))
 }
 
 /// Packs the files of a Debian package together with `install.sh` and the scripts that the package runs.
-fn archive(package: &Path) -> Result<PathBuf> {
+pub fn archive(source: &Source, package: &Path) -> Result<PathBuf> {
     let name = package
         .file_stem()
         .context("the package has a name")?
         .to_string_lossy();
     let name = name.replace('_', "-");
-    let made = target_dir().join("package");
+    let made = &source.output;
+    let time = source
+        .time
+        .map(|time| format!("--mtime=@{time}"))
+        .unwrap_or_default();
     let folder = made.join(&name);
     let archive = made.join(format!("{name}.tar.gz"));
     let script = format!(
         "rm -rf {folder} && mkdir -p {folder}/scripts && dpkg-deb --extract {package} {folder}/files && \
          cp -p packaging/install.sh {folder}/ && cp -p packaging/scripts/* {folder}/scripts/ && \
-         tar --create --gzip --owner=0 --group=0 --numeric-owner --sort=name --file={archive} --directory={made} {name} && \
+         tar --create --gzip --owner=0 --group=0 --numeric-owner --sort=name {time} --file={archive} --directory={made} {name} && \
          rm -r {folder}",
         folder = quoted(&folder),
         package = quoted(package),
         archive = quoted(&archive),
-        made = quoted(&made),
+        made = quoted(made),
     );
     let mut shell = Command::new("sh");
-    command::run(shell.current_dir(workspace()).args(["-c", &script]), PATIENCE)?.ok()?;
+    command::run(shell.current_dir(source.root).args(["-c", &script]), PATIENCE)?.ok()?;
     Ok(archive)
 }
 

@@ -45,6 +45,10 @@ pub enum Purpose {
     Benches,
     /// Make the Debian package.
     Package,
+    /// Make and sign an apt repository. A release and a unit test do that.
+    AptRepository,
+    /// Make the rpm package and its repository.
+    Rpm,
     /// Run the tests in a virtual machine.
     VirtualMachine,
     /// Boot Debian machines with systemd, and install the package there.
@@ -61,6 +65,7 @@ impl Purpose {
         Purpose::Nodes,
         Purpose::Certificates,
         Purpose::Tests,
+        Purpose::AptRepository,
         Purpose::Lint,
         Purpose::Package,
         Purpose::Machines,
@@ -72,6 +77,7 @@ impl Purpose {
         Purpose::Nodes,
         Purpose::Certificates,
         Purpose::Tests,
+        Purpose::AptRepository,
         Purpose::Trees,
     ];
     pub const TEST_MACHINES: &[Purpose] = &[
@@ -82,6 +88,7 @@ impl Purpose {
     ];
     pub const LINT: &[Purpose] = &[Purpose::Lint];
     pub const PACKAGE: &[Purpose] = &[Purpose::Package];
+    pub const RELEASE: &[Purpose] = &[Purpose::Package, Purpose::AptRepository, Purpose::Rpm];
     pub const BENCH: &[Purpose] = &[Purpose::Nodes, Purpose::Benches];
 }
 
@@ -303,6 +310,20 @@ const NEEDS: &[Need] = &[
         why: "makes Debian packages",
         source: Source::Crate("cargo-deb", CARGO_DEB),
         is_there: cargo_deb,
+    },
+    Need {
+        purpose: Purpose::AptRepository,
+        what: "apt-ftparchive and GnuPG",
+        why: "list and sign the packages of an apt repository",
+        source: Source::Packages(&["apt-utils", "gpg", "gpg-agent"]),
+        is_there: || in_path("apt-ftparchive") && in_path("gpg") && in_path("gpg-agent"),
+    },
+    Need {
+        purpose: Purpose::Rpm,
+        what: "rpmbuild, rpmsign and createrepo_c",
+        why: "make the rpm package, sign it, and list it in a repository",
+        source: Source::Packages(&["rpm", "createrepo-c"]),
+        is_there: || in_path("rpmbuild") && in_path("rpmsign") && in_path("createrepo_c"),
     },
     Need {
         purpose: Purpose::Benches,

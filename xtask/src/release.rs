@@ -1,0 +1,143 @@
+//! `cargo xtask release VERSION`: checks that a release may be made, commits the version, makes all files, and sets the tag.
+//! If the tag exists already, the command makes only the files again. `docs/release.md` is the manual.
+//!
+//! All work happens in a temporary checkout (`release/git.rs`). The branch, the tag and `target/dist/VERSION` change only after the
+//! last file is made.
+
+mod apt;
+mod architecture;
+mod changelog;
+mod checks;
+mod compile;
+mod contents;
+mod git;
+mod key;
+mod rpm;
+mod sbom;
+mod tool;
+mod version;
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
+use nix::sys::stat::{Mode, umask};
+use skep_tests::{target_dir, workspace};
+
+use self::checks::Facts;
+use self::contents::Contents;
+use self::git::Git;
+use self::key::Key;
+use self::version::Version;
+use crate::package::{MAINTAINER, write};
+use crate::setup::{self, Purpose};
+use crate::step;
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// The version to release, such as 1.2.0
+    version: Version,
+    /// The GnuPG key that signs the release: its fingerprint or its address
+    #[arg(long, env = "SKEP_RELEASE_KEY")]
+    key: String,
+    /// Packs this program with little compression, and compiles nothing. For a rehearsal in a scratch clone
+    #[arg(long, value_name = "PATH")]
+    program: Option<PathBuf>,
+}
+
+/// Makes the release in `target/dist/VERSION`.
+///
+/// # Errors
+/// When a check or a step fails. The branch and the tags are then unchanged.
+pub fn run(options: &Options) -> Result<()> {
+    let version = options.version;
+    let git = Git::new(workspace());
+    let facts = facts(&git, version)?;
+    checks::check(version, &facts)?;
+    let dist = std::path::absolute(target_dir().join("dist"))?;
+    let folder = dist.join(version.to_string());
+    ensure!(
+        !folder.exists(),
+        "{} exists already: move it away first",
+        folder.display()
+    );
+    let _lock = lock(&dist)?;
+    setup::run(Purpose::RELEASE, false)?;
+    // The modes of the packed files must not depend on the user's settings.
+    umask(Mode::from_bits_truncate(0o022));
+
+    let checkout = git.checkout(&dist.join("checkout"))?;
+    let is_new = facts.tagged.is_none();
+    if is_new {
+        step::timed("write the version", || write_version(&checkout.git, version))?;
+    }
+    let time = checkout.git.time()?;
+    let key = Key::find(&options.key, None, time)?;
+    let made = checkout.git.root().join("target/dist");
+    let contents = Contents {
+        root: checkout.git.root(),
+        version,
+        time,
+        key: &key,
+        program: options.program.as_deref(),
+    };
+    contents.make(&made)?;
+
+    if is_new {
+        git.adopt(&facts.head, &checkout.git.head()?, version, key.fingerprint())?;
+    }
+    fs::rename(&made, &folder).with_context(|| {
+        format!(
+            "move the files to {}; the tag is set, so run this command again",
+            folder.display()
+        )
+    })?;
+    println!("Skep {version} is in {}", folder.display());
+    if is_new {
+        println!(
+            "Nothing is published yet. Next: git push --atomic origin HEAD {}",
+            version.tag()
+        );
+    }
+    Ok(())
+}
+
+fn facts(git: &Git, version: Version) -> Result<Facts> {
+    let passed = target_dir().join("passed");
+    Ok(Facts {
+        maintainer: MAINTAINER.to_string(),
+        uncommitted: git.uncommitted()?,
+        head: git.head()?,
+        tagged: git.tagged(version)?,
+        has_passed: passed.exists() && tool::read(&passed)?.trim() == git.tree()?,
+        current: version::of_manifest(&tool::read(&git.root().join("Cargo.toml"))?)?,
+        changelog: tool::read(&git.root().join("CHANGELOG.md"))?,
+    })
+}
+
+/// Keeps a second release from using the same temporary checkout. The lock lasts until the returned file is closed.
+fn lock(dist: &Path) -> Result<File> {
+    fs::create_dir_all(dist).with_context(|| format!("make {}", dist.display()))?;
+    let folder = File::open(dist).with_context(|| format!("open {}", dist.display()))?;
+    folder
+        .try_lock()
+        .with_context(|| format!("lock {}: is another release running?", dist.display()))?;
+    Ok(folder)
+}
+
+/// Commits the version and today's date.
+fn write_version(git: &Git, version: Version) -> Result<()> {
+    let now = Timestamp::now();
+    let edit = |file: &str, change: &dyn Fn(&str) -> Result<String>| {
+        let path = git.root().join(file);
+        write(&path, &change(&tool::read(&path)?)?)
+    };
+    edit("Cargo.toml", &|text| version::in_manifest(text, version))?;
+    edit("CHANGELOG.md", &|text| changelog::released(text, version, now))?;
+    edit("packaging/changelog", &|text| {
+        Ok(changelog::for_debian(text, version, now))
+    })?;
+    tool::run(step::cargo(&["update", "--workspace"]).current_dir(git.root()))?;
+    git.commit(&format!("Release {version}"))
+}

@@ -1,0 +1,56 @@
+//! Makes a signed apt repository as a plain folder, with the suite `stable` and the component `main`.
+//! The format is described at <https://wiki.debian.org/DebianRepository/Format>.
+
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+use jiff::Timestamp;
+
+use super::key::Key;
+use super::{architecture, tool};
+use crate::package::write;
+
+const SUITE: &str = "dists/stable";
+
+/// Makes the repository in `folder`. apt checks the signature of `InRelease`, which has the checksums of the package lists. The lists
+/// have the checksums of the packages.
+pub fn repository(folder: &Path, packages: &[PathBuf], key: &Key, time: Timestamp) -> Result<()> {
+    for package in packages {
+        tool::copy_into(package, &folder.join("pool"))?;
+    }
+    let suite = folder.join(SUITE);
+    let architectures: Vec<&str> = architecture::ALL.iter().map(|one| one.debian).collect();
+    for architecture in &architectures {
+        let list = tool::run(ftparchive(folder).args(["--arch", architecture, "packages", "pool"]))?;
+        write(
+            &suite.join(format!("main/binary-{architecture}/Packages")),
+            &format!("{list}\n"),
+        )?;
+    }
+    let mut release = ftparchive(folder);
+    // There is no `Valid-Until`, because nobody signs the folder again between two releases.
+    for (field, value) in [
+        ("Origin", "Skep"),
+        ("Label", "Skep"),
+        ("Suite", "stable"),
+        ("Codename", "stable"),
+        ("Components", "main"),
+        ("Architectures", &architectures.join(" ")),
+        ("Date", &time.strftime("%a, %d %b %Y %H:%M:%S +0000").to_string()),
+    ] {
+        release.args(["-o", &format!("APT::FTPArchive::Release::{field}={value}")]);
+    }
+    let text = tool::run(release.args(["release", SUITE]))?;
+    write(&suite.join("Release"), &format!("{text}\n"))?;
+    key.sign_inline(&suite.join("Release"), &suite.join("InRelease"))
+}
+
+fn ftparchive(folder: &Path) -> Command {
+    let mut command = Command::new("apt-ftparchive");
+    command.current_dir(folder).args(["--no-md5", "--no-sha1"]);
+    command
+}

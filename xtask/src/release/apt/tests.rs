@@ -1,0 +1,156 @@
+//! Tests the repository with the real apt and GnuPG. Both keep all their state in a temporary folder.
+
+use std::fs;
+
+use anyhow::Context;
+use tempfile::TempDir;
+
+use super::*;
+use crate::release::key::gpg;
+
+/// The time of the release. The key is one second older.
+const TIME: i64 = 1_700_000_000;
+const PACKAGE: &str = "skep_1.2.3_amd64.deb";
+
+/// A signing key, a small package, and the configuration of an apt that knows only the repository in `served`.
+struct Lab {
+    folder: TempDir,
+}
+
+impl Lab {
+    fn new() -> Result<Self> {
+        let lab = Self {
+            folder: TempDir::new()?,
+        };
+        let root = lab.folder.path().display();
+        let mut generate = gpg(Some(lab.folder.path()));
+        generate.arg(format!("--faked-system-time={}!", TIME - 1));
+        tool::run(generate.args([
+            "--passphrase=",
+            "--quick-generate-key",
+            "a@example.org",
+            "ed25519",
+            "sign",
+            "never",
+        ]))?;
+        lab.key()?.export(&lab.path("skep.asc"))?;
+
+        let control = "Package: skep\nVersion: 1.2.3\nArchitecture: amd64\nMaintainer: a@example.org\nDescription: test\n";
+        write(&lab.path("package/DEBIAN/control"), control)?;
+        let mut build = Command::new("dpkg-deb");
+        tool::run(
+            build
+                .args(["--nocheck", "--build"])
+                .arg(lab.path("package"))
+                .arg(lab.path(PACKAGE)),
+        )?;
+
+        let source = format!("deb [signed-by={root}/skep.asc] copy:{root}/served stable main\n");
+        write(&lab.path("etc/apt/sources.list"), &source)?;
+        let settings = format!("Dir \"{root}\"; APT::Architecture amd64; APT::Sandbox::User root;\n");
+        write(&lab.path("apt.conf"), &settings)?;
+        for folder in ["var/lib/apt/lists", "var/cache/apt", "downloads"] {
+            fs::create_dir_all(lab.path(folder))?;
+        }
+        Ok(lab)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn key(&self) -> Result<Key> {
+        Key::find("a@example.org", Some(self.folder.path()), TIME)
+    }
+
+    fn publish(&self, name: &str) -> Result<()> {
+        repository(
+            &self.path(name),
+            &[self.path(PACKAGE)],
+            &self.key()?,
+            Timestamp::from_second(TIME)?,
+        )
+    }
+
+    fn apt(&self, arguments: &[&str]) -> Result<String> {
+        let mut apt = Command::new("apt-get");
+        apt.env("APT_CONFIG", self.path("apt.conf"))
+            .current_dir(self.path("downloads"));
+        tool::run(apt.args(arguments))
+    }
+
+    /// Changes the first byte of `word` in a served file, expects apt to fail, and restores the file. Returns apt's error.
+    fn refusal(&self, file: &str, word: &str, arguments: &[&str]) -> Result<String> {
+        let path = self.path("served").join(file);
+        let original = fs::read(&path)?;
+        let at = original
+            .windows(word.len())
+            .position(|bytes| bytes == word.as_bytes());
+        let mut changed = original.clone();
+        changed[at.context("the word is in the file")?] ^= 1;
+        fs::write(&path, changed)?;
+        let error = self.apt(arguments).err();
+        fs::write(&path, original)?;
+        Ok(error
+            .with_context(|| format!("apt took a changed {file}"))?
+            .to_string())
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        let mut stop = Command::new("gpgconf");
+        if let Err(error) = tool::run(
+            stop.arg("--homedir")
+                .arg(self.folder.path())
+                .args(["--kill", "gpg-agent"]),
+        ) {
+            eprintln!("stop gpg-agent: {error:#}");
+        }
+    }
+}
+
+#[test]
+fn apt_takes_the_package_and_refuses_any_changed_file() -> Result<()> {
+    let lab = Lab::new()?;
+    lab.publish("served")?;
+    let (update, download) = (["update", "--error-on=any"], ["download", "skep"]);
+
+    let said = lab.refusal("dists/stable/InRelease", "Skep", &update)?;
+    assert!(said.contains("is not signed"), "{said}");
+    let said = lab.refusal("dists/stable/main/binary-amd64/Packages", "test", &update)?;
+    assert!(said.contains("Hash Sum mismatch"), "{said}");
+    lab.apt(&update)?;
+
+    let said = lab.refusal(&format!("pool/{PACKAGE}"), "debian-binary", &download)?;
+    assert!(said.contains("Hash Sum mismatch"), "{said}");
+    lab.apt(&download)?;
+    assert_eq!(
+        fs::read(lab.path("downloads").join(PACKAGE))?,
+        fs::read(lab.path(PACKAGE))?
+    );
+    Ok(())
+}
+
+#[test]
+fn the_repository_carries_only_the_time_of_the_release() -> Result<()> {
+    let lab = Lab::new()?;
+    lab.publish("first")?;
+    lab.publish("second")?;
+    tool::run(
+        Command::new("diff")
+            .arg("-r")
+            .arg(lab.path("first"))
+            .arg(lab.path("second")),
+    )?;
+    // Two runs within one second would be equal with the real time, too.
+    let signed = lab.path("first/dists/stable/InRelease");
+    assert!(tool::read(&signed)?.contains("Date: Tue, 14 Nov 2023 22:13:20 +0000"));
+    let status = tool::run(
+        gpg(Some(lab.folder.path()))
+            .args(["--status-fd=1", "--verify"])
+            .arg(signed),
+    )?;
+    assert!(status.contains(&format!(" 2023-11-14 {TIME} ")), "{status}");
+    Ok(())
+}

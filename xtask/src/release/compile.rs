@@ -1,0 +1,65 @@
+//! Compiles the program of a release. The compilers replace the folders of the build machine with fixed names, so that the program
+//! does not depend on where it was built.
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use skep_tests::command;
+
+use super::architecture::Architecture;
+use super::tool;
+use crate::{build_ebpf, step};
+
+/// Builds the eBPF programs and the agent in the checkout `root`, and returns the path of the agent. `time` is in seconds since 1970.
+pub fn program(root: &Path, architecture: &Architecture, time: i64) -> Result<PathBuf> {
+    let folders = renamed_folders(root)?;
+    let flags = |option: &str| -> Vec<String> {
+        let flag = |(from, to): &(PathBuf, String)| format!("{option}={}={to}", from.display());
+        folders.iter().map(flag).collect()
+    };
+    let rust = flags("--remap-path-prefix");
+    let c: Vec<String> = flags("-ffile-prefix-map")
+        .iter()
+        .map(|flag| command::quote(flag))
+        .collect();
+    build_ebpf::in_checkout(root, &rust)?;
+    let target = root.join("target");
+    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep", "--release"]);
+    cargo
+        .current_dir(root)
+        .args(["--target", architecture.rust, "--target-dir"])
+        .arg(&target)
+        .env("SOURCE_DATE_EPOCH", time.to_string())
+        .env("CARGO_INCREMENTAL", "0")
+        .env("CARGO_ENCODED_RUSTFLAGS", rust.join("\u{1f}"))
+        .env("CC_SHELL_ESCAPED_FLAGS", "1")
+        .env("CFLAGS", c.join(" "));
+    step::quiet("build the agent", &mut cargo)?;
+    Ok(target.join(architecture.rust).join("release/skep"))
+}
+
+/// Each folder with sources, and its name in the program. If several folders contain a file, the last one counts.
+fn renamed_folders(root: &Path) -> Result<Vec<(PathBuf, String)>> {
+    let cargo = env::var_os("CARGO_HOME").map(PathBuf::from);
+    let cargo = cargo.or_else(|| Some(env::home_dir()?.join(".cargo")));
+    let sysroot = tool::run(Command::new("rustc").args(["--print", "sysroot"]))?;
+    let compiler = tool::run(Command::new("rustc").arg("-vV"))?;
+    let commit = compiler
+        .lines()
+        .find_map(|line| line.strip_prefix("commit-hash: "));
+    Ok(vec![
+        (
+            cargo.context("neither CARGO_HOME nor HOME is set")?,
+            "/cargo".to_string(),
+        ),
+        // rustc uses the first path for the standard library if rust-src is installed, and the second path otherwise.
+        (
+            Path::new(&sysroot).join("lib/rustlib/src/rust"),
+            format!("/rustc/{}", commit.context("rustc -vV names no commit")?),
+        ),
+        // The compilers see the path without symbolic links.
+        (root.canonicalize()?, ".".to_string()),
+    ])
+}

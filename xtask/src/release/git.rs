@@ -1,0 +1,128 @@
+//! The part of git in a release: a temporary checkout for the release commit, and the last step, which sets the tag and moves the
+//! branch to that commit.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use super::tool;
+use super::version::Version;
+
+/// A working tree of the repository.
+pub struct Git {
+    root: PathBuf,
+}
+
+/// A temporary working tree without a branch (git-worktree(1)). Dropping the value removes the tree.
+pub struct Checkout {
+    pub git: Git,
+}
+
+impl Git {
+    pub fn new(root: &Path) -> Self {
+        Self {
+            root: root.to_path_buf(),
+        }
+    }
+
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    fn run(&self, arguments: &[&str]) -> Result<String> {
+        tool::run(Command::new("git").current_dir(&self.root).args(arguments))
+    }
+
+    /// One line for each changed or untracked file.
+    pub fn uncommitted(&self) -> Result<String> {
+        self.run(&["status", "--porcelain", "--untracked-files=normal"])
+    }
+
+    pub fn head(&self) -> Result<String> {
+        self.run(&["rev-parse", "HEAD"])
+    }
+
+    /// The id of the files of the checked-out commit.
+    pub fn tree(&self) -> Result<String> {
+        self.run(&["rev-parse", "HEAD^{tree}"])
+    }
+
+    /// The time of the checked-out commit, in seconds since 1970.
+    pub fn time(&self) -> Result<i64> {
+        let time = self.run(&["log", "-1", "--no-show-signature", "--format=%ct"])?;
+        time.parse()
+            .with_context(|| format!("git gives {time:?} as the time of the commit"))
+    }
+
+    /// The commit that has the tag of `version`, if that tag exists.
+    pub fn tagged(&self, version: Version) -> Result<Option<String>> {
+        let tag = version.tag();
+        if self.run(&["tag", "--list", &tag])?.is_empty() {
+            return Ok(None);
+        }
+        self.run(&["rev-parse", &format!("refs/tags/{tag}^{{commit}}")])
+            .map(Some)
+    }
+
+    /// Checks the current commit out into `folder`. Replaces whatever an interrupted release has left there.
+    pub fn checkout(&self, folder: &Path) -> Result<Checkout> {
+        if folder.exists() {
+            fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
+        }
+        self.run(&[
+            "worktree",
+            "add",
+            "--force",
+            "--detach",
+            &folder.to_string_lossy(),
+            "HEAD",
+        ])?;
+        Ok(Checkout {
+            git: Git::new(folder),
+        })
+    }
+
+    /// Commits the changes of all tracked files.
+    pub fn commit(&self, message: &str) -> Result<()> {
+        self.run(&["commit", "--all", "--message", message]).map(drop)
+    }
+
+    /// Sets a tag on `commit`, signed with `key`, and moves the branch from `base` forward to `commit`.
+    ///
+    /// # Errors
+    /// When the branch is no longer at `base`, or git fails. Then neither the tag nor the branch has changed.
+    pub fn adopt(&self, base: &str, commit: &str, version: Version, key: &str) -> Result<()> {
+        ensure!(
+            self.head()? == base,
+            "another commit was checked out while the release was made: begin again"
+        );
+        let (tag, message) = (version.tag(), format!("Skep {version}"));
+        self.run(&[
+            "-c",
+            "gpg.format=openpgp",
+            "tag",
+            "--local-user",
+            key,
+            "--message",
+            &message,
+            &tag,
+            commit,
+        ])?;
+        if let Err(error) = self.run(&["merge", "--ff-only", "--no-autostash", commit]) {
+            self.run(&["tag", "--delete", &tag])
+                .with_context(|| format!("{error:#}\nDelete the tag {tag} by hand"))?;
+            return Err(error);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Checkout {
+    fn drop(&mut self) {
+        if let Err(error) = self.git.run(&["worktree", "remove", "--force", "."]) {
+            eprintln!("remove {} by hand: {error:#}", self.git.root.display());
+        }
+    }
+}
