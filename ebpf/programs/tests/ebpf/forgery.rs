@@ -23,8 +23,8 @@ const FIRST: u32 = 0x1234_5678;
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// One node: a task behind a VIP and behind a port that is published for both protocols and families, and a client container.
-fn lab() -> Lab {
-    let mut lab = Lab::with_flows(LIMIT);
+fn lab(flows: u32) -> Lab {
+    let mut lab = Lab::with_flows(flows);
     lab.speak_ipv6();
     lab.network(APP, "10.0.1.0/24", false);
     lab.network(INGRESS, "10.255.0.0/24", true);
@@ -206,7 +206,7 @@ fn connect(lab: &Lab, listener: &TcpListener) -> Vec<Pair> {
 
 #[test]
 fn forged_packets_fill_no_table_and_end_no_connection() {
-    let mut lab = lab();
+    let mut lab = lab(LIMIT);
     let listener = lab.containers[0].space.run(|| TcpListener::bind("[::]:80"));
     let listener = listener.expect("listen");
     real_resets_end_flows(&mut lab, &listener);
@@ -306,4 +306,21 @@ fn floods_evict_no_handshake_of_another_kind(forger: &mut Forger<'_>) {
         forger.begin(client);
     }
     assert!(forger.container(last));
+}
+
+/// A resolver or a proxy opens a flow for each question, and the task needs some time for each answer.
+#[test]
+fn answered_udp_flows_give_way_before_those_that_wait() {
+    /// An eighth of a table of half-open UDP flows.
+    const WAITING: u16 = 1024;
+    let client = |number: u16| SocketAddr::from(([198, 51, 100, 7], 1024 + number));
+    let lost = forge(&mut lab(131_072), |forger| {
+        let is_lost = |number: &u16| {
+            assert!(forger.client(client(*number), Kind::Udp));
+            let answered = number.checked_sub(WAITING);
+            answered.is_some_and(|answered| !forger.task(client(answered), Kind::Udp))
+        };
+        (0..40_000).filter(is_lost).count()
+    });
+    assert_eq!(lost, 0);
 }

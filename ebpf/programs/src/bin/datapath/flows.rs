@@ -193,7 +193,12 @@ pub fn create<A: Family>(work: &mut Work<A>, kind: u8) -> bool {
             table = &HALF_OPEN_BUSY;
         }
     }
-    table.insert(&work.key, &work.value, u64::from(BPF_ANY)).is_ok()
+    if table.insert(&work.key, &work.value, u64::from(BPF_ANY)).is_err() {
+        return false;
+    }
+    // The kernel first evicts entries that were never looked up (kernel/bpf/bpf_lru_list.c). Without this look-up, a UDP flow that
+    // waits for its answer would give way to older flows that have had theirs. A task's kernel answers a SYN at once.
+    work.key.protocol == TCP || table.get_ptr(&work.key).is_some()
 }
 
 /// Notes a packet from the client. The flow may move to another table.
