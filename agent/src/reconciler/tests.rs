@@ -1,10 +1,15 @@
 //! Tests the reconciler's loop against a scripted Docker Engine, with a paused clock.
 
+mod creating;
 mod engine;
+mod observing;
+mod pulling;
+mod stopping;
 
 use skep_swarm::model::TaskState::{Assigned, Failed, Running, Starting};
 use skep_swarm::model::{Items, TaskItem, TaskStatus};
 use tempfile::TempDir;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -13,11 +18,16 @@ use engine::{Fault, ScriptedEngine};
 /// Of the paused clock. Shorter than one call that hangs, where a test says "at once".
 const AT_ONCE: Duration = Duration::from_secs(5);
 const SOME_LISTS: Duration = Duration::from_secs(45);
+/// Long enough for a few calls that the Engine answers, and shorter than every timeout of a call.
+const MOMENT: Duration = Duration::from_secs(1);
+
+const CREATE: &str = "POST /containers/create";
 
 struct Node {
     engine: ScriptedEngine,
     view: View,
     directory: TempDir,
+    reconciler: Option<JoinHandle<()>>,
 }
 
 impl Node {
@@ -33,16 +43,17 @@ impl Node {
         engine.serve(&directory.path().join("engine.sock"));
         let view = View::for_tests();
         view.desired.send_modify(|desired| desired.complete = true);
-        let node = Node {
+        let mut node = Node {
             engine,
             view,
             directory,
+            reconciler: None,
         };
         for (id, fault) in running {
             node.engine.script().set(id, "running", "start");
             node.assign(id, Running, *fault);
         }
-        tokio::spawn(run(node.setup()));
+        node.reconciler = Some(tokio::spawn(run(node.setup())));
         node
     }
 
@@ -76,6 +87,18 @@ impl Node {
             .send_modify(|desired| change(Arc::make_mut(&mut desired.items)));
     }
 
+    fn edit(&self, id: &str, edit: impl FnOnce(&mut TaskItem)) {
+        self.change(|items| edit(items.tasks.get_mut(id).unwrap()));
+    }
+
+    fn want(&self, id: &str, state: TaskState) {
+        self.edit(id, |task| task.desired_state = state as i32);
+    }
+
+    fn has_ended(&self) -> bool {
+        self.reconciler.as_ref().unwrap().is_finished()
+    }
+
     async fn reaches(&self, id: &str, state: TaskState, within: Duration) -> TaskStatus {
         let mut statuses = self.view.statuses.subscribe();
         let reached = statuses.wait_for(|statuses| statuses.get(id).is_some_and(|s| s.state() == state));
@@ -103,7 +126,7 @@ async fn containers_whose_inspection_hangs_delay_no_other_task() {
         1,
         "the Engine never counted as lost"
     );
-    assert_eq!(node.engine.count("POST /containers/create"), 1);
+    assert_eq!(node.engine.count(CREATE), 1);
     assert!(
         stuck
             .iter()
@@ -173,7 +196,7 @@ async fn a_container_that_cannot_be_inspected_is_created_and_started_once() {
     node.assign("job", Assigned, Some(Fault::InspectFails));
     node.reaches("job", Running, AT_ONCE).await;
     sleep(SOME_LISTS).await;
-    assert_eq!(node.engine.count("POST /containers/create"), 1);
+    assert_eq!(node.engine.count(CREATE), 1);
     assert_eq!(node.engine.count("POST /containers/job/start"), 1);
 }
 
@@ -196,7 +219,7 @@ async fn a_start_that_keeps_failing_says_why_and_is_tried_until_it_works() {
     assert!((2..30).contains(&starts), "the pauses grow: {starts} starts");
     node.engine.script().faults.clear();
     assert_eq!(node.reaches("late", Running, SOME_LISTS).await.err, "");
-    assert_eq!(node.engine.count("POST /containers/create"), 1);
+    assert_eq!(node.engine.count(CREATE), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,92 @@
+//! Tests creates and starts that lose their answer, meet a taken name, or are overtaken by a withdrawal or a shutdown.
+
+use super::*;
+
+const START: &str = "POST /containers/web/start";
+
+#[tokio::test(start_paused = true)]
+async fn a_create_whose_answer_is_lost_makes_no_second_container() {
+    let node = Node::start(&[]);
+    node.engine.script().late.insert(CREATE.into());
+    node.assign("web", Assigned, None);
+    node.reaches("web", Running, SOME_LISTS * 2).await;
+    assert_eq!(node.engine.changes(), [CREATE, START]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_container_of_an_interrupted_create_is_adopted() {
+    let node = Node::start(&[]);
+    node.assign("web", Assigned, Some(Fault::WasCreatedBefore));
+    node.reaches("web", Running, AT_ONCE).await;
+    assert_eq!(node.engine.changes(), [CREATE, START]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_of_another_task_with_the_same_name_is_not_adopted() {
+    let node = Node::start(&[]);
+    node.assign("web", Assigned, Some(Fault::NameIsTaken));
+    let status = node.reaches("web", TaskState::Rejected, AT_ONCE).await;
+    assert_eq!(status.err, "the name is already in use");
+    sleep(SOME_LISTS).await;
+    assert_eq!(node.engine.changes(), [CREATE]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_is_withdrawn_during_its_create_never_starts() {
+    let node = Node::start(&[]);
+    node.engine.script().held.insert(CREATE.into());
+    node.assign("web", Assigned, None);
+    sleep(MOMENT).await;
+    node.want("web", TaskState::Remove);
+    sleep(MOMENT).await;
+    node.engine.script().held.clear();
+    node.reaches("web", TaskState::Shutdown, AT_ONCE).await;
+    sleep(MOMENT).await;
+    assert_eq!(node.engine.changes(), [CREATE, "DELETE /containers/web"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_is_deleted_during_its_start_is_stopped_before_it_is_removed() {
+    let node = Node::start(&[]);
+    node.engine.script().held.insert(START.into());
+    node.assign("web", Assigned, None);
+    node.reaches("web", Starting, AT_ONCE).await;
+    node.change(|items| items.tasks.clear());
+    sleep(MOMENT).await;
+    node.engine.script().held.clear();
+    sleep(AT_ONCE).await;
+    let (stop, remove) = ("POST /containers/web/stop", "DELETE /containers/web");
+    assert_eq!(node.engine.changes(), [CREATE, START, stop, remove]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn creates_are_limited_and_a_shutdown_awaits_those_under_way_but_begins_no_more() {
+    let node = Node::start(&[]);
+    node.engine.script().held.insert(CREATE.into());
+    for n in 0..parallel_starts() + 3 {
+        node.assign(&format!("web{n}"), Assigned, None);
+    }
+    sleep(AT_ONCE).await;
+    assert_eq!(node.engine.count(CREATE), parallel_starts());
+    node.view.shutdown.cancel();
+    sleep(MOMENT).await;
+    assert!(!node.has_ended());
+    node.engine.script().held.clear();
+    sleep(MOMENT).await;
+    assert!(node.has_ended());
+    sleep(SOME_LISTS).await;
+    assert_eq!(node.engine.changes(), vec![CREATE; parallel_starts()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_gives_up_on_a_start_that_hangs_and_stops_no_container() {
+    let node = Node::start(&[("stays", None)]);
+    node.assign("web", Assigned, Some(Fault::StartHangs));
+    sleep(AT_ONCE).await;
+    node.view.shutdown.cancel();
+    sleep(MOMENT).await;
+    assert!(!node.has_ended());
+    sleep(LAST_CALLS).await;
+    assert!(node.has_ended());
+    assert_eq!(node.engine.changes(), [CREATE, START]);
+}
