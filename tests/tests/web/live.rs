@@ -150,7 +150,8 @@ impl Browser<'_> {
             "/api/services/seen/update?version={}",
             service["Version"]["Index"]
         );
-        self.curl(&path, &["--data", &spec.to_string()])
+        // Over HTTP/2, a refusal that overtakes the body resets the stream (RFC 9113, 8.1), and curl 7.88 reports that as an error.
+        self.curl(&path, &["--http1.1", "--data", &spec.to_string()])
     }
 
     fn follow(&self, events: File) -> Result<std::process::Child> {
