@@ -175,13 +175,15 @@ impl Worker {
             pulled = self.pulls.pull(&self.engine, &spec.image, auth, present) => pulled,
             () = self.unwanted(&task.id) => return Err(Outcome::Look(task.name(&self.node_id()))),
         };
-        match pulled.as_ref().map_err(AsRef::as_ref) {
-            Err(EngineError::Refused { message, .. }) if !present => Err(rejected(format!(
-                "No such image: {} ({message})",
-                image::with_tag(&spec.image)
-            ))),
-            _ => Ok(()),
-        }
+        let reason = match pulled.as_ref().map_err(AsRef::as_ref) {
+            Err(EngineError::Refused { message, .. }) if !present => message.clone(),
+            Err(EngineError::Deadline { seconds, .. }) if !present => {
+                format!("the pull made no progress for {seconds} s")
+            }
+            _ => return Ok(()),
+        };
+        let name = image::with_tag(&spec.image);
+        Err(rejected(format!("No such image: {name} ({reason})")))
     }
 
     fn node_id(&self) -> String {

@@ -32,7 +32,7 @@ async fn only_a_tag_is_pulled_again_and_a_refusal_leaves_the_local_image_in_use(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_registry_is_given_up_only_for_an_image_that_the_node_has() {
+async fn a_silent_registry_is_given_up_sooner_for_an_image_that_the_node_has() {
     let node = Node::start(&[]);
     node.engine.script().held.insert(PULL.into());
     assign_image(&node, "has", "local");
@@ -40,6 +40,9 @@ async fn a_silent_registry_is_given_up_only_for_an_image_that_the_node_has() {
     sleep(SOME_LISTS).await;
     node.reaches("has", Running, MOMENT).await;
     node.reaches("lacks", TaskState::Preparing, MOMENT).await;
+    let status = node.reaches("lacks", TaskState::Rejected, SOME_LISTS).await;
+    let reason = "No such image: missing:latest (the pull made no progress for 60 s)";
+    assert_eq!(status.err, reason);
     assert_eq!(node.engine.count(CREATE), 1);
 }
 
