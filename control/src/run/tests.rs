@@ -443,8 +443,11 @@ async fn next(handle: &mut SessionHandle) -> SessionEvent {
     timeout(PATIENCE, handle.events.recv()).await.unwrap().unwrap()
 }
 
+/// Has a deadline of its own, because a client that reconnects forever always has a next event.
 async fn next_assignments(handle: &mut SessionHandle) -> Assignments {
+    let end = tokio::time::Instant::now() + 4 * PATIENCE;
     loop {
+        assert!(tokio::time::Instant::now() < end, "no assignments arrive");
         if let SessionEvent::Assignments(assignments) = next(handle).await {
             return assignments;
         }

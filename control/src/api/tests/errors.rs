@@ -372,6 +372,24 @@ async fn updates_swap_and_keep() {
 }
 
 #[tokio::test]
+async fn a_demotion_asks_first_whether_the_quorum_remains() {
+    let served = manager().await;
+    served.swarm.need_all_managers();
+    let node = served.get("/nodes/one").await;
+    let path = format!("/nodes/one/update?version={}", node["Version"]["Index"]);
+    let mut spec = node["Spec"].clone();
+    spec["Role"] = json!("worker");
+    let (status, answer) = served.call("POST", &path, Some(spec)).await;
+    let text = answer["message"].as_str().unwrap_or_default();
+    assert!(status == 400 && text.ends_with("loss of quorum"), "{answer}");
+    // A change that keeps the role does not concern the quorum.
+    assert_eq!(
+        served.call("POST", &path, Some(node["Spec"].clone())).await.0,
+        200
+    );
+}
+
+#[tokio::test]
 async fn without_a_quorum_reads_say_so_instead_of_what_may_be_old() {
     let served = manager().await;
     served.service(service("web")).await;

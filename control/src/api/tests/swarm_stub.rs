@@ -25,7 +25,7 @@ use crate::daemon::{
 };
 use crate::manager::{Manage, Manager};
 use crate::raft::group::{Leader, LogFigures};
-use crate::raft::propose::ControlError;
+use crate::raft::propose::{ControlError, LOSS_OF_QUORUM};
 use crate::rpc::line::Line;
 use crate::rpc::orders::LogError;
 
@@ -38,6 +38,7 @@ pub struct SwarmStub {
     sender: watch::Sender<Arc<ClusterState>>,
     leader: watch::Sender<Option<Leader>>,
     no_quorum: AtomicBool,
+    needs_all: AtomicBool,
 }
 
 struct Inner {
@@ -139,6 +140,7 @@ impl SwarmStub {
             sender: watch::Sender::new(state),
             leader: watch::Sender::new(Some(leader)),
             no_quorum: AtomicBool::new(false),
+            needs_all: AtomicBool::new(false),
         })
     }
 
@@ -153,6 +155,11 @@ impl SwarmStub {
     /// From now on nobody leads.
     pub fn lose_quorum(&self) {
         self.no_quorum.store(true, Ordering::Relaxed);
+    }
+
+    /// From now on, the quorum needs every living manager.
+    pub fn need_all_managers(&self) {
+        self.needs_all.store(true, Ordering::Relaxed);
     }
 
     pub fn state(&self) -> Arc<ClusterState> {
@@ -269,6 +276,12 @@ impl Manage for SwarmStub {
     }
 
     async fn check_removal(&self, _raft_id: RaftId) -> Result<(), ControlError> {
+        if self.needs_all.load(Ordering::Relaxed) {
+            return Err(ControlError::Refused(Refused {
+                code: Code::FailedPrecondition as i32,
+                message: LOSS_OF_QUORUM.to_string(),
+            }));
+        }
         Ok(())
     }
 
