@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skep_swarm::core::dirty;
-use skep_swarm::core::state::{ClusterState, node_name, task_name};
+use skep_swarm::core::state::{ClusterState, has_ended, node_name, task_name};
 use skep_swarm::model::{Task, TaskState, Word};
 
 use super::Api;
@@ -57,9 +57,19 @@ pub fn list(api: &Api, query: &Query) -> Answer {
             })
             && filters.exact("runtime", "container")
             && (!filters.has("_up-to-date") || up_to_date(&state, task))
+            && !(filters.has("label") && is_leftover(&state, task))
     });
     let shapes: Vec<TaskShape> = tasks.map(|task| task_shape(&state, task)).collect();
     ok(&shapes)
+}
+
+/// Whether the task has ended and its service is removed. The leader deletes such a task a moment later.
+///
+/// Lists by label omit such tasks, because `docker stack rm --detach=false` polls such a list. That command counts the answers that
+/// contain an ended task, and stops when the count equals the length of the list (docker/cli `waitOnTasks`). After one such answer, it
+/// can stop too early or never.
+fn is_leftover(state: &ClusterState, task: &Task) -> bool {
+    has_ended(task) && !state.services.contains_key(&task.service_id)
 }
 
 fn ids(
@@ -110,4 +120,28 @@ pub async fn inspect(api: &Api, reference: &str) -> Answer {
     let manager = manager(api.daemon.membership())?;
     let (state, task) = look_up(&manager, |state| find::task(state, reference)).await?;
     ok(&task_shape(&state, &task))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_ended_tasks_of_removed_services_are_leftovers() {
+        let mut state = ClusterState::default();
+        state.services.insert("web".into(), Arc::default());
+        for (service, observed, expected) in [
+            ("web", TaskState::Shutdown, false),
+            ("removed", TaskState::Running, false),
+            ("removed", TaskState::Shutdown, true),
+            ("removed", TaskState::Failed, true),
+        ] {
+            let mut task = Task {
+                service_id: service.into(),
+                ..Task::default()
+            };
+            task.status.state = observed as i32;
+            assert_eq!(is_leftover(&state, &task), expected, "{service} {observed:?}");
+        }
+    }
 }
