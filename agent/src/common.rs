@@ -112,8 +112,8 @@ pub struct View {
     pub link: watch::Sender<Link>,
     /// Written by the reconciler.
     pub statuses: watch::Sender<Statuses>,
-    /// What the Docker Engine says of the node. Written by the reconciler whenever it finds the Engine, and by
-    /// `member/description.rs`.
+    /// The Docker Engine's description of this node. The reconciler writes it whenever it finds the Engine, and
+    /// `member/description.rs` writes it too.
     pub description: watch::Sender<Option<NodeDescription>>,
     /// The running network. Written once, by `member/network.rs`.
     pub network: watch::Sender<Option<Arc<Network>>>,

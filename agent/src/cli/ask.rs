@@ -48,7 +48,7 @@ pub async fn post_slowly(page: &str, body: Bytes) -> anyhow::Result<Bytes> {
     post_path_slowly(&format!("/skep/{page}"), body).await
 }
 
-/// As [`post_slowly`], for any path of the Docker API.
+/// Sends a POST request to any path of the Docker API, and waits as long as [`post_slowly`] does.
 pub async fn post_path_slowly(path: &str, body: Bytes) -> anyhow::Result<Bytes> {
     let socket = agent()?;
     let request = Request::post(path).header("Host", "skep");

@@ -57,7 +57,7 @@ impl Part {
     }
 }
 
-/// What the agent's parts have found out about this node. The Docker Engine's description comes on top.
+/// The facts and problems that the agent has found on this node. The Docker Engine's description is not included.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Condition {
     /// Has no empty lists and no empty texts.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use skep_swarm::model::{Items, TaskReport, TaskState, TaskStatus};
 
-/// What this node says of its tasks, by task id.
+/// The statuses that this node reports for its tasks, by task id.
 pub type Statuses = Arc<BTreeMap<String, TaskStatus>>;
 
 /// What the managers were told in one session, by task id.

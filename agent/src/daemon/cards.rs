@@ -51,7 +51,7 @@ pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
         // The next start finds the address again.
         tracing::warn!(error, "keep the new address");
     }
-    // It may change again before anybody has looked.
+    // The address may change again before anybody has read it.
     let advertised = facts
         .advertise
         .parse()

@@ -123,7 +123,7 @@ pub(super) fn start(
     }
 }
 
-/// What the stored keys of a manager are locked with.
+/// Returns the unlock key that protects a manager's stored keys.
 pub(super) fn lock_of(member: &Member) -> Result<Option<UnlockKey>, ApiError> {
     let Some(manager) = member.view().manager() else {
         let is_starting = member.view().duty.borrow().is_starting;

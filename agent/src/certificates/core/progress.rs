@@ -78,7 +78,7 @@ impl Progress {
         let Some(refused) = self.refused.as_ref().filter(|_| is_due) else {
             return Vec::new();
         };
-        // One more failure splits the new orders again.
+        // A new order is split again at its first failure.
         let again = Progress {
             failures: SPLIT_AFTER - 1,
             ..Progress::begun(&self.server)

@@ -68,7 +68,7 @@ pub async fn watch() -> anyhow::Result<bool> {
     Ok(false)
 }
 
-/// One line for each task that is to run and does not.
+/// Returns a line for each task that should run but does not.
 fn waiting(services: &Value, tasks: &Value) -> BTreeSet<String> {
     let is_waiting = |task: &&Value| {
         let is_wanted = matches!(

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::finding::Finding;
 
-/// What the running agent tells.
+/// The facts that the running agent reports to the doctor.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Known {
     pub findings: Vec<Finding>,
