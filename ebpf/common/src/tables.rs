@@ -27,6 +27,8 @@ pub const ETHERTYPE_TEST: u16 = 0x88b5;
 pub const FOREIGN_MAGIC: [u8; 4] = *b"skef";
 /// Length of such a packet from its IP header on, in bytes. `FOREIGN` holds those that came, until user space takes them.
 pub const FOREIGN_LENGTH: usize = 72;
+/// The whole payload of a knock: a datagram to the probe port of a silent node. The node's data plane sends the knock back.
+pub const KNOCK: [u8; 4] = *b"skek";
 
 /// Value of `MARKS`: the node is gone, and its flows with it.
 pub const MARK_GONE: u32 = 1;

@@ -243,6 +243,11 @@ impl Node {
         self.leases.stop();
     }
 
+    /// Whether this node probes the peer itself.
+    pub fn probes(&self, peer: u32) -> bool {
+        self.judge.near().any(|near| near == peer)
+    }
+
     /// Peers that may be gone.
     pub fn quiet(&self, now: Duration) -> Vec<u32> {
         self.judge

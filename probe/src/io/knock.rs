@@ -1,7 +1,8 @@
-//! Checks whether the host of a silent node is still up, by sending one byte to its probe port. If only the agent is down, the host's
-//! kernel refuses the datagram. `core/hosts.rs` interprets the refusals.
+//! Checks whether the data plane of a silent node still works, by sending a *knock* to its probe port. The node's eBPF program sends
+//! the knock back, whatever its agent does. Where no program sees the knock (an older version, or an interface without Ethernet), the
+//! host's kernel refuses it while the port is closed. Both count as an answer, which `core/hosts.rs` interprets.
 //!
-//! The byte is sent from a separate socket. The reason is that a pending refusal makes the socket's next call fail, even if that call
+//! Knocks are sent from a separate socket. The reason is that a pending refusal makes the socket's next call fail, even if that call
 //! is for another host.
 
 use std::io::{ErrorKind, IoSliceMut};
@@ -9,13 +10,14 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, setsockopt, sockopt};
+use skep_ebpf_common::KNOCK;
 use skep_plumbing::chain;
 use tracing::debug;
 
 use crate::io::send_buffer;
 
-/// More wait for the next time.
-const BATCH: usize = 64;
+/// The most answers of each kind that one call reads.
+const BATCH: usize = 256;
 
 pub struct Knocker {
     socket: UdpSocket,
@@ -33,18 +35,33 @@ impl Knocker {
     }
 
     pub fn knock(&self, address: SocketAddr) {
-        let mut sent = self.socket.send_to(&[0], address);
+        let mut sent = self.socket.send_to(&KNOCK, address);
         if sent.is_err() {
-            // It told of an earlier one.
-            sent = self.socket.send_to(&[0], address);
+            // The error was the refusal of an earlier knock.
+            sent = self.socket.send_to(&KNOCK, address);
         }
         if let Err(error) = sent {
             debug!(%address, error = %chain(&error), "knock at a silent peer");
         }
     }
 
-    /// Who has refused since the last call.
-    pub fn refused(&self) -> Vec<SocketAddr> {
+    /// Who has answered since the last call.
+    pub fn answered(&self) -> Vec<SocketAddr> {
+        let mut answered = self.refused();
+        let mut payload = [0; KNOCK.len() + 1];
+        for _ in 0..BATCH {
+            match self.socket.recv_from(&mut payload) {
+                Ok((length, from)) if payload[..length] == KNOCK => answered.push(from),
+                Ok((length, from)) => debug!(%from, length, "not the answer to a knock"),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                // A refusal has just arrived. The next call reads it from the queue of errors.
+                Err(error) => debug!(error = %chain(&error), "read the answer to a knock"),
+            }
+        }
+        answered
+    }
+
+    fn refused(&self) -> Vec<SocketAddr> {
         let mut refused = Vec::new();
         for _ in 0..BATCH {
             let mut byte = [0];
@@ -92,11 +109,25 @@ mod tests {
         let here = agent.local_addr().unwrap();
         knocker.knock(here);
         std::thread::sleep(Duration::from_millis(50));
-        assert_eq!(knocker.refused(), []);
+        assert_eq!(knocker.answered(), []);
         drop(agent);
         knocker.knock(here);
         std::thread::sleep(Duration::from_millis(50));
         knocker.knock(here);
-        assert!(knocker.refused().contains(&here));
+        assert!(knocker.answered().contains(&here));
+    }
+
+    #[test]
+    fn only_a_knock_that_comes_back_is_an_answer() {
+        let knocker = Knocker::bind([127, 0, 0, 1].into()).unwrap();
+        let node = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = node.local_addr().unwrap();
+        knocker.knock(address);
+        let mut knock = [0; KNOCK.len()];
+        let (_, sender) = node.recv_from(&mut knock).unwrap();
+        node.send_to(b"something else", sender).unwrap();
+        node.send_to(&knock, sender).unwrap();
+        std::thread::sleep(Duration::from_millis(50));
+        assert_eq!(knocker.answered(), [address]);
     }
 }

@@ -245,6 +245,9 @@ impl Prober {
     fn act(&mut self, event: &Event) {
         match event {
             Event::Mark { node, alive } => {
+                if !alive && !self.node.probes(*node) {
+                    self.hosts.expect(*node, self.now);
+                }
                 if !alive && self.hosts.mark(*node, self.now) {
                     self.outside.0.silent(*node);
                 } else {
@@ -266,10 +269,10 @@ impl Prober {
 
     /// Finds out whether silent peers are hosts without their agent.
     fn knock(&mut self) {
-        for refused in self.knocker.refused() {
-            let peer = self.addresses.iter().find(|(_, address)| **address == refused);
+        for from in self.knocker.answered() {
+            let peer = self.addresses.iter().find(|(_, address)| **address == from);
             if let Some((&peer, _)) = peer {
-                self.hosts.refused(peer, self.now);
+                self.hosts.answered(peer, self.now);
             }
         }
         if self.now < self.next_knock {

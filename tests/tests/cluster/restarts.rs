@@ -1,4 +1,4 @@
-//! Restarts agents, or kills them for some seconds. Open connections must survive with only a short pause. The same must hold when
+//! Pauses, restarts and kills agents. Open connections must survive with only a short pause. The same must hold when
 //! agents change how they attach their eBPF programs (`--attach`). A service's only task must still get new connections while its
 //! agent is down.
 
@@ -103,15 +103,14 @@ fn under_sessions(
 }
 
 fn sessions_outlive_agents_that_are_restarted(cluster: &Cluster) -> Result<()> {
+    // An agent that starts slowly looks like this, too: its probe port is open, and nothing answers there.
+    let pause = || cluster.node(2).pause_agent(Duration::from_secs(2));
     under_sessions(
         cluster,
-        "without a restart",
+        "node2 paused",
         Duration::from_secs(6),
         LONGEST_GAP_MS,
-        || {
-            sleep(Duration::from_secs(2));
-            Ok(())
-        },
+        pause,
     )?;
     for number in [1, 2] {
         let what = format!("node{number} restarted");

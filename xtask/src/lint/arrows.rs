@@ -33,7 +33,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("skep-ingress", &["skep-plumbing", "skep-share"]),
     ("skep-migrate", &["skep-swarm"]),
     ("skep-plumbing", &[]),
-    ("skep-probe", &["skep-plumbing"]),
+    ("skep-probe", &["skep-ebpf-common", "skep-plumbing"]),
     ("skep-share", &[]),
     ("skep-swarm", &[]),
     ("skep-tunnel", &["skep-plumbing"]),

@@ -559,6 +559,43 @@ fn programs_stay_small() {
     }
 }
 
+#[test]
+fn only_the_knock_of_another_node_is_sent_back() {
+    let mut lab = lab();
+    let knock = Frame {
+        payload: KNOCK.to_vec(),
+        source: node_address(2),
+        ..client_frame(node_address(1), UDP, 7946)
+    };
+    let mut send = |change: fn(&mut Frame)| {
+        let mut frame = knock.clone();
+        change(&mut frame);
+        let packet = TestPacket {
+            bytes: &frame.bytes(),
+            ifindex: lab.nodes[0].uplink,
+            segment_size: 0,
+            repeat: 1,
+        };
+        let outcome = lab.nodes[0].with(|d| d.test_run(Program::Uplink, &packet));
+        outcome.expect("run")
+    };
+    let back = Frame {
+        source_mac: knock.destination_mac,
+        destination_mac: knock.source_mac,
+        source: knock.destination,
+        destination: knock.source,
+        source_port: knock.destination_port,
+        destination_port: knock.source_port,
+        ..knock.clone()
+    };
+    let outcome = send(|_| {});
+    assert!(matches!(outcome.verdict, Verdict::Redirect { .. }), "{outcome:?}");
+    assert_eq!(outcome.bytes, back.bytes());
+    assert_eq!(send(|frame| frame.source = CLIENT).verdict, Verdict::Pass);
+    assert_eq!(send(|frame| frame.source_port = 7946).verdict, Verdict::Pass);
+    assert_eq!(send(|frame| frame.payload[0] = 0).verdict, Verdict::Pass);
+}
+
 /// What nodes say to each other passes; of that, what tries a foreign source address is kept for user space.
 #[test]
 fn what_nodes_say_to_each_other_passes_and_foreign_sources_are_noted() {

@@ -13,6 +13,7 @@ mod flows;
 mod global;
 mod headers;
 mod host;
+mod knock;
 mod maps;
 mod mesh;
 mod neighbour;

@@ -172,13 +172,7 @@ fn send_back<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
         }
         return to_mesh_node(skb, work, mesh_vni(), exit, MeshHeader::reply(node()));
     }
-    let Ok(m) = skb.load::<12>(0) else {
-        return drop(DropReason::ReplyFailed);
-    };
-    let swapped = [
-        m[6], m[7], m[8], m[9], m[10], m[11], m[0], m[1], m[2], m[3], m[4], m[5],
-    ];
-    if skb.store(0, &swapped).is_err() {
+    if swap_macs(skb).is_err() {
         return drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();
@@ -187,4 +181,13 @@ fn send_back<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     } else {
         out_of(skb, ifindex)
     }
+}
+
+#[inline(always)]
+pub fn swap_macs(skb: &mut Skb) -> Result<(), Refused> {
+    let m = skb.load::<12>(0)?;
+    let swapped = [
+        m[6], m[7], m[8], m[9], m[10], m[11], m[0], m[1], m[2], m[3], m[4], m[5],
+    ];
+    skb.store(0, &swapped)
 }

@@ -18,7 +18,7 @@ use crate::send::leads_to_container;
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
 use crate::work::{BACK_PLAIN, Work};
-use crate::{allowed, arp, flows, mesh, reply};
+use crate::{allowed, arp, flows, knock, mesh, reply};
 
 /// Where the payload of a datagram begins, behind an IP header without options.
 const FOREIGN_PAYLOAD: usize = 20 + 8;
@@ -55,6 +55,9 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     // The stack would say the same.
     if let Some(reason) = suspicion(&work.headers) {
         return drop(reason);
+    }
+    if ingress == 0 && knock::is_likely(work) {
+        return knock::answer(skb, work);
     }
     work.flags = if ingress != 0 { u32::from(FLOW_INGRESS) } else { 0 };
     work.dedicated = own.flags & OWN_DEDICATED;
