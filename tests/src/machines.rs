@@ -3,7 +3,7 @@
 //!
 //! The machines share the host's kernel. `machines/boot.sh` sets up what systemd lacks in a container.
 
-mod tree;
+pub mod tree;
 
 use std::fs;
 use std::net::Ipv4Addr;

@@ -50,13 +50,7 @@ enum Command {
     /// Makes a release: commit, tag, packages, and signed repositories for apt and dnf.
     Release(release::Options),
     /// Runs the tests, all layers unless some are named.
-    Test {
-        #[arg(value_enum)]
-        layers: Vec<test::Layer>,
-        /// Tests a release build of the agent.
-        #[arg(long)]
-        release: bool,
-    },
+    Test(test::Options),
     /// The eBPF and node tests on the distribution's cloud kernel, in a virtual machine.
     Vm(vm::Options),
     /// Leads to the live page of a demo's node; started by the demo.
@@ -110,7 +104,7 @@ fn main() -> ExitCode {
         Command::Lint => lint::run(),
         Command::Package(options) => package::run(&options),
         Command::Release(options) => release::run(&options),
-        Command::Test { layers, release } => test::run(&layers, release),
+        Command::Test(options) => test::run(&options),
         Command::Vm(options) => vm::run(&options),
         Command::Page { pid } => demo::page::relay(pid),
         Command::Bench { what, agent } => match what {

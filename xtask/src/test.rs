@@ -1,17 +1,33 @@
 //! `cargo xtask test`: assigns the tests to layers (unit, pages, ebpf, node, cluster, swarm, web, oracle, ingress, machines), runs
 //! them in order, and summarizes the failures.
 
-use std::fs;
-use std::path::PathBuf;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
+use skep_tests::machines::tree;
 use skep_tests::suite;
 
 use crate::setup::{self, Purpose, need_root};
 use crate::{build_agent, build_ebpf, package, step};
+
+#[derive(Args)]
+pub struct Options {
+    #[arg(value_enum)]
+    layers: Vec<Layer>,
+    /// Tests a release build of the agent.
+    #[arg(long)]
+    release: bool,
+    /// Only builds the tests.
+    #[arg(long)]
+    no_run: bool,
+    /// The layers that measure interruptions wait until no other program has locked this file (flock(1)).
+    #[arg(long, value_name = "FILE")]
+    measure_after: Option<PathBuf>,
+}
 
 /// What a test needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -38,14 +54,19 @@ pub enum Layer {
     Machines,
 }
 
-/// The order of the layers. Each stage has two lanes that run side by side, because their tests mostly wait. Layers that measure how
-/// long connections are interrupted run alone and last: in CI, lint runs beside the first stages.
-const STAGES: [[&[Layer]; 2]; 4] = [
-    [&[Layer::Unit], &[]],
-    [&[Layer::Ebpf, Layer::Node], &[Layer::Pages, Layer::Oracle]],
+/// The order of the layers. Each stage has two lanes that run side by side, because their tests mostly wait. `Unit` needs much CPU, so
+/// it runs beside `Oracle`, which needs little.
+const STAGES: [[&[Layer]; 2]; 3] = [
+    [
+        &[Layer::Ebpf, Layer::Unit, Layer::Node],
+        &[Layer::Pages, Layer::Oracle],
+    ],
     [&[Layer::Swarm], &[Layer::Web, Layer::Cluster]],
-    [&[Layer::Ingress, Layer::Machines], &[]],
+    MEASURING,
 ];
+
+/// These layers measure how long connections are interrupted. They run alone and last: in CI, lint runs beside the other stages.
+const MEASURING: [&[Layer]; 2] = [&[Layer::Ingress, Layer::Machines], &[]];
 
 impl Layer {
     /// Which tests cargo builds and runs for it.
@@ -91,8 +112,9 @@ const LINES_OF_A_FAILURE: usize = 12;
 /// How a layer ended, and after which time.
 type Outcome = (Layer, Duration, Result<()>);
 
-/// Runs `layers`, or all of them; prints what each took and fails if one did.
-pub fn run(layers: &[Layer], release: bool) -> Result<()> {
+/// Runs the chosen layers, or all layers. Prints the time of each layer, and fails if a layer failed.
+pub fn run(options: &Options) -> Result<()> {
+    let (layers, release) = (&options.layers[..], options.release);
     let all = Layer::value_variants();
     let layers = if layers.is_empty() { all } else { layers };
     if layers.iter().any(|layer| *layer != Layer::Unit) {
@@ -108,12 +130,29 @@ pub fn run(layers: &[Layer], release: bool) -> Result<()> {
     let failures = failures();
     fs::write(&failures, "").with_context(|| failures.display().to_string())?;
     build(layers, release)?;
+    if options.no_run {
+        return Ok(());
+    }
+    if layers.contains(&Layer::Machines) {
+        let program = build_agent::binary(release);
+        step::timed("make two packages", || package::make_two_versions(&program))?;
+    }
     let mut results = Vec::new();
     for stage in STAGES {
+        if let Some(lock) = options.measure_after.as_ref().filter(|_| stage == MEASURING) {
+            wait_for_lock(lock)?;
+        }
         let [shown, aside] = lanes(stage, layers);
         results.extend(test_stage(&shown, &aside, release)?);
     }
     summary(&results)
+}
+
+fn wait_for_lock(path: &Path) -> Result<()> {
+    step::timed(&format!("wait for the lock on {}", path.display()), || {
+        let locked = File::open(path).and_then(|file| file.lock());
+        locked.with_context(|| format!("lock {}", path.display()))
+    })
 }
 
 /// The wanted layers of a stage. The second lane moves to the first place if the first lane is empty.
@@ -154,14 +193,17 @@ fn test_stage(shown: &[Layer], aside: &[Layer], release: bool) -> Result<Vec<Out
 /// All at once: one by one, the tests of most layers would keep only one core busy.
 fn build(layers: &[Layer], release: bool) -> Result<()> {
     let targets: Vec<&str> = layers.iter().flat_map(|layer| layer.targets()).copied().collect();
+    let compile = || step::loud("build the tests", test_command(&targets).arg("--no-run"));
+    // mmdebstrap waits for the network, and uses one core at most.
+    let make_tree = || match layers.contains(&Layer::Machines) {
+        true => tree::make().map(drop).context("make the files of the machines"),
+        false => Ok(()),
+    };
     step::timed("build the tests", || {
-        build_agent::with_testbox(|| step::loud("build the tests", test_command(&targets).arg("--no-run")))
+        build_agent::with_testbox(|| step::side_by_side(vec![Box::new(compile), Box::new(make_tree)]))
     })?;
     if layers.iter().any(|layer| layer.has_nodes()) {
-        let program = build_agent::run(release)?;
-        if layers.contains(&Layer::Machines) {
-            step::timed("make two packages", || package::make_two_versions(&program))?;
-        }
+        build_agent::run(release)?;
     }
     Ok(())
 }
