@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -15,6 +15,9 @@ use crate::wait;
 
 /// The longest that a service may take to start or to end.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The pause between two questions while containers start or end. Each docker command takes CPU time from these containers.
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Whatever has a docker CLI: a node of a cluster, or a machine.
 pub trait Docker {
@@ -179,15 +182,18 @@ pub fn wait_for_replicas(
     wanted: &str,
     deadline: Duration,
 ) -> Result<Duration> {
-    let ((), took) = wait::until(&format!("{service} at {wanted}"), deadline, || {
+    let reached = wait::every(PAUSE, &format!("{service} at {wanted}"), deadline, || {
         let now = replicas(node, service)?;
-        if now == wanted {
-            return Ok(Some(()));
-        }
-        let tasks = node.docker_ok(&["service", "ps", "--no-trunc", service])?;
-        bail!("{now}\n{tasks}")
-    })?;
-    Ok(took)
+        ensure!(now == wanted, "{now}");
+        Ok(Some(()))
+    });
+    reached.map(|((), took)| took).map_err(|error| {
+        let tasks = node.docker_ok(&["service", "ps", "--no-trunc", service]);
+        anyhow!(
+            "{error:#}\n{}",
+            tasks.unwrap_or_else(|error| format!("{error:#}"))
+        )
+    })
 }
 
 /// Creates a service of test servers in the background and waits until it shows `wanted`, such as `3/3`; its containers.
@@ -245,13 +251,18 @@ pub fn containers_and_history(node: &Node, service: &str) -> Result<usize> {
 
 /// Waits until no living node has a container of the service, running or not.
 pub fn wait_for_removal(cluster: &Cluster, service: &str, deadline: Duration) -> Result<()> {
-    wait::until(&format!("removal of {service}'s containers"), deadline, || {
-        for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
-            let left = containers_and_history(node, service)?;
-            ensure!(left == 0, "{}: {left} are left", node.name());
-        }
-        Ok(Some(()))
-    })?;
+    wait::every(
+        PAUSE,
+        &format!("removal of {service}'s containers"),
+        deadline,
+        || {
+            for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
+                let left = containers_and_history(node, service)?;
+                ensure!(left == 0, "{}: {left} are left", node.name());
+            }
+            Ok(Some(()))
+        },
+    )?;
     Ok(())
 }
 

@@ -9,6 +9,16 @@ use anyhow::{Result, bail};
 pub fn until<T>(
     what: &str,
     deadline: Duration,
+    probe: impl FnMut() -> Result<Option<T>>,
+) -> Result<(T, Duration)> {
+    every(Duration::from_millis(50), what, deadline, probe)
+}
+
+/// Like [`until`], with `pause` between two calls of `probe`.
+pub fn every<T>(
+    pause: Duration,
+    what: &str,
+    deadline: Duration,
     mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<(T, Duration)> {
     let begin = Instant::now();
@@ -24,7 +34,7 @@ pub fn until<T>(
                 None => bail!("{what}: not within {deadline:?}"),
             }
         }
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(pause);
     }
 }
 
