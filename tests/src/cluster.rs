@@ -2,6 +2,7 @@
 //! in `target/clusters`. See `node.rs` for a single node.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -288,7 +289,11 @@ fn log_directory(run: &Path) -> Result<PathBuf> {
     all.sort();
     let surplus = all.len().saturating_sub(LOGS_KEPT);
     for (_, path) in all.into_iter().take(surplus) {
-        fs::remove_dir_all(&path).with_context(|| format!("remove {}", path.display()))?;
+        match fs::remove_dir_all(&path) {
+            // Another cluster that starts at the same time was faster.
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            removed => removed.with_context(|| format!("remove {}", path.display()))?,
+        }
     }
     directory
         .canonicalize()

@@ -10,6 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::{command, target_dir};
@@ -18,6 +19,9 @@ const BUSYBOX: &str = "/bin/busybox";
 
 /// Path of the archive, made anew when busybox or `testbox` changed.
 pub fn archive(testbox: &Path) -> Result<PathBuf> {
+    /// The threads of a process share the folder in which the archive is made.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock();
     if !Path::new(BUSYBOX).exists() {
         bail!("{BUSYBOX} is missing: run `cargo xtask setup` (package busybox-static)");
     }

@@ -18,7 +18,7 @@ use skep_tests::{Cluster, Node, swarm, until};
 
 use super::PATIENCE;
 
-pub const TESTS: &[Test<Cluster>] = &[(
+pub const TESTS: &[Test<()>] = &[(
     "a_node_lives_through_changes_and_leaves_nothing",
     a_node_lives_through_changes_and_leaves_nothing,
 )];
@@ -27,7 +27,7 @@ const PORT: &str = "8125";
 /// Longer than anything takes that does not wait for a driver which is gone.
 const AT_ONCE: Duration = Duration::from_secs(8);
 
-fn a_node_lives_through_changes_and_leaves_nothing(_: &Cluster) -> Result<()> {
+fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
     let cluster = Cluster::builder("life").build()?;
     let node = cluster.node(1);
     plugins::start(node)?;

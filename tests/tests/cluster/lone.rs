@@ -11,7 +11,7 @@ use skep_tests::{Cluster, Node, swarm, until};
 
 use super::PATIENCE;
 
-pub const TESTS: &[Test<Cluster>] = &[(
+pub const TESTS: &[Test<()>] = &[(
     "a_swarm_is_locked_and_goes_on_alone",
     a_swarm_is_locked_and_goes_on_alone,
 )];
@@ -37,7 +37,7 @@ fn unlock(node: &Node, key: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-fn a_swarm_is_locked_and_goes_on_alone(_: &Cluster) -> Result<()> {
+fn a_swarm_is_locked_and_goes_on_alone(_: &()) -> Result<()> {
     let cluster = Cluster::builder("lone").nodes(2).build()?;
     let pools = [
         "--default-addr-pool",

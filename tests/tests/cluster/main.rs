@@ -39,12 +39,20 @@ fn main() -> ExitCode {
         faults::TESTS,
         causes::TESTS,
         points::AFTER,
-        lone::TESTS,
-        life::TESTS,
-        rescue::TESTS,
     ]
     .concat();
-    suite::run(build, &tests)
+    let shared = suite::run(build, &tests);
+    // `lone` mostly waits for time-outs.
+    let [lone, others] = std::thread::scope(|scope| {
+        let lone = scope.spawn(|| suite::run(|| Ok(()), lone::TESTS));
+        let others = suite::run(|| Ok(()), &[life::TESTS, rescue::TESTS].concat());
+        [lone.join().unwrap_or(ExitCode::FAILURE), others]
+    });
+    if [shared, lone, others] == [ExitCode::SUCCESS; 3] {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 fn build() -> Result<Cluster> {

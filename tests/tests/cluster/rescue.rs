@@ -7,7 +7,7 @@ use skep_tests::{Cluster, Node, swarm, until};
 
 use super::PATIENCE;
 
-pub const TESTS: &[Test<Cluster>] = &[("a_docker_swarm_is_rescued", a_docker_swarm_is_rescued)];
+pub const TESTS: &[Test<()>] = &[("a_docker_swarm_is_rescued", a_docker_swarm_is_rescued)];
 
 const COPY: &str = "/run/old-swarm";
 /// Appends its secret to a file in its volume at each start.
@@ -95,7 +95,7 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
     Ok(nodes)
 }
 
-fn a_docker_swarm_is_rescued(_: &Cluster) -> Result<()> {
+fn a_docker_swarm_is_rescued(_: &()) -> Result<()> {
     let cluster = Cluster::builder("rescue").nodes(2).build()?;
     let (one, two) = (cluster.node(1), cluster.node(2));
     let nodes = old_swarm(&cluster)?;
