@@ -36,12 +36,16 @@ pub const TESTS: &[Test<Cluster>] = &[
     ("big_packets_arrive", big_packets_arrive),
 ];
 
+/// The CLI watches a service for this long after the service has converged. `points.rs` tests the default of 5 s.
+const BRIEFLY: &str = "--update-monitor=1s";
+
 fn an_attachable_network_takes_plain_containers(cluster: &Cluster) -> Result<()> {
     let first = cluster.node(1);
     first.docker_ok(&["network", "create", "-d", "overlay", "--attachable", "tools"])?;
     first.docker_ok(&[
         "service",
         "create",
+        BRIEFLY,
         "--name",
         "api",
         "--network",
@@ -84,6 +88,7 @@ fn networks_do_not_meet(cluster: &Cluster) -> Result<()> {
     node.docker_ok(&[
         "service",
         "create",
+        BRIEFLY,
         "--name",
         "stranger",
         "--network",
@@ -142,6 +147,7 @@ fn a_network_that_is_made_again_at_once_is_a_new_one(cluster: &Cluster) -> Resul
         node.docker_ok(&[
             "service",
             "create",
+            BRIEFLY,
             "--name",
             &name,
             "--replicas",
@@ -216,6 +222,7 @@ fn a_vip_without_tasks_refuses_at_once(cluster: &Cluster) -> Result<()> {
     node.docker_ok(&[
         "service",
         "create",
+        BRIEFLY,
         "--name",
         "empty",
         "--network",
@@ -254,6 +261,7 @@ fn an_update_replaces_every_task(cluster: &Cluster) -> Result<()> {
     node.docker_ok(&[
         "service",
         "create",
+        BRIEFLY,
         "--name",
         "app2",
         "--network",

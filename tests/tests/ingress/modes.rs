@@ -258,6 +258,7 @@ fn a_port_of_the_host_sees_the_clients_address(stage: &Stage) -> Result<()> {
         "--quiet",
         "--name",
         "hosted",
+        super::stage::BRIEFLY,
         "--constraint",
         "node.hostname==node3",
         "--publish",

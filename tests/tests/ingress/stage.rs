@@ -43,6 +43,9 @@ pub struct Entry {
     pub reason: Option<String>,
 }
 
+/// The CLI watches a service for this long after the service has converged. Meanwhile, all nodes learn of the new tasks.
+pub const BRIEFLY: &str = "--update-monitor=2s";
+
 /// Where each node writes what its hook was called with.
 const HOOK_LOG: &str = "/run/skep/hook.log";
 
@@ -140,6 +143,7 @@ impl Stage {
             &udp,
             "--restart-delay",
             "0s",
+            BRIEFLY,
         ];
         let manager = self.leader()?;
         manager.docker_ok(&[&arguments[..], options, &["skep-test"]].concat())?;
@@ -303,7 +307,7 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
     );
     let first = stage.named(entry.holder.as_deref().unwrap_or_default())?;
     stage.agreed(ADDRESS, first.number())?;
-    stage.create("web", 6, PORT, &[])?;
+    stage.create("web", 6, PORT, &["--update-monitor=5s"])?;
     stage.answers(ADDRESS, PORT)?;
     // The address is nobody else's, and it can be pinged. In a swarm that has just formed the first owner gets it when it
     // has answered for five seconds, which may be now.

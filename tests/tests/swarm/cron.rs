@@ -105,8 +105,11 @@ fn wait_for_tick() -> Result<()> {
 fn each_time_has_one_run_though_leaders_die(stage: &Stage) -> Result<()> {
     deploy_stack_for_swarm_cronjob(stage)?;
     each_tick_has_one_run(stage)?;
-    let runs = runs(stage.node(3), "old_test")?;
-    ensure!(runs.iter().any(|run| run["state"] == "complete"), "{runs:?}");
+    until("a complete run of the stack", PATIENCE, || {
+        let runs = runs(stage.node(3), "old_test")?;
+        ensure!(runs.iter().any(|run| run["state"] == "complete"), "{runs:?}");
+        Ok(Some(()))
+    })?;
     deploy(stage)?;
     stage.node(1).skep(&["cron", "off"])?;
     stage.docker(&["stack", "rm", "old"])?;
@@ -133,10 +136,15 @@ fn each_tick_has_one_run(stage: &Stage) -> Result<()> {
         let leader = leader(stage)?;
         wait_for_tick()?;
         leader.stop_agent(Signal::SIGKILL)?;
-        wait_for_tick()?;
+        until("another leader", PATIENCE, || {
+            Ok((self::leader(stage)?.number() != leader.number()).then_some(()))
+        })?;
         leader.start_agent()?;
-        swarm::wait_for_nodes(stage.node(1), 3, PATIENCE)?;
+        swarm::wait_for_nodes(leader, 3, PATIENCE)?;
     }
+    until("a run after the last death", PATIENCE, || {
+        Ok((runs(stage.node(1), "tick")?.len() > DEATHS).then_some(()))
+    })?;
     stage.docker(&[
         "service",
         "update",

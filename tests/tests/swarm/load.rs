@@ -46,7 +46,7 @@ const CHECK: &[&str] = &[
     "--health-cmd",
     "wget -q -O /dev/null http://127.0.0.1/",
     "--health-interval",
-    "300ms",
+    "1s",
     "--health-retries",
     "10",
 ];

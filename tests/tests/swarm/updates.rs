@@ -163,6 +163,8 @@ fn an_update_that_finds_no_node_is_stopped(stage: &Stage) -> Result<()> {
         "skep.update.deadline=2s",
         "--update-order",
         "start-first",
+        "--update-monitor=1s",
+        "--rollback-monitor=1s",
     ];
     create(stage, "web", &options, &[])?;
     swarm::wait_for_replicas(stage.node(1), "web", "1/1", PATIENCE)?;

@@ -37,6 +37,7 @@ fn begin(stage: &Stage) -> Result<(Vec<TaskContainer>, &Node)> {
         "1",
         "--network",
         "inner",
+        "--restart-delay=2s",
     ];
     let mut tasks = stage.create("web", &options, "3/3 (max 1 per node)")?;
     tasks.sort_by(|one, other| one.name.cmp(&other.name));

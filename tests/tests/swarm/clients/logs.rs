@@ -27,6 +27,9 @@ pub const TESTS: &[Test<Stage>] = &[
     ("containers_of_a_crash_loop_stay_at_the_limit", crash_loop),
 ];
 
+/// As the first process of a container, `sleep` ignores SIGTERM. Its removal would take the whole grace period of 10 s.
+const NO_GRACE: &str = "--stop-grace-period=0s";
+
 /// Creates a service of shells; not with the stage's own, which are test servers.
 fn begin(stage: &Stage, name: &str, options: &[&str], script: &str) -> Result<()> {
     let start = ["service", "create", "--quiet", "--detach", "--name", name];
@@ -50,7 +53,7 @@ fn logs(node: &Node, arguments: &[&str]) -> Result<(Vec<String>, Vec<String>)> {
 
 fn logs_of_all_nodes(stage: &Stage) -> Result<()> {
     let script = "echo first; sleep 0.3; echo out; sleep 0.3; echo wrong >&2; exec sleep 1000";
-    let options = ["--replicas", "3", "--replicas-max-per-node", "1"];
+    let options = ["--replicas", "3", "--replicas-max-per-node", "1", NO_GRACE];
     create(stage, "talker", &options, script, "3/3 (max 1 per node)")?;
     for node in &stage.cluster.nodes {
         until("all lines", PATIENCE, || {
@@ -250,7 +253,7 @@ fn logs_of_a_terminal(stage: &Stage) -> Result<()> {
     create(
         stage,
         "terminal",
-        &["--tty", "--constraint", "node.hostname==node2"],
+        &["--tty", "--constraint", "node.hostname==node2", NO_GRACE],
         "echo out; echo wrong >&2; exec sleep 1000",
         "1/1",
     )?;
@@ -274,7 +277,7 @@ fn logs_of_a_terminal(stage: &Stage) -> Result<()> {
 }
 
 fn logs_say_which_node_is_away(stage: &Stage) -> Result<()> {
-    let options = ["--replicas", "3", "--replicas-max-per-node", "1"];
+    let options = ["--replicas", "3", "--replicas-max-per-node", "1", NO_GRACE];
     create(
         stage,
         "partly",
