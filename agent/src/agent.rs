@@ -11,6 +11,7 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Group, chown};
 use sd_notify::NotifyState;
 use skep_control::{Clock, Membership, NodeDaemon};
+use skep_plumbing::or_empty;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -233,12 +234,8 @@ fn listen(path: &Path) -> anyhow::Result<UnixListener> {
 
 /// Mode 0600, in place of an older socket. Never open to others, not even for a moment.
 fn bind(path: &Path) -> anyhow::Result<UnixListener> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("remove the old socket {}", path.display()));
-        }
-        _ => {}
-    }
+    or_empty(std::fs::remove_file(path))
+        .with_context(|| format!("remove the old socket {}", path.display()))?;
     let before = umask(Mode::from_bits_truncate(0o177));
     let listener = UnixListener::bind(path);
     umask(before);

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::FileError;
 use skep_swarm::core::sockets::Sockets;
 use skep_swarm::model::TaskState;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -30,7 +31,7 @@ use crate::core::plan::{Action, Millis, Observed, Phase, Plan, plan, status};
 use crate::gateway::GatewayFiles;
 use crate::io::docker::pulls::Pulls;
 use crate::io::docker::{ContainerEvent, Engine, EngineError};
-use crate::io::task_files::{TaskFiles, TaskFilesError};
+use crate::io::task_files::TaskFiles;
 
 mod events;
 mod inspections;
@@ -81,7 +82,7 @@ struct Reconciler {
     /// Tasks that something was made for on this host.
     made: BTreeSet<String>,
     /// Looks for such tasks on the disk, which may be slow. At most one search is under way.
-    search: JoinSet<Result<BTreeSet<String>, TaskFilesError>>,
+    search: JoinSet<Result<BTreeSet<String>, FileError>>,
     /// Twin networks may have become unused.
     tidy: bool,
 }

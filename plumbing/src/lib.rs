@@ -1,9 +1,12 @@
 //! Small helpers that several crates share. They accept connections ([`accept`]), send HTTP requests over an open connection
-//! ([`http`]), and format an error with its causes ([`chain`]). This crate knows nothing about swarms.
+//! ([`http`]), format an error with its causes ([`chain`]), and name the file that an operation failed on ([`FileError`]).
+//! This crate knows nothing about swarms.
 
 mod accept;
 mod causes;
+mod file;
 pub mod http;
 
 pub use accept::{Listener, accept, next_connection};
 pub use causes::{chain, chain_without};
+pub use file::{FileContext, FileError, if_found, or_empty};

@@ -2,12 +2,13 @@
 //! restarts. All other settings in the file are kept.
 
 use std::fs::{self, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use anyhow::{Context, bail};
 use serde_json::{Map, Value};
+use skep_plumbing::{if_found, or_empty};
 
 const OPTION: &str = "live-restore";
 
@@ -45,11 +46,7 @@ pub(super) fn print(settings: &Map<String, Value>) -> String {
 }
 
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(text),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
-        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-    }
+    or_empty(fs::read_to_string(path)).with_context(|| format!("read {}", path.display()))
 }
 
 /// Whether the file was changed. Docker reads it when it is reloaded.
@@ -99,11 +96,7 @@ pub(super) fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     let temporary = path.with_extension("json.skep");
     let write = || {
         fs::create_dir_all(path.parent().unwrap_or(&path))?;
-        let before = match fs::metadata(&path) {
-            Ok(before) => Some(before),
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
+        let before = if_found(fs::metadata(&path))?;
         let mut options = OpenOptions::new();
         let mode = before.as_ref().map_or(0o644, |before| before.mode() & 0o777);
         let mut file = options

@@ -3,7 +3,6 @@
 //! socket.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use skep_plumbing::or_empty;
 use tokio::time::sleep;
 
 use super::hosts::{self, AROUND_REMEDY, Hosts, Listening, around};
@@ -326,12 +326,7 @@ fn has_remark(path: &str) -> bool {
 
 fn remove(path: Option<&Path>, how: impl Fn(&Path) -> std::io::Result<()>) -> anyhow::Result<()> {
     let Some(path) = path else { return Ok(()) };
-    match how(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
+    or_empty(how(path)).with_context(|| format!("remove {}", path.display()))
 }
 
 async fn switch_live_restore_off() -> anyhow::Result<()> {

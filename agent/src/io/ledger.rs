@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use prost::Message;
+use skep_plumbing::{FileContext, FileError};
 use skep_swarm::model::Items;
 
 use super::checked::{self, Content};
@@ -28,13 +29,6 @@ struct Record {
     index: u64,
     #[prost(message, required, tag = "4")]
     items: Items,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("write the ledger {path}")]
-pub struct LedgerError {
-    path: PathBuf,
-    source: std::io::Error,
 }
 
 #[derive(Clone, Debug)]
@@ -104,8 +98,8 @@ impl Ledger {
     /// A crash leaves the old or the new set.
     ///
     /// # Errors
-    /// [`LedgerError`]; the old set stays.
-    pub fn store(&self, desired: &Desired) -> Result<(), LedgerError> {
+    /// [`FileError`]; the old set stays.
+    pub fn store(&self, desired: &Desired) -> Result<(), FileError> {
         let record = Record {
             format: FORMAT,
             node_id: desired.node_id.clone(),
@@ -116,10 +110,7 @@ impl Ledger {
                 ..(*desired.items).clone()
             },
         };
-        checked::write(&self.path, &record.encode_to_vec(), true).map_err(|source| LedgerError {
-            path: self.path.clone(),
-            source,
-        })
+        checked::write(&self.path, &record.encode_to_vec(), true).on_file("write the ledger", &self.path)
     }
 }
 

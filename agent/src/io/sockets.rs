@@ -3,6 +3,8 @@
 
 use std::io;
 
+use skep_plumbing::or_empty;
+
 use crate::core::sockets::{Sockets, read};
 
 /// The sockets in the network namespace of the process.
@@ -11,11 +13,7 @@ use crate::core::sockets::{Sockets, read};
 /// When the tables cannot be read: the process is gone.
 pub async fn of_process(pid: i64) -> io::Result<Sockets> {
     let tcp = tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp")).await?;
-    let tcp6 = match tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await {
-        Ok(text) => text,
-        // A kernel without IPv6 has no such table.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(error),
-    };
+    // A kernel without IPv6 has no such table.
+    let tcp6 = or_empty(tokio::fs::read_to_string(format!("/proc/{pid}/net/tcp6")).await)?;
     Ok(read(&tcp, &tcp6))
 }

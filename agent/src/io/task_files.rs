@@ -3,30 +3,19 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use skep_plumbing::{FileContext, FileError, if_found, or_empty};
 
 use crate::core::payloads::PayloadFile;
 use crate::core::remap::Remap;
 
 /// Where a file stands on the host, and in the container.
 pub type Placed = (PathBuf, String);
-
-#[derive(Debug, thiserror::Error)]
-pub enum TaskFilesError {
-    #[error("make the file system in memory {path}")]
-    Mount { path: PathBuf, source: std::io::Error },
-    #[error("write {path}")]
-    Write { path: PathBuf, source: std::io::Error },
-    #[error("remove {path}")]
-    Remove { path: PathBuf, source: std::io::Error },
-    #[error("list {path}")]
-    List { path: PathBuf, source: std::io::Error },
-}
 
 /// Each task has a directory of its name in both.
 #[derive(Clone, Debug)]
@@ -51,78 +40,53 @@ impl TaskFiles {
     /// Writes the files into a file system in memory that is the task's own, in place of an earlier one.
     ///
     /// # Errors
-    /// [`TaskFilesError`]; what was written so far is gone with the next call, or with [`TaskFiles::remove`].
+    /// [`FileError`]; what was written so far is gone with the next call, or with [`TaskFiles::remove`].
     pub fn write(
         &self,
         task_id: &str,
         files: &[PayloadFile],
         remap: Remap,
-    ) -> Result<Vec<Placed>, TaskFilesError> {
+    ) -> Result<Vec<Placed>, FileError> {
         if files.is_empty() {
             return Ok(Vec::new());
         }
         let directory = self.memory.join(task_id);
         remove(&directory)?;
         let mounted = fs::create_dir_all(&directory).and_then(|()| mount_memory(&directory));
-        mounted.map_err(|source| TaskFilesError::Mount {
-            path: directory.clone(),
-            source,
-        })?;
+        mounted.on_file("make the file system in memory", &directory)?;
         let mut placed = Vec::with_capacity(files.len());
         for (number, file) in files.iter().enumerate() {
             let path = directory.join(number.to_string());
-            let written = write_file(&path, file, remap);
-            written.map_err(|source| TaskFilesError::Write {
-                path: path.clone(),
-                source,
-            })?;
+            write_file(&path, file, remap).on_file("write", &path)?;
             placed.push((path, file.target.clone()));
         }
         Ok(placed)
     }
 
     /// Removes the task's secrets and configs. Nothing there is success.
-    ///
-    /// # Errors
-    /// [`TaskFilesError::Remove`].
-    pub fn forget(&self, task_id: &str) -> Result<(), TaskFilesError> {
+    pub fn forget(&self, task_id: &str) -> Result<(), FileError> {
         remove(&self.memory.join(task_id))
     }
 
     /// Removes everything that was made for the task. Nothing there is success.
-    ///
-    /// # Errors
-    /// [`TaskFilesError::Remove`].
-    pub fn remove(&self, task_id: &str) -> Result<(), TaskFilesError> {
+    pub fn remove(&self, task_id: &str) -> Result<(), FileError> {
         self.forget(task_id)?;
         remove(&self.disk.join(task_id))
     }
 
     /// Ids of the tasks that something was made for.
-    ///
-    /// # Errors
-    /// [`TaskFilesError::List`].
-    pub fn task_ids(&self) -> Result<BTreeSet<String>, TaskFilesError> {
+    pub fn task_ids(&self) -> Result<BTreeSet<String>, FileError> {
         let mut ids = BTreeSet::new();
         for root in [&self.disk, &self.memory] {
-            let entries = match fs::read_dir(root) {
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                entries => entries.map_err(|source| TaskFilesError::List {
-                    path: root.clone(),
-                    source,
-                })?,
-            };
-            ids.extend(
-                entries
-                    .flatten()
-                    .map(|e| e.file_name().to_string_lossy().into_owned()),
-            );
+            let entries = if_found(fs::read_dir(root)).on_file("list", root)?;
+            let entries = entries.into_iter().flatten().flatten();
+            ids.extend(entries.map(|e| e.file_name().to_string_lossy().into_owned()));
         }
         Ok(ids)
     }
 
     /// Removes what was made for any task. Collects errors and goes on.
-    pub fn clear(&self) -> Vec<TaskFilesError> {
+    pub fn clear(&self) -> Vec<FileError> {
         match self.task_ids() {
             Ok(ids) => ids.iter().filter_map(|id| self.remove(id).err()).collect(),
             Err(error) => vec![error],
@@ -151,16 +115,10 @@ fn write_file(path: &Path, file: &PayloadFile, remap: Remap) -> std::io::Result<
     fs::set_permissions(path, Permissions::from_mode(file.mode))
 }
 
-fn remove(directory: &Path) -> Result<(), TaskFilesError> {
+fn remove(directory: &Path) -> Result<(), FileError> {
     // Containers that still run keep what they have open.
     while umount2(directory, MntFlags::MNT_DETACH).is_ok() {}
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(TaskFilesError::Remove {
-            path: directory.to_path_buf(),
-            source: error,
-        }),
-        _ => Ok(()),
-    }
+    or_empty(fs::remove_dir_all(directory)).on_file("remove", directory)
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use skep_plumbing::FileError;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -25,9 +26,9 @@ use crate::network::core::records::{DriverRecords, JoinPlan, JoinRecord, Local, 
 use crate::network::core::tables;
 use crate::network::core::wire;
 use crate::network::io::links::{LinkError, Links};
-use crate::network::io::records_file::{RecordsFile, RecordsFileError};
+use crate::network::io::records_file::RecordsFile;
 use crate::network::io::sandbox::{self, SandboxError};
-use crate::network::io::sysctl::{self, SysctlError};
+use crate::network::io::sysctl;
 use crate::network::{Feed, tunnel};
 use crate::publish::publish;
 
@@ -60,9 +61,7 @@ pub enum DriverError {
     #[error(transparent)]
     Link(#[from] LinkError),
     #[error(transparent)]
-    Ledger(#[from] RecordsFileError),
-    #[error(transparent)]
-    Sysctl(#[from] SysctlError),
+    File(#[from] FileError),
     #[error(transparent)]
     Sandbox(#[from] SandboxError),
 }
@@ -106,7 +105,7 @@ struct State {
 
 impl State {
     /// Saves the records after an addition, so that the addition survives a crash.
-    fn save(&mut self, durable: bool) -> Result<(), RecordsFileError> {
+    fn save(&mut self, durable: bool) -> Result<(), FileError> {
         self.file.save(&self.records, durable)
     }
 

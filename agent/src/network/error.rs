@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use skep_ebpf_loader::DatapathError;
+use skep_plumbing::FileError;
 use skep_probe::ProbeError;
 
 use crate::ingress::io::interfaces::InterfaceError;
@@ -10,15 +11,10 @@ use crate::ingress::io::raw::RawError;
 use crate::io::docker::EngineError;
 use crate::io::docker::networks::TwinError;
 use crate::network::driver::DriverError;
-use crate::network::io::driver_socket::SocketError;
 use crate::network::io::firewalld::FirewalldError;
 use crate::network::io::iptables::IptablesError;
-use crate::network::io::key_file::KeyFileError;
 use crate::network::io::links::LinkError;
-use crate::network::io::namespace::NamespaceError;
 use crate::network::io::nft::NftError;
-use crate::network::io::resolv_conf::ResolvConfError;
-use crate::network::io::sysctl::SysctlError;
 use crate::network::tunnel::TunnelError;
 
 #[derive(Debug, thiserror::Error)]
@@ -37,13 +33,11 @@ pub enum NetworkError {
     #[error(transparent)]
     Driver(#[from] DriverError),
     #[error(transparent)]
-    Socket(#[from] SocketError),
+    File(#[from] FileError),
     #[error(transparent)]
     Datapath(#[from] DatapathError),
     #[error(transparent)]
     Link(#[from] LinkError),
-    #[error(transparent)]
-    Sysctl(#[from] SysctlError),
     #[error(transparent)]
     Nft(#[from] NftError),
     #[error(transparent)]
@@ -55,17 +49,11 @@ pub enum NetworkError {
     #[error(transparent)]
     Dns(#[from] skep_dns::ServerError),
     #[error(transparent)]
-    ResolvConf(#[from] ResolvConfError),
-    #[error(transparent)]
     Probe(#[from] ProbeError),
     #[error(transparent)]
     Raw(#[from] RawError),
     #[error(transparent)]
     Interface(#[from] InterfaceError),
-    #[error(transparent)]
-    Namespace(#[from] NamespaceError),
-    #[error(transparent)]
-    Keys(#[from] KeyFileError),
     #[error(transparent)]
     Tunnel(#[from] TunnelError),
 }

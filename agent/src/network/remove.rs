@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use skep_ebpf_loader::Datapath;
+use skep_plumbing::FileError;
 
 use super::core::fixed::NAMESPACE;
 use super::{Driver, NetworkError, tunnel};
@@ -15,7 +16,7 @@ use crate::io::blocking::in_place;
 use crate::io::docker::Engine;
 use crate::io::docker::networks::TwinError;
 use crate::network::io::key_file::KeyFile;
-use crate::network::io::namespace::{Namespace, NamespaceError};
+use crate::network::io::namespace::Namespace;
 use crate::network::io::{firewalld, iptables, nft};
 
 /// The handles and folders that are needed to clean up a network that is not running.
@@ -90,7 +91,7 @@ async fn put_addresses_down() -> Result<(), InterfaceError> {
     Ok(())
 }
 
-fn remove_namespace(path: &Path) -> Result<(), NamespaceError> {
+fn remove_namespace(path: &Path) -> Result<(), FileError> {
     if path.exists() {
         Namespace::open(path)?.remove()?;
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use skep_plumbing::or_empty;
 use skep_swarm::core::sockets::Sockets;
 use skep_swarm::model::{NetworkAttachment, Protocol, TaskItem, TaskState, predefined_name};
 use tokio::sync::Mutex;
@@ -598,11 +599,7 @@ async fn write_resolv_conf(
     network: &Network,
     remap: Remap,
 ) -> std::io::Result<PathBuf> {
-    let host = match tokio::fs::read_to_string("/etc/resolv.conf").await {
-        Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(error),
-    };
+    let host = or_empty(tokio::fs::read_to_string("/etc/resolv.conf").await)?;
     let text = resolv_conf(
         network.resolver(),
         &search_of(&host),

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use skep_plumbing::{FileContext, FileError, if_found, or_empty};
 use skep_swarm::model::CertNames;
 use skep_swarm::model::Role;
 
@@ -44,8 +45,8 @@ impl std::fmt::Debug for Identity {
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error("read {path}")]
-    Read { path: PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    Read(#[from] FileError),
     #[error("write {path}")]
     Write { path: PathBuf, source: std::io::Error },
     #[error("{path} is damaged: its checksum is wrong")]
@@ -178,15 +179,8 @@ fn write(path: &Path, text: String) -> Result<(), IdentityError> {
 
 /// `None`: there is no such file.
 fn read(path: &Path) -> Result<Option<String>, IdentityError> {
-    let bytes = match std::fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => {
-            return Err(IdentityError::Read {
-                path: path.to_path_buf(),
-                source,
-            });
-        }
+    let Some(bytes) = if_found(std::fs::read(path)).on_file("read", path)? else {
+        return Ok(None);
     };
     let whole = String::from_utf8(bytes).ok().and_then(|text| {
         let (text, end) = text.split_at(text.rfind(SUM_MARK)?);
@@ -204,10 +198,7 @@ fn read(path: &Path) -> Result<Option<String>, IdentityError> {
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), IdentityError> {
     let write = || -> std::io::Result<()> {
         let temporary = path.with_extension("new");
-        match std::fs::remove_file(&temporary) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        or_empty(std::fs::remove_file(&temporary))?;
         let mut file = std::fs::OpenOptions::new()
             .write(true)
             .create_new(true)

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
 use prost::Message;
+use skep_plumbing::{FileContext, FileError, if_found};
 use skep_swarm::core::snapshot::{SnapshotError, decode, encode};
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{Command, Timestamp};
@@ -27,8 +28,8 @@ const SNAPSHOT: &str = "snapshot";
 
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
-    #[error("read the snapshot {path}")]
-    Read { path: PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    Read(#[from] FileError),
     #[error("write the snapshot")]
     Write(#[source] IdentityError),
     #[error(transparent)]
@@ -199,15 +200,9 @@ fn read(record: &SnapshotRecord) -> Result<(ClusterState, Lineage), MachineError
 
 impl SnapshotFile {
     fn load(&self) -> Result<Option<SnapshotRecord>, MachineError> {
-        let bytes = match std::fs::read(&self.path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => {
-                return Err(MachineError::Read {
-                    path: self.path.clone(),
-                    source,
-                });
-            }
+        let Some(bytes) = if_found(std::fs::read(&self.path)).on_file("read the snapshot", &self.path)?
+        else {
+            return Ok(None);
         };
         self.bytes.store(bytes.len() as u64, Ordering::Relaxed);
         let (_, plain) = self.sealer.unseal(SNAPSHOT, 0, &bytes)?;

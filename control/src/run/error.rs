@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use skep_plumbing::FileError;
+
 use super::step::Step;
 use crate::ca::{AuthorityError, IdentityError};
 use crate::raft::propose::ControlError;
@@ -15,12 +17,8 @@ pub const WAY_BACK: &str = "Nothing was changed. Put the file back from a backup
 
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    #[error("{operation} {path}")]
-    File {
-        operation: &'static str,
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error("{path} does not decode")]
     Facts {
         path: PathBuf,

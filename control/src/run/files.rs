@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 use serde::de::Error;
 use serde::{Deserialize, Serialize};
+use skep_plumbing::{FileContext, if_found, or_empty};
 
 use super::error::RunError;
 use crate::ca::Identity;
@@ -34,21 +35,12 @@ pub(super) fn raft_dir(state_dir: &Path) -> PathBuf {
     state_dir.join(RAFT)
 }
 
-pub(super) fn file_error(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> RunError {
-    let path = path.to_path_buf();
-    move |source| RunError::File {
-        operation,
-        path,
-        source,
-    }
-}
-
 pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
-    std::fs::DirBuilder::new()
+    let made = std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
-        .create(path)
-        .map_err(file_error("make the directory", path))
+        .create(path);
+    Ok(made.on_file("make the directory", path)?)
 }
 
 /// This node's id, also while what it stored is locked; `None` when it is in no swarm.
@@ -85,10 +77,8 @@ impl Checked {
 
 pub(super) fn stored_facts(state_dir: &Path) -> Result<Option<Facts>, RunError> {
     let path = state_dir.join(FACTS);
-    let bytes = match std::fs::read(&path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(file_error("read", &path)(error)),
+    let Some(bytes) = if_found(std::fs::read(&path)).on_file("read", &path)? else {
+        return Ok(None);
     };
     match Checked::read(&bytes) {
         Ok(facts) => Ok(Some(facts)),
@@ -117,18 +107,12 @@ pub fn store_facts(state_dir: &Path, facts: &Facts) -> Result<(), RunError> {
 pub(super) fn clear_raft(state_dir: &Path) -> Result<(), RunError> {
     let path = raft_dir(state_dir);
     remove(&past::file_of(&path))?;
-    match std::fs::remove_dir_all(&path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(file_error("remove", &path)(error)),
-        _ => Ok(()),
-    }
+    Ok(or_empty(std::fs::remove_dir_all(&path)).on_file("remove", &path)?)
 }
 
 /// Removes a file, if it is there.
 pub(super) fn remove(path: &Path) -> Result<(), RunError> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(file_error("remove", path)(error)),
-        _ => Ok(()),
-    }
+    Ok(or_empty(std::fs::remove_file(path)).on_file("remove", path)?)
 }
 
 #[cfg(test)]

@@ -3,8 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
+use skep_plumbing::{FileContext, or_empty};
+
 use super::error::RunError;
-use super::files::{self, FACTS, Facts, RAFT, file_error};
+use super::files::{self, FACTS, Facts, RAFT};
 use crate::ca::identity::{CERT, ROOT};
 use crate::ca::{Identity, UnlockKey};
 use crate::raft::past;
@@ -59,14 +61,11 @@ pub fn take_back(state_dir: &Path) -> Result<u64, RunError> {
     for name in [past::FILE, RAFT, ROOT, CERT, FACTS] {
         put(&folder.join(name), &state_dir.join(name))?;
     }
-    std::fs::remove_dir(&folder).map_err(file_error("remove", &folder))?;
+    std::fs::remove_dir(&folder).on_file("remove", &folder)?;
     Ok(generation(&folder).unwrap_or(0))
 }
 
 /// Moves a file or folder, if it is there.
 fn put(from: &Path, to: &Path) -> Result<(), RunError> {
-    match std::fs::rename(from, to) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(file_error("move", from)(error)),
-        _ => Ok(()),
-    }
+    Ok(or_empty(std::fs::rename(from, to)).on_file("move", from)?)
 }

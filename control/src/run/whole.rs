@@ -6,8 +6,10 @@
 
 use std::path::{Path, PathBuf};
 
+use skep_plumbing::{FileContext, if_found};
+
 use super::error::RunError;
-use super::files::{FACTS, Facts, RAFT, clear_raft, file_error, make_dir, raft_dir, remove, stored_facts};
+use super::files::{FACTS, Facts, RAFT, clear_raft, make_dir, raft_dir, remove, stored_facts};
 use super::step::Step;
 use crate::ca::identity::{CERT, ROOT, write_private};
 use crate::ca::{Identity, IdentityError, UnlockKey};
@@ -25,16 +27,9 @@ const PARTS: [&str; 5] = [FACTS, CERT, ROOT, RAFT, LEDGER];
 /// use.
 pub fn unfinished(state_dir: &Path) -> Result<Option<Step>, RunError> {
     let path = state_dir.join(MARK);
-    match std::fs::read_to_string(&path) {
-        Ok(name) => Ok(Some(
-            Step::ALL
-                .into_iter()
-                .find(|step| step.name() == name.trim())
-                .unwrap_or(Step::Leave),
-        )),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(file_error("read", &path)(error)),
-    }
+    let name = if_found(std::fs::read_to_string(&path)).on_file("read", &path)?;
+    let step = |name: String| Step::ALL.into_iter().find(|step| step.name() == name.trim());
+    Ok(name.map(|name| step(name).unwrap_or(Step::Leave)))
 }
 
 /// Marks a step as begun, before it changes anything.

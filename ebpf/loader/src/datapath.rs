@@ -20,13 +20,13 @@ use aya::Ebpf;
 pub use foreign::ForeignPackets;
 pub use liveness::Liveness;
 use skep_ebpf_common::{Config, DropReason, LAYOUT};
-use skep_plumbing::chain;
+use skep_plumbing::{FileError, chain};
 
 use crate::core::contents::{Contents, contents};
 use crate::core::slots::Written;
 use crate::core::sockets::local_addresses;
 use crate::io::attach;
-use crate::io::bpffs::{self, BpffsError};
+use crate::io::bpffs;
 use crate::io::cgroup::Group;
 use crate::io::device::{self, DeviceError};
 use crate::io::flows::ESTABLISHED;
@@ -48,7 +48,7 @@ pub use watch::{Seen, Watch};
 #[non_exhaustive]
 pub enum DatapathError {
     #[error(transparent)]
-    Bpffs(#[from] BpffsError),
+    Bpffs(#[from] FileError),
     #[error(transparent)]
     Device(#[from] DeviceError),
     #[error(transparent)]

@@ -17,7 +17,7 @@ use gotatun::udp::{UdpTransportFactory, UdpTransportFactoryParams};
 use nix::sys::prctl::set_dumpable;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
-use skep_plumbing::chain;
+use skep_plumbing::{chain, or_empty};
 
 use super::tun::Tun;
 
@@ -73,10 +73,7 @@ pub async fn run(address: IpAddr, socket: &Path) -> Result<(), ProcessError> {
 }
 
 fn listen(socket: &Path) -> io::Result<UnixListener> {
-    match std::fs::remove_file(socket) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    or_empty(std::fs::remove_file(socket))?;
     // Root's alone, from the first moment.
     umask(Mode::from_bits_truncate(0o177));
     UnixListener::bind(socket)

@@ -2,12 +2,12 @@
 //! through which the gateway gets its routes.
 
 use std::fs::{self, DirBuilder, Permissions};
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use skep_plumbing::{FileContext, FileError, or_empty};
 
 /// Where the container finds them.
 pub const PROGRAM: &str = "/program/skep";
@@ -24,23 +24,6 @@ pub struct GatewayFiles {
     private: PathBuf,
     /// The program is put in place by one task at a time.
     turn: Arc<Mutex<()>>,
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("{operation} {path}")]
-pub struct GatewayFileError {
-    operation: &'static str,
-    path: PathBuf,
-    source: io::Error,
-}
-
-fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> GatewayFileError {
-    let path = path.to_path_buf();
-    move |source| GatewayFileError {
-        operation,
-        path,
-        source,
-    }
 }
 
 impl GatewayFiles {
@@ -65,8 +48,8 @@ impl GatewayFiles {
     /// folder is on another file system.
     ///
     /// # Errors
-    /// [`GatewayFileError`].
-    pub fn prepare(&self) -> Result<(), GatewayFileError> {
+    /// [`FileError`].
+    pub fn prepare(&self) -> Result<(), FileError> {
         let _turn = self.turn.lock();
         for (folder, mode) in [
             (&self.program, 0o755),
@@ -75,18 +58,18 @@ impl GatewayFiles {
         ] {
             let made = DirBuilder::new().recursive(true).mode(mode).create(folder);
             made.and_then(|()| fs::set_permissions(folder, Permissions::from_mode(mode)))
-                .map_err(failed("make", folder))?;
+                .on_file("make", folder)?;
         }
-        let own = std::env::current_exe().map_err(failed("find", Path::new("/proc/self/exe")))?;
+        let own = std::env::current_exe().on_file("find", "/proc/self/exe")?;
         let (there, new) = (self.program.join(NAME), self.program.join("skep.new"));
         if is_same(&own, &there) {
             return Ok(());
         }
-        remove(&new)?;
+        or_empty(fs::remove_file(&new)).on_file("remove", &new)?;
         fs::hard_link(&own, &new)
             .or_else(|_| fs::copy(&own, &new).map(drop))
-            .map_err(failed("copy the program to", &new))?;
-        fs::rename(&new, &there).map_err(failed("put in place", &there))
+            .on_file("copy the program to", &new)?;
+        fs::rename(&new, &there).on_file("put in place", &there)
     }
 
     /// For `HostConfig.Binds`.
@@ -113,11 +96,4 @@ fn is_same(own: &Path, there: &Path) -> bool {
     };
     (own.dev(), own.ino()) == (there.dev(), there.ino())
         || (own.dev() != there.dev() && own.len() == there.len() && own.mtime() <= there.mtime())
-}
-
-fn remove(path: &Path) -> Result<(), GatewayFileError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
-        _ => Ok(()),
-    }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ingress::feed::{Feed, Word};
-use skep_plumbing::next_connection;
+use skep_plumbing::{FileError, next_connection, or_empty};
 use skep_probe::io::clock::monotonic;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{sleep, timeout};
 
-use super::files::{GatewayFileError, GatewayFiles};
+use super::files::GatewayFiles;
 use crate::core::causes::chain;
 use crate::gateway::core::tally::Tally;
 
@@ -35,7 +35,7 @@ const LONGEST: usize = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 enum SocketError {
     #[error(transparent)]
-    Files(#[from] GatewayFileError),
+    Files(#[from] FileError),
     #[error("listen on {path}")]
     Listen { path: PathBuf, source: io::Error },
 }
@@ -87,10 +87,7 @@ async fn serve(
 }
 
 fn listen(path: &PathBuf) -> io::Result<UnixListener> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    or_empty(std::fs::remove_file(path))?;
     let listener = UnixListener::bind(path)?;
     // The gateway is not root. Others do not get into the folder.
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;

@@ -4,9 +4,8 @@
 //! answered in time, so every call must be idempotent.
 
 use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use axum::Json;
 use axum::Router;
@@ -14,6 +13,7 @@ use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::Uri;
 use serde_json::{Value, json};
+use skep_plumbing::{FileContext, FileError, or_empty};
 use tokio::net::UnixListener;
 
 use crate::core::causes::chain;
@@ -22,27 +22,20 @@ use crate::network::driver::Driver;
 /// The file name of the socket. The Engine finds the driver by this name.
 const NAME: &str = "skep.sock";
 
-#[derive(Debug, thiserror::Error)]
-#[error("{operation} the driver's socket {path}: {source}")]
-pub struct SocketError {
-    operation: &'static str,
-    path: PathBuf,
-    source: io::Error,
-}
-
 /// Binds `<plugin_dir>/skep.sock`, replacing a stale socket file, and serves `driver` on it for as long as the process lives.
 ///
 /// Must be called within a tokio runtime.
 ///
 /// # Errors
 /// When the socket cannot be made.
-pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), SocketError> {
+pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), FileError> {
     let path = plugin_dir.join(NAME);
-    let error = |operation| failed(operation, &path);
-    fs::create_dir_all(plugin_dir).map_err(error("make the folder of"))?;
+
+    fs::create_dir_all(plugin_dir).on_file("make the folder of the driver's socket", &path)?;
     withdraw(plugin_dir)?;
-    let listener = UnixListener::bind(&path).map_err(error("bind"))?;
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).map_err(error("set the mode of"))?;
+    let listener = UnixListener::bind(&path).on_file("bind the driver's socket", &path)?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600))
+        .on_file("set the mode of the driver's socket", &path)?;
     let router = Router::new().fallback(answer).with_state(driver);
     tokio::spawn(async move {
         if let Err(error) = axum::serve(listener, router).await {
@@ -57,21 +50,9 @@ pub fn serve(plugin_dir: &Path, driver: Driver) -> Result<(), SocketError> {
 ///
 /// # Errors
 /// When the file cannot be removed.
-pub fn withdraw(plugin_dir: &Path) -> Result<(), SocketError> {
+pub fn withdraw(plugin_dir: &Path) -> Result<(), FileError> {
     let path = plugin_dir.join(NAME);
-    match fs::remove_file(&path) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path)(source)),
-        _ => Ok(()),
-    }
-}
-
-fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> SocketError + use<> {
-    let path = path.to_path_buf();
-    move |source| SocketError {
-        operation,
-        path,
-        source,
-    }
+    or_empty(fs::remove_file(&path)).on_file("remove the driver's socket", &path)
 }
 
 async fn answer(State(driver): State<Driver>, uri: Uri, body: Bytes) -> Json<Value> {

@@ -2,20 +2,14 @@
 //! starts while no manager can be reached. `network/core/tunnel.rs` decides when the keys are replaced.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use skep_plumbing::{FileContext, FileError, or_empty};
+
 use crate::io::blocking::in_place;
 use crate::network::core::tunnel::Keys;
-
-#[derive(Debug, thiserror::Error)]
-#[error("{operation} the node's WireGuard keys {path}: {source}")]
-pub struct KeyFileError {
-    operation: &'static str,
-    path: PathBuf,
-    source: io::Error,
-}
 
 #[derive(Debug, Clone)]
 pub struct KeyFile {
@@ -34,21 +28,18 @@ impl KeyFile {
     ///
     /// # Errors
     /// When the file is there and cannot be read.
-    pub fn load(&self) -> Result<Option<Keys>, KeyFileError> {
-        match in_place(|| fs::read(&self.path)) {
-            Ok(bytes) => Ok(serde_json::from_slice(&bytes)
-                .ok()
-                .filter(|keys: &Keys| !keys.pairs.is_empty())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(self.error("read", source)),
-        }
+    pub fn load(&self) -> Result<Option<Keys>, FileError> {
+        let bytes = or_empty(in_place(|| fs::read(&self.path)));
+        let bytes = bytes.on_file("read the node's WireGuard keys", &self.path)?;
+        let keys: Option<Keys> = serde_json::from_slice(&bytes).ok();
+        Ok(keys.filter(|keys| !keys.pairs.is_empty()))
     }
 
     /// Replaces the keys. They are on the disk when this returns, and only root can read them.
     ///
     /// # Errors
     /// When the keys cannot be written. The old keys then stay.
-    pub fn save(&self, keys: &Keys) -> Result<(), KeyFileError> {
+    pub fn save(&self, keys: &Keys) -> Result<(), FileError> {
         let temporary = self.path.with_extension("json.new");
         let write = || {
             let folder = self.path.parent().unwrap_or(Path::new("/"));
@@ -64,25 +55,14 @@ impl KeyFile {
             fs::rename(&temporary, &self.path)?;
             File::open(folder)?.sync_all()
         };
-        in_place(write).map_err(|source| self.error("write", source))
+        in_place(write).on_file("write the node's WireGuard keys", &self.path)
     }
 
     /// Removes the keys when the node leaves its swarm.
     ///
     /// # Errors
     /// When the file cannot be removed.
-    pub fn remove(&self) -> Result<(), KeyFileError> {
-        match fs::remove_file(&self.path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(self.error("remove", source)),
-            _ => Ok(()),
-        }
-    }
-
-    fn error(&self, operation: &'static str, source: io::Error) -> KeyFileError {
-        KeyFileError {
-            operation,
-            path: self.path.clone(),
-            source,
-        }
+    pub fn remove(&self) -> Result<(), FileError> {
+        or_empty(fs::remove_file(&self.path)).on_file("remove the node's WireGuard keys", &self.path)
     }
 }

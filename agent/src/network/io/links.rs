@@ -19,6 +19,7 @@ use rtnetlink::{
     new_connection, new_multicast_connection,
 };
 use skep_ebpf_loader::{GATEWAY_MAC, STAND_INS, STAND_INS_PREFIX};
+use skep_plumbing::FileError;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
@@ -29,8 +30,8 @@ use crate::network::core::links::{
     ENDPOINT_GROUP, HOST_NAME, HOST_PEER_NAME, Link, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
 };
 use crate::network::core::records::mac;
-use crate::network::io::namespace::{Namespace, NamespaceError};
-use crate::network::io::sysctl::{self, SysctlError};
+use crate::network::io::namespace::Namespace;
+use crate::network::io::sysctl;
 
 /// The pause before subscribing to rtnetlink events again after their stream has ended.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
@@ -59,9 +60,7 @@ pub enum LinkError {
     )]
     PortTaken { name: String, port: u16 },
     #[error(transparent)]
-    Sysctl(#[from] SysctlError),
-    #[error(transparent)]
-    Namespace(#[from] NamespaceError),
+    File(#[from] FileError),
 }
 
 impl LinkError {

@@ -10,17 +10,10 @@ use std::thread;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
+use skep_plumbing::{FileContext, FileError};
 use tokio::runtime::Handle;
 
 use crate::io::blocking::in_place;
-
-#[derive(Debug, thiserror::Error)]
-#[error("{operation} the network namespace {path}: {source}")]
-pub struct NamespaceError {
-    operation: &'static str,
-    path: PathBuf,
-    source: io::Error,
-}
 
 #[derive(Debug)]
 pub struct Namespace {
@@ -35,19 +28,12 @@ impl Namespace {
     ///
     /// # Errors
     /// When the namespace cannot be made, mounted or opened.
-    pub fn open(path: &Path) -> Result<Self, NamespaceError> {
-        let failed = |operation| {
-            move |source| NamespaceError {
-                operation,
-                path: path.to_path_buf(),
-                source,
-            }
-        };
-        let is_there = is_there(path).map_err(failed("look at"))?;
+    pub fn open(path: &Path) -> Result<Self, FileError> {
+        let is_there = is_there(path).on_file("look at the network namespace", path)?;
         if !is_there {
-            make(path).map_err(failed("make"))?;
+            make(path).on_file("make the network namespace", path)?;
         }
-        let file = File::open(path).map_err(failed("open"))?;
+        let file = File::open(path).on_file("open the network namespace", path)?;
         Ok(Self {
             path: path.to_path_buf(),
             file,
@@ -64,26 +50,18 @@ impl Namespace {
     ///
     /// # Errors
     /// When the thread cannot enter the namespace.
-    pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, NamespaceError> {
-        run_in(&self.file, work).map_err(|source| NamespaceError {
-            operation: "enter",
-            path: self.path.clone(),
-            source,
-        })
+    pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, FileError> {
+        run_in(&self.file, work).on_file("enter the network namespace", &self.path)
     }
 
     /// Unmounts the namespace. The namespace ends once no process has anything open in it.
     ///
     /// # Errors
     /// When the namespace cannot be unmounted.
-    pub fn remove(&self) -> Result<(), NamespaceError> {
+    pub fn remove(&self) -> Result<(), FileError> {
         let unmounted = umount2(&self.path, MntFlags::MNT_DETACH).map_err(io::Error::from);
         let removed = unmounted.and_then(|()| fs::remove_file(&self.path));
-        removed.map_err(|source| NamespaceError {
-            operation: "remove",
-            path: self.path.clone(),
-            source,
-        })
+        removed.on_file("remove the network namespace", &self.path)
     }
 }
 
@@ -103,14 +81,10 @@ pub fn is_there(path: &Path) -> io::Result<bool> {
 ///
 /// # Errors
 /// When the thread cannot enter the namespace.
-pub fn inside<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, NamespaceError> {
+pub fn inside<T: Send>(path: &Path, work: impl FnOnce() -> T + Send) -> Result<T, FileError> {
     let file = File::open(path);
     file.and_then(|file| run_in(&file, work))
-        .map_err(|source| NamespaceError {
-            operation: "enter",
-            path: path.to_path_buf(),
-            source,
-        })
+        .on_file("enter the network namespace", path)
 }
 
 /// Runs `work` on a thread in a new namespace. The namespace ends when everything that was opened there is closed.

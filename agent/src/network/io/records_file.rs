@@ -5,24 +5,13 @@
 //! restarted agent knows them. A reboot removes both that file and the containers. The file on disk still has the networks.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+
+use skep_plumbing::{FileContext, FileError};
 
 use crate::core::causes::chain;
 use crate::io::checked::{self, Content};
 use crate::network::core::records::DriverRecords;
-
-#[derive(Debug, thiserror::Error)]
-pub enum RecordsFileError {
-    #[error("{operation} the network driver's records {path}: {source}")]
-    Io {
-        operation: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
-    #[error("write the network driver's records: {0}")]
-    Format(#[source] serde_json::Error),
-}
 
 /// The two copies of the driver's records, one in memory and one on disk.
 #[derive(Debug)]
@@ -38,13 +27,9 @@ impl RecordsFile {
     ///
     /// # Errors
     /// When the directory in memory cannot be made.
-    pub fn open(state_dir: &Path, run_dir: &Path) -> Result<Self, RecordsFileError> {
+    pub fn open(state_dir: &Path, run_dir: &Path) -> Result<Self, FileError> {
         let memory = run_dir.join("driver.json");
-        fs::create_dir_all(run_dir).map_err(|source| RecordsFileError::Io {
-            operation: "make the folder of",
-            path: memory.clone(),
-            source,
-        })?;
+        fs::create_dir_all(run_dir).on_file("make the folder of the network driver's records", &memory)?;
         Ok(Self {
             memory,
             disk: state_dir.join("network").join("driver.json"),
@@ -66,13 +51,10 @@ impl RecordsFile {
     ///
     /// # Errors
     /// When the file in memory cannot be written. Its old content then stays.
-    pub fn save(&mut self, records: &DriverRecords, durable: bool) -> Result<(), RecordsFileError> {
-        let bytes = serde_json::to_vec(records).map_err(RecordsFileError::Format)?;
-        checked::write(&self.memory, &bytes, false).map_err(|source| RecordsFileError::Io {
-            operation: "write",
-            path: self.memory.clone(),
-            source,
-        })?;
+    pub fn save(&mut self, records: &DriverRecords, durable: bool) -> Result<(), FileError> {
+        let operation = "write the network driver's records";
+        let bytes = serde_json::to_vec(records).on_file(operation, &self.memory)?;
+        checked::write(&self.memory, &bytes, false).on_file(operation, &self.memory)?;
         let folder = self.disk.parent().unwrap_or(Path::new("/"));
         let written = fs::create_dir_all(folder).and_then(|()| checked::write(&self.disk, &bytes, durable));
         if let Err(error) = &written

@@ -2,26 +2,20 @@
 //! `core/resolv.rs` handles the resolv.conf of containers.
 
 use std::fs;
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+
+use skep_plumbing::{FileContext, FileError, if_found};
 
 const PATH: &str = "/etc/resolv.conf";
 /// The address of systemd-resolved's stub. If [`PATH`] lists only this server, Skep reads [`SYSTEMD_PATH`] instead, as Docker does.
 const STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
 const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 
-#[derive(Debug, thiserror::Error)]
-#[error("read {path}: {source}")]
-pub struct ResolvConfError {
-    path: &'static str,
-    source: io::Error,
-}
-
 /// The node's name servers, in order. Empty if there is no file.
 ///
 /// # Errors
 /// When a file is there and cannot be read.
-pub fn upstreams() -> Result<Vec<SocketAddr>, ResolvConfError> {
+pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
     let servers = read(PATH)?;
     if matches!(servers[..], [only] if only.ip() == STUB) {
         let behind = read(SYSTEMD_PATH)?;
@@ -32,10 +26,7 @@ pub fn upstreams() -> Result<Vec<SocketAddr>, ResolvConfError> {
     Ok(servers)
 }
 
-fn read(path: &'static str) -> Result<Vec<SocketAddr>, ResolvConfError> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(skep_dns::core::upstreams::upstreams(&text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(source) => Err(ResolvConfError { path, source }),
-    }
+fn read(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
+    let text = if_found(fs::read_to_string(path)).on_file("read", path)?;
+    Ok(text.map_or_else(Vec::new, |text| skep_dns::core::upstreams::upstreams(&text)))
 }

@@ -4,14 +4,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use skep_plumbing::FileError;
 use tokio::time::{sleep, timeout};
 
 use crate::core::causes::chain;
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::sandbox::{names_table, no_names_table};
-use crate::network::io::namespace::{self, NamespaceError};
+use crate::network::io::namespace;
 use crate::network::io::nft::{self, NftError};
-use crate::network::io::sysctl::{self, SysctlError};
+use crate::network::io::sysctl;
 
 /// How long to wait for a container's namespace. Older Engines make the namespace only after their network drivers have answered. The
 /// container's process starts tens of milliseconds later.
@@ -21,9 +22,7 @@ const GLANCE: Duration = Duration::from_millis(5);
 #[derive(Debug, thiserror::Error)]
 pub enum SandboxError {
     #[error(transparent)]
-    Namespace(#[from] NamespaceError),
-    #[error(transparent)]
-    Sysctl(#[from] SysctlError),
+    File(#[from] FileError),
     #[error(transparent)]
     Nft(#[from] NftError),
 }

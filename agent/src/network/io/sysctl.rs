@@ -5,27 +5,17 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use skep_plumbing::{FileContext, FileError};
+
 /// Skep raises the limits of each neighbour table to at least these values. The kernel begins to evict entries at `gc_thresh2`
 /// (default 512), and refuses new entries at `gc_thresh3` (default 1,024).
 const NEIGHBOURS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_thresh2", 16_384)];
-
-#[derive(Debug, thiserror::Error)]
-pub enum SysctlError {
-    #[error("write {value} to {path}: {source}")]
-    Write {
-        path: PathBuf,
-        value: String,
-        source: io::Error,
-    },
-    #[error("read {path}: {source}")]
-    Read { path: PathBuf, source: io::Error },
-}
 
 /// Applies the settings for an interface whose packets come from or go to containers.
 ///
 /// # Errors
 /// When a setting cannot be written.
-pub fn container_facing(interface: &str) -> Result<(), SysctlError> {
+pub fn container_facing(interface: &str) -> Result<(), FileError> {
     // Loose reverse-path filtering (2) is needed, because a container on two networks may send through either one. The loose setting
     // overrides a strict setting (1) in `all`, because the kernel uses the larger of the two values.
     write_ipv4(interface, "rp_filter", "2")?;
@@ -45,7 +35,7 @@ pub fn container_facing(interface: &str) -> Result<(), SysctlError> {
 ///
 /// # Errors
 /// When the setting cannot be written.
-pub fn route_localnet(interface: &str, allow: bool) -> Result<(), SysctlError> {
+pub fn route_localnet(interface: &str, allow: bool) -> Result<(), FileError> {
     write_ipv4(interface, "route_localnet", if allow { "1" } else { "0" })
 }
 
@@ -53,10 +43,10 @@ pub fn route_localnet(interface: &str, allow: bool) -> Result<(), SysctlError> {
 ///
 /// # Errors
 /// When the setting cannot be read.
-pub fn is_strict(interface: &str) -> Result<bool, SysctlError> {
+pub fn is_strict(interface: &str) -> Result<bool, FileError> {
     let read = |scope: &str| {
         let path = Path::new("/proc/sys/net/ipv4/conf").join(scope).join("rp_filter");
-        let value = fs::read_to_string(&path).map_err(|source| SysctlError::Read { path, source })?;
+        let value = fs::read_to_string(&path).on_file("read", &path)?;
         Ok(value.trim().to_string())
     };
     // The kernel uses the larger of the `all` value and the interface's value. 1 means strict, and 2 means loose.
@@ -67,9 +57,9 @@ pub fn is_strict(interface: &str) -> Result<bool, SysctlError> {
 ///
 /// # Errors
 /// When the setting cannot be read.
-pub fn is_forwarding() -> Result<bool, SysctlError> {
+pub fn is_forwarding() -> Result<bool, FileError> {
     let path = PathBuf::from("/proc/sys/net/ipv4/ip_forward");
-    let value = fs::read_to_string(&path).map_err(|source| SysctlError::Read { path, source })?;
+    let value = fs::read_to_string(&path).on_file("read", &path)?;
     Ok(value.trim() == "1")
 }
 
@@ -78,7 +68,7 @@ pub fn is_forwarding() -> Result<bool, SysctlError> {
 ///
 /// # Errors
 /// When the setting cannot be written.
-pub fn forward() -> Result<(), SysctlError> {
+pub fn forward() -> Result<(), FileError> {
     write(PathBuf::from("/proc/sys/net/ipv4/ip_forward"), "1")
 }
 
@@ -87,12 +77,12 @@ pub fn forward() -> Result<(), SysctlError> {
 ///
 /// # Errors
 /// When a limit cannot be read or written.
-pub fn enlarge_neighbour_tables() -> Result<(), SysctlError> {
+pub fn enlarge_neighbour_tables() -> Result<(), FileError> {
     let mut families = ["ipv4", "ipv6"].into_iter();
     families.try_for_each(|family| raise_limits(Path::new(&format!("/proc/sys/net/{family}/neigh/default"))))
 }
 
-fn raise_limits(folder: &Path) -> Result<(), SysctlError> {
+fn raise_limits(folder: &Path) -> Result<(), FileError> {
     for (name, least) in NEIGHBOURS {
         let path = folder.join(name);
         match fs::read_to_string(&path) {
@@ -100,25 +90,21 @@ fn raise_limits(folder: &Path) -> Result<(), SysctlError> {
             Ok(_) => write(path, &least.to_string())?,
             // The file exists only in the host's initial network namespace. The IPv6 file also needs a kernel with IPv6.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => return Err(SysctlError::Read { path, source }),
+            Err(error) => return Err(error).on_file("read", &path),
         }
     }
     Ok(())
 }
 
-fn write_ipv4(interface: &str, name: &str, value: &'static str) -> Result<(), SysctlError> {
+fn write_ipv4(interface: &str, name: &str, value: &'static str) -> Result<(), FileError> {
     write(
         Path::new("/proc/sys/net/ipv4/conf").join(interface).join(name),
         value,
     )
 }
 
-fn write(path: PathBuf, value: &str) -> Result<(), SysctlError> {
-    fs::write(&path, value).map_err(|source| SysctlError::Write {
-        path,
-        value: value.to_string(),
-        source,
-    })
+fn write(path: PathBuf, value: &str) -> Result<(), FileError> {
+    fs::write(&path, value).on_file(&format!("write {value} to"), &path)
 }
 
 #[cfg(test)]

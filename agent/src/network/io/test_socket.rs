@@ -5,12 +5,13 @@ use std::io::{self, Read};
 use std::net::{Ipv4Addr, UdpSocket};
 
 use skep_ebpf_loader::ETHERTYPE_TEST;
+use skep_plumbing::FileError;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::network::core::reach::frame::Way;
-use crate::network::io::namespace::{Namespace, NamespaceError};
+use crate::network::io::namespace::Namespace;
 use crate::network::io::readable::readable;
 
 /// The buffer is large, because a manager of a large swarm gets many answers at once.
@@ -25,7 +26,7 @@ pub enum TestSocketError {
     #[error("receive tests of the network: {0}")]
     Receive(#[source] io::Error),
     #[error(transparent)]
-    Namespace(#[from] NamespaceError),
+    Namespace(#[from] FileError),
 }
 
 pub struct TestSocket {

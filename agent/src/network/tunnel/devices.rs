@@ -10,6 +10,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_plumbing::FileError;
 use skep_tunnel::device::{Change, Seen};
 use skep_tunnel::{control, kernel, tun};
 use tokio::process::Command;
@@ -17,9 +18,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::logging;
-use crate::network::io::key_file::KeyFileError;
 use crate::network::io::links::{LinkError, Links};
-use crate::network::io::namespace::{Namespace, NamespaceError};
+use crate::network::io::namespace::Namespace;
 
 /// The time limit for creating a device. It covers two waits: until the device's name is free, and until the device first answers.
 const START: Duration = Duration::from_secs(5);
@@ -38,11 +38,9 @@ pub enum TunnelError {
     #[error("the kernel's WireGuard: {0}")]
     Kernel(#[source] std::io::Error),
     #[error(transparent)]
-    Namespace(#[from] NamespaceError),
+    File(#[from] FileError),
     #[error(transparent)]
     Link(#[from] LinkError),
-    #[error(transparent)]
-    Keys(#[from] KeyFileError),
 }
 
 /// The namespace, folder and node address that the WireGuard devices use.

@@ -11,24 +11,21 @@ use aya::Ebpf;
 use aya::pin::PinError;
 use aya::programs::links::{FdLink, LinkError};
 use aya::programs::{CgroupAttachMode, CgroupSockAddr, CgroupSockAddrAttachType as Call, ProgramError};
-use skep_plumbing::chain;
+use skep_plumbing::{FileContext, FileError, chain};
 
-use crate::io::bpffs::{self, BpffsError};
+use crate::io::bpffs;
 use crate::io::kept;
-use crate::io::link::{self, UpdateError};
+use crate::io::link;
 
 #[derive(Debug, thiserror::Error)]
 pub enum CgroupError {
     #[error(transparent)]
-    Bpffs(#[from] BpffsError),
-    #[error(transparent)]
-    Update(#[from] UpdateError),
+    File(#[from] FileError),
     #[error("read /proc/thread-self/mountinfo: {0}")]
     Mounts(#[source] io::Error),
     #[error("no cgroup2 file system is mounted with its root")]
     NoMount,
-    #[error("open cgroup {path}: {source}")]
-    Open { path: PathBuf, source: io::Error },
+
     #[error("the eBPF object has no {0}")]
     Missing(&'static str),
     #[error("load program {program}: {}", chain(source))]
@@ -125,10 +122,7 @@ fn attach_one(object: &mut Ebpf, pins: &Path, program: &'static str) -> Result<(
     }
     bpffs::remove(&path)?;
     let root = root()?;
-    let cgroup = File::open(&root).map_err(|source| CgroupError::Open {
-        path: root.clone(),
-        source,
-    })?;
+    let cgroup = File::open(&root).on_file("open cgroup", &root)?;
     let failed = |source| CgroupError::Attach {
         program,
         path: root.clone(),

@@ -11,9 +11,9 @@ use aya::maps::{MapData, MapError, MapInfo};
 use aya::pin::PinError;
 use aya::programs::{ProgramError, ProgramInfo};
 use ring::digest::{Context, SHA256};
-use skep_plumbing::chain;
+use skep_plumbing::{FileError, chain};
 
-use crate::io::bpffs::{self, BpffsError};
+use crate::io::bpffs;
 
 /// How the names of pins begin: of programs, of the directory with the hash, and of maps while they are lent.
 const PROGRAM: &str = "program_";
@@ -44,7 +44,7 @@ const NAME_LENGTH: usize = 15;
 #[derive(Debug, thiserror::Error)]
 enum Unfit {
     #[error(transparent)]
-    Bpffs(#[from] BpffsError),
+    Bpffs(#[from] FileError),
     #[error("read a pinned program: {}", chain(_0))]
     Program(#[from] ProgramError),
     #[error("open a map of a pinned program: {}", chain(_0))]
@@ -63,7 +63,7 @@ pub fn path(pins: &Path, program: &str) -> PathBuf {
 /// Removes the pinned programs unless they are of this object and these settings. Attached programs go on working.
 ///
 /// Returns the names and pins of the maps that the kept programs lend to a new object. Call [`end_loan`] once that is loaded.
-pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static str, PathBuf)>, BpffsError> {
+pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static str, PathBuf)>, FileError> {
     let stamp = pins.join(stamp(object, settings));
     // An agent may have died during a loan.
     end_loan(pins)?;
@@ -81,7 +81,7 @@ pub fn begin(pins: &Path, object: &[u8], settings: &str) -> Result<Vec<(&'static
 }
 
 /// Removes the pins of the maps that [`begin`] lent.
-pub fn end_loan(pins: &Path) -> Result<(), BpffsError> {
+pub fn end_loan(pins: &Path) -> Result<(), FileError> {
     named(pins, LENT)?.try_for_each(|pin| bpffs::remove(&pin))
 }
 
@@ -94,7 +94,7 @@ fn stamp(object: &[u8], settings: &str) -> String {
     format!("{STAMP}{}", digits.collect::<String>())
 }
 
-fn named(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item = PathBuf>, BpffsError> {
+fn named(pins: &Path, prefix: &'static str) -> Result<impl Iterator<Item = PathBuf>, FileError> {
     let names = bpffs::list(pins)?.into_iter();
     Ok(names
         .filter(move |name| name.starts_with(prefix))

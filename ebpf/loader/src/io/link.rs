@@ -4,17 +4,10 @@ use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use aya::programs::ProgramFd;
-
-#[derive(Debug, thiserror::Error)]
-pub enum UpdateError {
-    #[error("open pinned link {path}: {source}")]
-    Open { path: PathBuf, source: io::Error },
-    #[error("replace the program of pinned link {path}: {source}")]
-    Update { path: PathBuf, source: io::Error },
-}
+use skep_plumbing::{FileContext, FileError};
 
 /// Numbers of `enum bpf_cmd` (linux/bpf.h).
 const BPF_OBJ_GET: libc::c_int = 7;
@@ -61,12 +54,9 @@ fn bpf<T>(command: libc::c_int, attributes: &mut T) -> io::Result<libc::c_long> 
 ///
 /// # Errors
 /// What the kernel refuses; the old program goes on.
-pub fn update(path: &Path, program: &ProgramFd) -> Result<bool, UpdateError> {
-    let failed = |source| UpdateError::Open {
-        path: path.to_path_buf(),
-        source,
-    };
-    let name = CString::new(path.as_os_str().as_bytes()).map_err(|error| failed(error.into()))?;
+pub fn update(path: &Path, program: &ProgramFd) -> Result<bool, FileError> {
+    let opening = "open pinned link";
+    let name = CString::new(path.as_os_str().as_bytes()).on_file(opening, path)?;
     let mut get = Get {
         path: name.as_ptr() as u64,
         ..Get::default()
@@ -75,7 +65,7 @@ pub fn update(path: &Path, program: &ProgramFd) -> Result<bool, UpdateError> {
         // SAFETY: the kernel just made this descriptor for us.
         Ok(number) => unsafe { OwnedFd::from_raw_fd(number as libc::c_int) },
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Err(error) => return Err(failed(error)),
+        Err(error) => return Err(error).on_file(opening, path),
     };
     let mut update = Update {
         link: link.as_raw_fd() as u32,
@@ -85,9 +75,6 @@ pub fn update(path: &Path, program: &ProgramFd) -> Result<bool, UpdateError> {
     match bpf(BPF_LINK_UPDATE, &mut update) {
         Ok(_) => Ok(true),
         Err(error) if error.raw_os_error() == Some(libc::ENOLINK) => Ok(false),
-        Err(source) => Err(UpdateError::Update {
-            path: path.to_path_buf(),
-            source,
-        }),
+        Err(error) => Err(error).on_file("replace the program of pinned link", path),
     }
 }

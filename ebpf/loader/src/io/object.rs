@@ -9,10 +9,9 @@ use aya::pin::PinError;
 use aya::programs::{ProgramError, SchedClassifier};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
-use skep_plumbing::chain;
+use skep_plumbing::{FileError, chain};
 
 use crate::core::sizes::{half_open_flows, samples};
-use crate::io::bpffs::BpffsError;
 use crate::io::flows::HALF_OPEN;
 use crate::io::kept;
 use crate::io::netns::{self, CookieError};
@@ -33,7 +32,7 @@ pub enum ObjectError {
     #[error(transparent)]
     Cookie(#[from] CookieError),
     #[error(transparent)]
-    Bpffs(#[from] BpffsError),
+    Bpffs(#[from] FileError),
     #[error("pin program {program}: {}", chain(source))]
     Pin { program: &'static str, source: PinError },
     #[error("the eBPF object has no {0}")]

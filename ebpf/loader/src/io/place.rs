@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use aya::pin::PinError;
 use aya::programs::ProgramError;
 use aya::programs::links::LinkError;
-use skep_plumbing::chain;
+use skep_plumbing::{FileError, chain};
 
-use crate::io::bpffs::BpffsError;
 use crate::io::device::DeviceError;
 use crate::io::object::{ObjectError, Program};
 
@@ -75,7 +74,7 @@ pub enum AttachError {
     #[error(transparent)]
     Object(#[from] ObjectError),
     #[error(transparent)]
-    Bpffs(#[from] BpffsError),
+    Bpffs(#[from] FileError),
     #[error("open pinned link {path}: {}", chain(source))]
     Open { path: PathBuf, source: LinkError },
     #[error("attach {program} to interface {interface}: {}", chain(source))]

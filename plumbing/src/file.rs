@@ -1,0 +1,58 @@
+//! The error of an operation on a file, and a way to treat a missing file as no error.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A failed operation on a file or folder.
+#[derive(Debug, thiserror::Error)]
+#[error("{operation} {path}: {source}")]
+pub struct FileError {
+    operation: String,
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// Adds the operation and the path to the error of a system call.
+pub trait FileContext<T> {
+    /// `operation` stands before the path in the message, for example "read the keys".
+    fn on_file(self, operation: &str, path: impl AsRef<Path>) -> Result<T, FileError>;
+}
+
+impl<T, E: Into<io::Error>> FileContext<T> for Result<T, E> {
+    fn on_file(self, operation: &str, path: impl AsRef<Path>) -> Result<T, FileError> {
+        self.map_err(|source| FileError {
+            operation: operation.to_string(),
+            path: path.as_ref().to_path_buf(),
+            source: source.into(),
+        })
+    }
+}
+
+/// Turns the error "not found" into `None`. Other errors remain.
+pub fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Like [`if_found`], for a missing file that equals an empty or a removed file.
+pub fn or_empty<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    if_found(result).map(Option::unwrap_or_default)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_file_is_no_error() {
+        let failure = |code| Err::<String, _>(io::Error::from_raw_os_error(code));
+        assert_eq!(if_found(failure(2)).unwrap(), None);
+        assert_eq!(or_empty(failure(2)).unwrap(), "");
+        let error = or_empty(failure(13))
+            .on_file("read the keys", "/keys")
+            .unwrap_err();
+        assert_eq!(crate::chain(&error), "read the keys /keys: permission denied");
+    }
+}
