@@ -144,19 +144,16 @@ async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(
         container_id: container_id.clone(),
     };
     match view.manager() {
-        Some(manager) => {
-            manager
-                .propose(Change::UpdateAttachment(request))
-                .await
-                .map_err(|e| control(&e))?;
-        }
-        None => {
-            view.client
-                .update_attachment(request)
-                .await
-                .map_err(|e| client(&e))?;
-        }
-    }
+        Some(manager) => manager
+            .propose(Change::UpdateAttachment(request))
+            .await
+            .map_err(|e| control(&e))?,
+        None => view
+            .client
+            .update_attachment(request)
+            .await
+            .map_err(|e| client(&e))?,
+    };
     let is_shown = view.until(&view.desired, |desired| {
         let attachment = desired.items.attachments.get(id);
         attachment.is_none_or(|attachment| Some(&attachment.container_id) == container_id.as_ref())

@@ -2,7 +2,6 @@
 //! "Timeout was reached before node joined". Also maps the managers' refusals ("rpc error") to status codes.
 
 use skep_control::{ApiError, ClientError, ControlError};
-use skep_swarm::model::{Code, Refused};
 
 pub fn error(status: u16, message: impl Into<String>) -> ApiError {
     ApiError {
@@ -27,34 +26,16 @@ pub fn join_timeout() -> ApiError {
     error(503, text)
 }
 
-/// moby daemon/server/httpstatus: gRPC code to HTTP status, text with gRPC's prefix.
-pub fn refused(refused: &Refused) -> ApiError {
-    let code = Code::try_from(refused.code).unwrap_or(Code::Unknown);
-    let status = match code {
-        Code::InvalidArgument | Code::FailedPrecondition => 400,
-        Code::PermissionDenied => 403,
-        Code::NotFound => 404,
-        Code::AlreadyExists => 409,
-        Code::Unimplemented => 501,
-        Code::Unavailable => 503,
-        Code::Unknown => 500,
-    };
-    error(
-        status,
-        format!("rpc error: code = {code:?} desc = {}", refused.message),
-    )
-}
-
 pub fn client(failure: &ClientError) -> ApiError {
     match failure {
-        ClientError::Refused(reason) => refused(reason),
+        ClientError::Refused(reason) => reason.into(),
         other => error(503, crate::core::causes::chain(other)),
     }
 }
 
 pub fn control(failure: &ControlError) -> ApiError {
     match failure {
-        ControlError::Refused(reason) => refused(reason),
+        ControlError::Refused(reason) => reason.into(),
         other => error(500, format!("rpc error: code = Unknown desc = {other}")),
     }
 }

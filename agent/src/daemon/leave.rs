@@ -63,10 +63,7 @@ impl Daemon {
         let ((quiet, removed), told) = tokio::join!(ending, tell(&view, progress));
         self.state.send_replace(State::Inactive);
         drop(view);
-        let mut errors: Vec<String> = in_place(|| self.common.files.clear())
-            .iter()
-            .map(|e| chain(e))
-            .collect();
+        let mut errors = self.clear_task_files();
         errors.extend(quiet.stop(true).await);
         let left = self.forget(errors, removed);
         memory::trim();
@@ -84,12 +81,15 @@ impl Daemon {
         mark_leave(&self.common.state_dir)?;
         self.state.send_replace(State::Inactive);
         let removed = remove_containers(&self.common.engine, label::TASK_ID).await;
-        let mut errors: Vec<String> = in_place(|| self.common.files.clear())
-            .iter()
-            .map(|e| chain(e))
-            .collect();
+        let mut errors = self.clear_task_files();
         errors.extend(self.common.leftover().remove().await.iter().map(|e| chain(e)));
         self.forget(errors, removed)
+    }
+
+    /// Returns the errors as texts.
+    fn clear_task_files(&self) -> Vec<String> {
+        let errors = in_place(|| self.common.files.clear());
+        errors.iter().map(|e| chain(e)).collect()
     }
 
     /// What this node stored goes last. While containers of the swarm may still run here, the leave is not done: this node says so,

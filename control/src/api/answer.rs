@@ -5,16 +5,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Empty, Full, Limited};
-use hyper::body::Incoming;
+use http_body_util::{BodyExt, Empty, Full, Limited, StreamBody};
+use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skep_swarm::core::state::ClusterState;
-use skep_swarm::model::Code;
+use skep_swarm::model::{Code, Refused};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
 use super::core::filter::Filters;
 use super::core::find::FindError;
@@ -41,6 +44,11 @@ pub fn full_body(bytes: impl Into<Bytes>) -> Body {
         .boxed_unsync()
 }
 
+/// A body that lasts until the channel closes.
+pub fn channel_body(pieces: mpsc::Receiver<Result<Bytes, BoxError>>) -> Body {
+    StreamBody::new(ReceiverStream::new(pieces).map_ok(Frame::data)).boxed_unsync()
+}
+
 pub fn fail(status: StatusCode, message: impl Into<String>) -> ApiError {
     ApiError {
         status: status.as_u16(),
@@ -50,6 +58,14 @@ pub fn fail(status: StatusCode, message: impl Into<String>) -> ApiError {
 
 pub fn bad_request(message: impl Into<String>) -> ApiError {
     fail(StatusCode::BAD_REQUEST, message)
+}
+
+pub fn unavailable(message: impl Into<String>) -> ApiError {
+    fail(StatusCode::SERVICE_UNAVAILABLE, message)
+}
+
+pub fn internal(message: impl Into<String>) -> ApiError {
+    fail(StatusCode::INTERNAL_SERVER_ERROR, message)
 }
 
 /// Swarm has it, Skep does not build it yet.
@@ -62,16 +78,6 @@ pub fn not_built(feature: &str) -> ApiError {
 
 /// An error as the control API of Swarm words it: scripts match the prefix.
 pub fn rpc_error(code: Code, message: &str) -> ApiError {
-    let name = match code {
-        Code::Unknown => "Unknown",
-        Code::InvalidArgument => "InvalidArgument",
-        Code::NotFound => "NotFound",
-        Code::AlreadyExists => "AlreadyExists",
-        Code::PermissionDenied => "PermissionDenied",
-        Code::FailedPrecondition => "FailedPrecondition",
-        Code::Unimplemented => "Unimplemented",
-        Code::Unavailable => "Unavailable",
-    };
     // moby daemon/server/httpstatus/status.go
     let status = match code {
         Code::Unknown => StatusCode::INTERNAL_SERVER_ERROR,
@@ -82,21 +88,26 @@ pub fn rpc_error(code: Code, message: &str) -> ApiError {
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
     };
-    fail(status, format!("rpc error: code = {name} desc = {message}"))
+    fail(status, format!("rpc error: code = {code:?} desc = {message}"))
+}
+
+impl From<&Refused> for ApiError {
+    fn from(refused: &Refused) -> ApiError {
+        rpc_error(
+            Code::try_from(refused.code).unwrap_or(Code::Unknown),
+            &refused.message,
+        )
+    }
 }
 
 impl From<ControlError> for ApiError {
     fn from(error: ControlError) -> ApiError {
         match error {
-            ControlError::Refused(refused) => {
-                let code = Code::try_from(refused.code).unwrap_or(Code::Unknown);
-                rpc_error(code, &refused.message)
-            }
+            ControlError::Refused(refused) => ApiError::from(&refused),
             ControlError::NoLeader | ControlError::Behind(_) => rpc_error(Code::Unknown, &error.to_string()),
-            ControlError::Timeout(_) => fail(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                format!("rpc error: code = DeadlineExceeded desc = {error}"),
-            ),
+            ControlError::Timeout(_) => {
+                internal(format!("rpc error: code = DeadlineExceeded desc = {error}"))
+            }
             ControlError::Stopped | ControlError::Halted(_) => {
                 rpc_error(Code::Unavailable, &error.to_string())
             }
@@ -106,6 +117,7 @@ impl From<ControlError> for ApiError {
 
 /// moby daemon/cluster/errors.go errSwarmLocked.
 pub const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
+const PREPARED: &str = "Manager is being prepared or has trouble connecting to the cluster.";
 
 /// The manager of this node, or the reason why swarm paths are not answered here (moby daemon/cluster/cluster.go
 /// errNoManager).
@@ -115,25 +127,15 @@ pub fn manager(membership: Membership) -> Result<Arc<Manager>, ApiError> {
         Membership::Worker(_) => {
             "Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager."
         }
-        Membership::Locked { .. } => return Err(fail(StatusCode::SERVICE_UNAVAILABLE, LOCKED)),
-        Membership::Broken { error } => return Err(fail(StatusCode::SERVICE_UNAVAILABLE, error)),
-        Membership::Pending { error } => {
-            let reason = "This node is not a swarm manager. Manager is being prepared or has trouble connecting to the cluster.";
-            let error = Some(error).filter(|error| !error.is_empty());
-            let error = error.map(|error| format!(" ({error})"));
-            return Err(fail(
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("{reason}{}", error.unwrap_or_default()),
-            ));
-        }
+        Membership::Locked { .. } => return Err(unavailable(LOCKED)),
+        Membership::Broken { error } => return Err(unavailable(error)),
+        Membership::Pending { error } if error.is_empty() => PREPARED,
+        Membership::Pending { error } => &format!("{PREPARED} ({error})"),
         Membership::Inactive => {
             "Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again."
         }
     };
-    Err(fail(
-        StatusCode::SERVICE_UNAVAILABLE,
-        format!("This node is not a swarm manager. {reason}"),
-    ))
+    Err(unavailable(format!("This node is not a swarm manager. {reason}")))
 }
 
 impl From<FindError> for ApiError {
@@ -184,18 +186,17 @@ pub fn version_index(query: &Query, kind: &str) -> Result<u64, ApiError> {
 }
 
 pub fn json(status: StatusCode, value: &impl Serialize) -> Answer {
-    let bytes = serde_json::to_vec(value).map_err(|error| {
-        fail(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("encoding the answer: {error}"),
-        )
-    })?;
-    let mut response = Response::new(full_body(bytes));
+    let bytes =
+        serde_json::to_vec(value).map_err(|error| internal(format!("encoding the answer: {error}")))?;
+    Ok(typed(status, "application/json", full_body(bytes)))
+}
+
+pub fn typed(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
     *response.status_mut() = status;
+    let content_type = HeaderValue::from_static(content_type);
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
     response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(response)
 }
 
 pub fn ok(value: &impl Serialize) -> Answer {
@@ -210,12 +211,8 @@ pub fn empty(status: StatusCode) -> Answer {
 
 pub fn error_answer(error: &ApiError) -> Response<Body> {
     let bytes = serde_json::to_vec(&BTreeMap::from([("message", &error.message)])).unwrap_or_default();
-    let mut response = Response::new(full_body(bytes));
-    *response.status_mut() = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    let status = StatusCode::from_u16(error.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    typed(status, "application/json", full_body(bytes))
 }
 
 /// Reads a whole body; more than 16 MiB is refused.

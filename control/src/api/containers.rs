@@ -21,7 +21,7 @@ use super::core::find;
 use super::core::older::{self, SEVERAL_ENDPOINTS};
 use super::core::query::{Query, encode};
 use super::io::engine::json_of;
-use super::networks::overlays::twins;
+use super::networks::overlays::{surely, twins};
 use super::pass::{Call, pass, pass_with, stream};
 use super::visits::{self, Caller, Place};
 use crate::daemon::{ApiError, Membership};
@@ -214,21 +214,11 @@ pub async fn overlay_of(api: &Api, reference: &str) -> Result<Option<String>, Ap
     if container::is_predefined(reference) {
         return Ok(None);
     }
-    let known = twins(api.daemon.as_ref());
-    if let Some(overlay) = known
-        .exact(reference)
-        .or_else(|| known.by_engine_prefix(reference))
-    {
+    if let Some(overlay) = surely(&twins(api.daemon.as_ref()), reference) {
         return Ok(Some(overlay.network_id.clone()));
     }
     let membership = api.daemon.membership();
-    if matches!(
-        membership,
-        Membership::Inactive
-            | Membership::Broken { .. }
-            | Membership::Pending { .. }
-            | Membership::Locked { .. }
-    ) {
+    if !matches!(membership, Membership::Manager(..) | Membership::Worker(_)) {
         return Ok(None);
     }
     let (status, _) = api.engine.network(reference).await?;

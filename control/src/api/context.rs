@@ -11,7 +11,7 @@ use super::io::engine::Engine;
 use super::measures::cache::Measures;
 use super::visits::Execs;
 use super::watch::shown::Watch;
-use crate::daemon::{ApiError, NodeDaemon};
+use crate::daemon::{ApiError, Membership, NodeDaemon};
 use crate::manager::Manager;
 
 /// What every request handler sees.
@@ -32,5 +32,13 @@ impl Api {
         manager.barrier().await?;
         let state = manager.state().borrow().clone();
         Ok((manager, state))
+    }
+
+    /// This node's id if the node is a manager. Otherwise empty.
+    pub fn manager_id(&self) -> String {
+        match self.daemon.membership() {
+            Membership::Manager(member, _) => member.node_id,
+            _ => String::new(),
+        }
     }
 }

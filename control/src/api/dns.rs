@@ -18,7 +18,7 @@ use super::answer::{Answer, bad_request, fail, ok, read_own_json};
 use super::io::engine::read;
 use super::swarm::set_labels;
 use super::visits;
-use crate::daemon::{ApiError, Membership};
+use crate::daemon::ApiError;
 
 /// What a node says of its ports of DNS.
 const PAGE: &str = "dns/answering";
@@ -111,9 +111,7 @@ async fn ask_all<'a>(api: &Api, state: &'a ClusterState) -> Vec<(&'a Node, Resul
 }
 
 async fn ask(api: &Api, node_id: &str) -> Result<Answering, String> {
-    if let Membership::Manager(member, _) = api.daemon.membership()
-        && member.node_id == node_id
-    {
+    if api.manager_id() == node_id {
         let own = api.daemon.page(PAGE).await.ok_or("its network is not up")?;
         return serde_json::from_value(own).map_err(|error| error.to_string());
     }

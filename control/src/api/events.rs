@@ -8,19 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use http_body_util::{BodyExt, StreamBody};
-use hyper::body::{Frame, Incoming};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use skep_plumbing::chain;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::Timestamp;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::Api;
-use super::answer::{Answer, BoxError, bad_request, filters};
+use super::answer::{Answer, BoxError, bad_request, channel_body, filters};
 use super::core::change::{Event, changes};
 use super::core::filter::Filters;
 use super::core::query::Query;
@@ -131,17 +129,14 @@ pub async fn stream(api: &Arc<Api>, mut call: Call, query: &Query) -> Answer {
     let (mut parts, body) = response.into_parts();
     let (sender, receiver) = mpsc::channel(PENDING);
     tokio::spawn(merge(Arc::clone(api), body, filters, span, sender));
-    let frames = ReceiverStream::new(receiver).map(|line: Result<Bytes, BoxError>| line.map(Frame::data));
+
     parts.headers.remove(CONTENT_LENGTH);
     parts.headers.remove(hyper::header::TRANSFER_ENCODING);
     parts.headers.remove(hyper::header::CONNECTION);
     parts
         .headers
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    Ok(Response::from_parts(
-        parts,
-        StreamBody::new(frames).boxed_unsync(),
-    ))
+    Ok(Response::from_parts(parts, channel_body(receiver)))
 }
 
 async fn merge(

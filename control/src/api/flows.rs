@@ -6,22 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures_util::StreamExt;
-use http_body_util::{BodyExt, StreamBody};
-use hyper::Response;
-use hyper::body::Frame;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use http_body_util::BodyExt;
+use hyper::{Response, StatusCode};
 use skep_plumbing::chain;
 use skep_swarm::model::{Flow, NodeState};
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, interval, sleep};
-use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Api;
-use super::answer::{Answer, BoxError, manager};
+use super::answer::{Answer, BoxError, channel_body, manager, typed};
 use super::visits;
-use crate::daemon::{ApiError, Membership};
+use crate::daemon::ApiError;
 
 /// Batches of lines that wait for a slow reader. When there is no room for more, it misses some.
 const PENDING: usize = 64;
@@ -78,11 +74,7 @@ fn stream(api: &Api, mut lines: Lines) -> Response<super::answer::Body> {
             }
         }
     });
-    let frames = ReceiverStream::new(frames).map(|lines| lines.map(Frame::data));
-    let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
-    let kind = HeaderValue::from_static("application/x-ndjson");
-    response.headers_mut().insert(CONTENT_TYPE, kind);
-    response
+    typed(StatusCode::OK, "application/x-ndjson", channel_body(frames))
 }
 
 /// Makes lines of this node's flows until it has no more, or the reader is gone.
@@ -157,15 +149,13 @@ fn ready_nodes(api: &Api) -> Vec<String> {
 }
 
 async fn read(api: Arc<Api>, node_id: String, sender: mpsc::Sender<Bytes>) {
-    let ended = match api.daemon.membership() {
-        Membership::Manager(member, _) if member.node_id == node_id => match api.daemon.flows().await {
-            Ok(flows) => {
-                write(flows, sender).await;
-                Ok(())
-            }
+    let ended = if api.manager_id() == node_id {
+        match api.daemon.flows().await {
+            Ok(flows) => return write(flows, sender).await,
             Err(error) => Err(error),
-        },
-        _ => read_other(&api, &node_id, &sender).await,
+        }
+    } else {
+        read_other(&api, &node_id, &sender).await
     };
     if let Err(error) = ended {
         tracing::debug!(error = %chain(&error), node_id, "a node does not tell who talks to whom");

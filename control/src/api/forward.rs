@@ -13,7 +13,6 @@ use super::core::query::Query;
 use super::core::visit::{container_of, forwarded};
 use super::pass::{Call, bridge};
 use super::visits::{self, Caller};
-use crate::daemon::Membership;
 
 /// Header of the answer: the task and its node, in words.
 const TASK: &str = "Skep-Task";
@@ -27,10 +26,7 @@ pub async fn open(api: &Arc<Api>, reference: &str, query: &Query, call: Call) ->
         return here(api, reference, port, call).await;
     }
     let (_, state) = api.fresh_state().await?;
-    let own_id = match api.daemon.membership() {
-        Membership::Manager(member, _) => member.node_id,
-        _ => String::new(),
-    };
+    let own_id = api.manager_id();
     let task = forwarded(&state, reference, &own_id).map_err(|text| fail(StatusCode::NOT_FOUND, text))?;
     let node = state.nodes.get(&task.node_id);
     let node = node.map_or(task.node_id.as_str(), |node| node_name(node));

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 use skep_swarm::core::duration;
 use skep_swarm::model::id::object_id;
-use skep_swarm::model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, Timestamp};
+use skep_swarm::model::{Change, CreateJoinToken, JoinToken, RemoveJoinToken, Role, Timestamp, Word};
 
 use super::Api;
 use super::answer::{Answer, bad_request, empty, json as json_answer, manager, ok, read_own_json};
@@ -16,7 +16,7 @@ use super::core::shape::time;
 use crate::ca::invitation::token_digest;
 use crate::ca::token;
 use crate::clock::Clock;
-use crate::daemon::{ApiError, Membership};
+use crate::daemon::ApiError;
 
 /// Body of a create.
 #[derive(Deserialize)]
@@ -56,13 +56,9 @@ pub async fn list(api: &Api) -> Answer {
     let now = Clock::default().now();
     let tokens = state.cluster.iter().flat_map(|cluster| &cluster.join_tokens);
     let shown = tokens.filter(|token| token.is_valid(now)).map(|token| {
-        let role = match token.role() {
-            Role::Worker => "worker",
-            Role::Manager => "manager",
-        };
         json!({
             "id": token.id,
-            "role": role,
+            "role": token.role().word(),
             "uses_left": token.uses_left,
             "created_at": time(token.created_at),
             "expires_at": (token.expires_at != 0).then(|| time(token.expires_at)),
@@ -78,14 +74,7 @@ pub async fn create(api: &Api, body: Incoming) -> Answer {
     if new.uses == Some(0) {
         return Err(bad_request("a token must have at least one use"));
     }
-    let membership = api.daemon.membership();
-    let node_id = match &membership {
-        Membership::Manager(member, _) => member.node_id.clone(),
-        _ => String::new(),
-    };
-    let manager = manager(membership)?;
-    manager.barrier().await?;
-    let state = manager.state().borrow().clone();
+    let (manager, state) = api.fresh_state().await?;
     let root = state.cluster.as_ref().map_or("", |cluster| &cluster.root_ca_cert);
     let text = token::make(root, rand::random());
     let record = JoinToken {
@@ -99,7 +88,7 @@ pub async fn create(api: &Api, body: Incoming) -> Answer {
     let answer = json!({
         "id": record.id,
         "token": text,
-        "address": state.nodes.get(&node_id).map(|node| &node.manager_address),
+        "address": state.nodes.get(&api.manager_id()).map(|node| &node.manager_address),
     });
     manager
         .propose(Change::CreateJoinToken(CreateJoinToken { token: record }))

@@ -9,16 +9,11 @@ mod source;
 
 use std::sync::Arc;
 
-use futures_util::StreamExt;
-use http_body_util::{BodyExt, StreamBody};
-use hyper::Response;
-use hyper::body::Frame;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::StatusCode;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::Api;
-use super::answer::{Answer, bad_request, look_up, manager};
+use super::answer::{Answer, bad_request, channel_body, look_up, manager, typed};
 use super::core::find;
 use super::core::query::Query;
 use super::core::time::seconds;
@@ -33,7 +28,7 @@ pub use source::container_log;
 /// Pieces that wait for a slow client, of all tasks together; the Engines' streams wait when it is full.
 const PENDING: usize = 32;
 /// From here on framed logs have a content type of their own.
-const MULTIPLEXED: ApiVersion = ApiVersion { major: 1, minor: 42 };
+const MULTIPLEXED: ApiVersion = ApiVersion::v1(42);
 
 pub async fn service(api: &Arc<Api>, reference: &str, version: Option<ApiVersion>, query: &Query) -> Answer {
     let manager = manager(api.daemon.membership())?;
@@ -95,17 +90,13 @@ fn stream(
         sender,
     };
     tokio::spawn(run(gather));
-    let frames = ReceiverStream::new(receiver).map(|piece| piece.map(Frame::data));
-    let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
+
     let content_type = if !tty && version.is_none_or(|version| version >= MULTIPLEXED) {
         "application/vnd.docker.multiplexed-stream"
     } else {
         "application/vnd.docker.raw-stream"
     };
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    Ok(response)
+    Ok(typed(StatusCode::OK, content_type, channel_body(receiver)))
 }
 
 /// What the Engines are asked with.

@@ -15,7 +15,7 @@ use super::Api;
 use super::answer::{Answer, Body, manager, ok, parse_json};
 use super::io::engine::read;
 use super::visits::{connect, page_by, page_of};
-use crate::daemon::{ApiError, Membership};
+use crate::daemon::ApiError;
 use crate::manager::Manager;
 use cache::All;
 
@@ -56,9 +56,7 @@ pub async fn all(api: &Api) -> Result<All, ApiError> {
 }
 
 async fn one(api: &Api, node_id: &str) -> Option<Measure> {
-    if let Membership::Manager(member, _) = api.daemon.membership()
-        && member.node_id == node_id
-    {
+    if api.manager_id() == node_id {
         let own = api.daemon.page("measure").await?;
         return serde_json::from_value(own).ok();
     }

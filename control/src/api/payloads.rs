@@ -19,7 +19,7 @@ use super::core::{find, unbuilt};
 use super::pass::Call;
 
 /// First version with templates.
-const TEMPLATING: ApiVersion = ApiVersion { major: 1, minor: 37 };
+const TEMPLATING: ApiVersion = ApiVersion::v1(37);
 
 /// `rest` is the path behind `/secrets` or `/configs`.
 pub async fn answer(

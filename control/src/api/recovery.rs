@@ -4,9 +4,8 @@
 //! All these requests use `POST`, so a proxy that allows only `GET` exposes neither the key nor a backup.
 
 use http_body_util::{BodyExt, Limited};
+use hyper::StatusCode;
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
 use skep_swarm::core::backup::{Backup, BackupKey, KEY_SECRET};
@@ -15,9 +14,9 @@ use skep_swarm::model::id::object_id;
 use skep_swarm::model::{Change, CreatePayload, PayloadKind, PayloadSpec};
 
 use super::Api;
-use super::answer::{Answer, bad_request, fail, full_body, manager, ok, read_own_json};
+use super::answer::{Answer, bad_request, fail, full_body, ok, read_own_json, typed};
 use super::events::now;
-use crate::daemon::{ApiError, Membership};
+use crate::daemon::ApiError;
 
 /// Larger than any state that managers can send to each other.
 const LARGEST_BACKUP: usize = 2 << 30;
@@ -78,27 +77,17 @@ async fn key(api: &Api, body: Incoming) -> Answer {
 
 /// The backup contains every change that was answered before. A manager without a leader cannot promise that, and refuses.
 async fn backup(api: &Api) -> Answer {
-    let membership = api.daemon.membership();
-    let node_id = match &membership {
-        Membership::Manager(member, _) => member.node_id.clone(),
-        _ => String::new(),
-    };
-    let manager = manager(membership)?;
-    manager.barrier().await?;
-    let state = ClusterState::clone(&manager.state().borrow());
+    let (_, state) = api.fresh_state().await?;
     let key = stored_key(&state)?.ok_or_else(no_key)?;
     let backup = Backup {
         made_at: now(),
-        node_id,
-        state,
+        node_id: api.manager_id(),
+        state: ClusterState::clone(&state),
     };
     let sealed = tokio::task::spawn_blocking(move || backup.seal(&key, rand::random())).await;
     let sealed = sealed.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     let file = sealed.map_err(|error| fail(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let mut response = Response::new(full_body(file));
-    let binary = HeaderValue::from_static("application/octet-stream");
-    response.headers_mut().insert(CONTENT_TYPE, binary);
-    Ok(response)
+    Ok(typed(StatusCode::OK, "application/octet-stream", full_body(file)))
 }
 
 /// The body is one line of JSON, followed by the backup.

@@ -26,7 +26,7 @@ use crate::daemon::ApiError;
 use crate::manager::Manager;
 
 /// First version with `?status`.
-const STATUS: ApiVersion = ApiVersion { major: 1, minor: 41 };
+const STATUS: ApiVersion = ApiVersion::v1(41);
 
 pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> Answer {
     // Clients before 1.41 know no status.

@@ -7,7 +7,6 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_swarm::core::newest::restored_text;
-use skep_swarm::core::state::ClusterState;
 use skep_swarm::core::{encryption, reach};
 use skep_swarm::model::{
     Availability, Change, Cluster, ClusterSpec, Code, Restored, RootRotation, Timestamp, UpdateCluster, Word,
@@ -16,14 +15,14 @@ use skep_swarm::model::{
 use super::Api;
 use super::answer::{
     Answer, LOCKED, bad_request, bool_value, decode, empty, fail, manager, not_built, ok, read_json,
-    rpc_error, version_index,
+    rpc_error, unavailable, version_index,
 };
 use super::core::query::Query;
 use super::core::shape::cluster::ClusterInfo;
 use super::core::unbuilt;
 use super::events::now;
 use super::nodes::is_manager;
-use crate::ca::{Authority, AuthorityError, UnlockKey};
+use crate::ca::{Authority, AuthorityError, UnlockKey, token};
 use crate::daemon::{ApiError, InitRequest, JoinRequest, Member, Membership};
 use crate::raft::propose::ControlError;
 
@@ -57,10 +56,6 @@ struct JoinBody {
     remote_addrs: Vec<String>,
     join_token: String,
     availability: String,
-}
-
-fn unavailable(message: &str) -> ApiError {
-    fail(StatusCode::SERVICE_UNAVAILABLE, message)
 }
 
 fn refuse_if_member(membership: &Membership) -> Result<(), ApiError> {
@@ -219,12 +214,7 @@ pub fn inspect(api: &Api) -> Answer {
         .cluster
         .as_ref()
         .ok_or_else(|| unavailable("This node is not a swarm manager. Manager is being prepared or has trouble connecting to the cluster."))?;
-    let mut value = serde_json::to_value(ClusterInfo::from(cluster.as_ref())).map_err(|error| {
-        fail(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            format!("encoding the swarm: {error}"),
-        )
-    })?;
+    let mut value = json!(ClusterInfo::from(cluster.as_ref()));
     value["JoinTokens"] = json!({"Worker": cluster.worker_token, "Manager": cluster.manager_token});
     ok(&value)
 }
@@ -248,19 +238,15 @@ pub async fn update(api: &Api, body: Incoming, query: &Query) -> Answer {
         Some(cluster) => Some(new_root(cluster)?),
         None => None,
     };
-    let rotated = |asked: bool, token: fn(&ClusterState) -> Option<&str>| {
-        asked.then(|| token(&state).and_then(rotate)).flatten()
+    let rotated = |asked: bool, old: fn(&Cluster) -> &String| {
+        token::with_new_secret(old(cluster.filter(|_| asked)?), rand::random())
     };
     manager
         .propose(Change::UpdateCluster(UpdateCluster {
             version,
             spec: Some(spec),
-            worker_token: rotated(rotates_worker, |s| {
-                s.cluster.as_ref().map(|c| c.worker_token.as_str())
-            }),
-            manager_token: rotated(rotates_manager, |s| {
-                s.cluster.as_ref().map(|c| c.manager_token.as_str())
-            }),
+            worker_token: rotated(rotates_worker, |cluster| &cluster.worker_token),
+            manager_token: rotated(rotates_manager, |cluster| &cluster.manager_token),
             unlock_key: Some(UnlockKey::new(rand::random()).text()),
             rotate_unlock_key,
             root_rotation,
@@ -355,18 +341,6 @@ pub async fn unlock(api: &Api, body: Incoming) -> Answer {
     let key = UnlockKey::parse(&body.unlock_key).map_err(|error| bad_request(error.to_string()))?;
     api.daemon.unlock(key).await?;
     empty(StatusCode::OK)
-}
-
-/// A token with a new secret part: `SWMTKN-1-<digest of the root>-<16 random bytes in base 36>`.
-fn rotate(token: &str) -> Option<String> {
-    let (front, _) = token.rsplit_once('-')?;
-    let mut value = u128::from_be_bytes(rand::random::<[u8; 16]>());
-    let mut secret = [b'0'; 25];
-    for digit in secret.iter_mut().rev() {
-        *digit = b"0123456789abcdefghijklmnopqrstuvwxyz"[(value % 36) as usize];
-        value /= 36;
-    }
-    Some(format!("{front}-{}", String::from_utf8_lossy(&secret)))
 }
 
 /// moby daemon/cluster/swarm.go; scripts look for its first words.

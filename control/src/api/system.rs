@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use hyper::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, PRAGMA};
-use hyper::{Method, Response, StatusCode};
+use hyper::header::{CACHE_CONTROL, CONTENT_LENGTH, HeaderValue, PRAGMA};
+use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use skep_plumbing::chain;
 use tokio::time::timeout;
 
 use super::Api;
-use super::answer::{Answer, empty_body, full_body, json as json_answer, ok};
+use super::answer::{Answer, full_body, json as json_answer, ok, typed};
 use super::core::version::{ApiVersion, OLDEST, advertised};
 use crate::daemon::Membership;
 
@@ -34,16 +34,10 @@ async fn refresh(api: &Api) {
 /// Answers even while the Engine is down: swarm paths work then, and clients only ask for the version here.
 pub async fn ping(api: &Api, method: &Method) -> Answer {
     refresh(api).await;
-    let mut response = Response::new(if method == Method::HEAD {
-        empty_body()
-    } else {
-        full_body("OK")
-    });
+    let body = if method == Method::HEAD { "" } else { "OK" };
+    let mut response = typed(StatusCode::OK, "text/plain; charset=utf-8", full_body(body));
     let headers = response.headers_mut();
-    headers.insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
+
     headers.insert(
         CACHE_CONTROL,
         HeaderValue::from_static("no-cache, no-store, must-revalidate"),

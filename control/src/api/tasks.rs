@@ -15,7 +15,6 @@ use super::core::query::Query;
 use super::core::shape::task::{TaskShape, is_task_state, task_shape};
 use super::core::shape::time;
 use super::core::visit::container_of;
-use crate::daemon::ApiError;
 
 const FILTERS: [&str; 8] = [
     "id",
@@ -39,12 +38,11 @@ pub fn list(api: &Api, query: &Query) -> Answer {
         return Err(bad_request(format!("Invalid desired-state filter: '{bad}'")));
     }
     let state = manager.state().borrow().clone();
-    let services = ids(filters.get("service"), |reference| {
-        Ok(find::service(&state, reference)?.id.clone())
-    })?;
-    let nodes = ids(filters.get("node"), |reference| {
-        Ok(find::node(&state, reference)?.id.clone())
-    })?;
+    let service_id = |name: &String| find::service(&state, name).map(|service| service.id.clone());
+    let node_id = |name: &String| find::node(&state, name).map(|node| node.id.clone());
+    let services: Result<Vec<_>, _> = filters.get("service").iter().map(service_id).collect();
+    let nodes: Result<Vec<_>, _> = filters.get("node").iter().map(node_id).collect();
+    let (services, nodes) = (services?, nodes?);
     let tasks = state.tasks.values().filter(|task| {
         let among = |ids: &[String], id: &String| ids.is_empty() || ids.contains(id);
         filters.prefix("id", &task.id)
@@ -70,13 +68,6 @@ pub fn list(api: &Api, query: &Query) -> Answer {
 /// can stop too early or never.
 fn is_leftover(state: &ClusterState, task: &Task) -> bool {
     has_ended(task) && !state.services.contains_key(&task.service_id)
-}
-
-fn ids(
-    references: &[String],
-    find: impl Fn(&str) -> Result<String, ApiError>,
-) -> Result<Vec<String>, ApiError> {
-    references.iter().map(|reference| find(reference)).collect()
 }
 
 /// Whether the task was made by the service's present spec: what `docker service create` and `update` wait for.

@@ -42,6 +42,12 @@ pub fn make(root_pem: &str, random: [u8; 16]) -> String {
     )
 }
 
+/// Replaces the secret of a token, and keeps the digest of the root. `None`: `token` has no secret.
+pub fn with_new_secret(token: &str, random: [u8; 16]) -> Option<String> {
+    let (front, _) = token.rsplit_once('-')?;
+    Some(format!("{front}-{}", base36(&random, SECRET_LEN)))
+}
+
 /// Checks the form and takes the digest out.
 pub fn parse(text: &str) -> Result<JoinToken, InvalidToken> {
     let (digest, secret) = text

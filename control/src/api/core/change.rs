@@ -67,27 +67,12 @@ impl Event {
 
 /// What a client would be told of the way from `old` to `new`. `now` dates removals; the rest is dated by its record.
 pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Event> {
-    let mut events = Vec::new();
-    diff(
-        &mut events,
-        "network",
-        &old.networks,
-        &new.networks,
-        now,
-        &network,
-    );
-    diff(&mut events, "node", &old.nodes, &new.nodes, now, &node);
-    diff(
-        &mut events,
-        "service",
-        &old.services,
-        &new.services,
-        now,
-        &service,
-    );
+    let mut events = diff("network", &old.networks, &new.networks, now, &network);
+    events.extend(diff("node", &old.nodes, &new.nodes, now, &node));
+    events.extend(diff("service", &old.services, &new.services, now, &service));
     for kind in [PayloadKind::Secret, PayloadKind::Config] {
         let (old, new) = (old.payloads(kind), new.payloads(kind));
-        diff(&mut events, kind.word(), old, new, now, &payload);
+        events.extend(diff(kind.word(), old, new, now, &payload));
     }
     events
 }
@@ -96,13 +81,13 @@ pub fn changes(old: &ClusterState, new: &ClusterState, now: Timestamp) -> Vec<Ev
 type Describe<T> = dyn Fn(Option<&T>, &T) -> Option<(Timestamp, BTreeMap<String, String>)>;
 
 fn diff<T: PartialEq>(
-    events: &mut Vec<Event>,
     kind: &'static str,
     old: &BTreeMap<String, Arc<T>>,
     new: &BTreeMap<String, Arc<T>>,
     now: Timestamp,
     describe: &Describe<T>,
-) {
+) -> Vec<Event> {
+    let mut events = Vec::new();
     let mut push = |action, id: &str, said: Option<(Timestamp, BTreeMap<String, String>)>| {
         events.extend(said.map(|(at, attributes)| Event {
             kind,
@@ -123,6 +108,7 @@ fn diff<T: PartialEq>(
             Some(before) => push("update", id, describe(Some(before), record)),
         }
     }
+    events
 }
 
 fn network(old: Option<&Network>, network: &Network) -> Option<(Timestamp, BTreeMap<String, String>)> {

@@ -68,11 +68,7 @@ fn resources(spec: &mut ServiceSpec, change: fn(&mut ResourceRequirements)) {
 pub fn adjust(version: Option<ApiVersion>, spec: &mut ServiceSpec) {
     let Some(version) = version else { return };
     for (minor, drop) in PARTS {
-        let since = ApiVersion {
-            major: 1,
-            minor: *minor,
-        };
-        if version < since {
+        if version < ApiVersion::v1(*minor) {
             drop(spec);
         }
     }

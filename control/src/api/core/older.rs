@@ -10,11 +10,11 @@ use super::json::with_member;
 use super::version::ApiVersion;
 
 /// From here on a name is given to one network only, and a MAC address belongs to an endpoint.
-pub const ONE_NAME: ApiVersion = ApiVersion { major: 1, minor: 44 };
+pub const ONE_NAME: ApiVersion = ApiVersion::v1(44);
 /// From here on the Engine takes several endpoints in one create.
 pub const SEVERAL_ENDPOINTS: ApiVersion = ONE_NAME;
 /// From here on `docker volume prune` spares volumes that have a name.
-pub const NAMED_VOLUMES_STAY: ApiVersion = ApiVersion { major: 1, minor: 42 };
+pub const NAMED_VOLUMES_STAY: ApiVersion = ApiVersion::v1(42);
 
 /// Options that an older Engine leaves out without a word: where a new container's body has them, since when, and what they are.
 /// A client that knew the Engine's version would refuse them itself.
@@ -35,18 +35,12 @@ pub fn lost_option(body: &Value, engine: ApiVersion) -> Option<String> {
         _ => false,
     };
     let mut given = OPTIONS.iter().filter(|(path, ..)| is_given(path));
-    given.find_map(|(_, minor, what)| {
-        let since = ApiVersion {
-            major: 1,
-            minor: *minor,
-        };
-        too_old(what, since, engine)
-    })
+    given.find_map(|(_, minor, what)| too_old(what, ApiVersion::v1(*minor), engine))
 }
 
 /// Why the Engine cannot stop a container by a signal that its client chooses.
 pub fn lost_signal(engine: ApiVersion) -> Option<String> {
-    let since = ApiVersion { major: 1, minor: 42 };
+    let since = ApiVersion::v1(42);
     too_old("stopping a container by a signal of one's choice", since, engine)
 }
 

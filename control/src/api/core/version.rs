@@ -4,11 +4,11 @@
 use std::fmt;
 
 /// Oldest version that is answered. Docker has raised its own floor over the years and broke tools by it.
-pub const OLDEST: ApiVersion = ApiVersion { major: 1, minor: 24 };
+pub const OLDEST: ApiVersion = ApiVersion::v1(24);
 /// Newest version whose bodies are known here.
-pub const NEWEST: ApiVersion = ApiVersion { major: 1, minor: 53 };
+pub const NEWEST: ApiVersion = ApiVersion::v1(53);
 /// What is advertised at least: docker CLI 29.0 to 29.2 refuses servers that say less.
-pub const ADVERTISED_AT_LEAST: ApiVersion = ApiVersion { major: 1, minor: 44 };
+pub const ADVERTISED_AT_LEAST: ApiVersion = ApiVersion::v1(44);
 
 /// `major.minor`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +18,10 @@ pub struct ApiVersion {
 }
 
 impl ApiVersion {
+    pub const fn v1(minor: u32) -> ApiVersion {
+        ApiVersion { major: 1, minor }
+    }
+
     /// Reads `1.41`.
     pub fn parse(text: &str) -> Option<ApiVersion> {
         let (major, minor) = text.split_once('.')?;

@@ -98,7 +98,7 @@ impl Engine {
         match timeout(CONNECT_DEADLINE, UnixStream::connect(&self.socket)).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(source)) => {
-                self.set(|known| known.asked = None);
+                self.known.lock().asked = None;
                 Err(EngineError::Connect { socket, source })
             }
             Err(_) => Err(EngineError::ConnectDeadline { socket }),
@@ -168,28 +168,20 @@ impl Engine {
 
     /// The versions that the Engine spoke when it was last asked. Never waits.
     pub fn last_range(&self) -> Option<EngineRange> {
-        self.known().range
-    }
-
-    fn known(&self) -> Known {
-        *self.known.lock()
-    }
-
-    fn set(&self, change: impl FnOnce(&mut Known)) {
-        change(&mut self.known.lock());
+        self.known.lock().range
     }
 
     /// The versions that the Engine speaks. Only an Engine that has never answered is waited for. An old answer is renewed in the
     /// background.
     pub async fn range(&self) -> Result<EngineRange, EngineError> {
-        let Known { asked, range } = self.known();
+        let Known { asked, range } = *self.known.lock();
         let Some(range) = range else {
             return self.ask_range().await;
         };
         if asked.is_some_and(|asked| asked.elapsed() < VERSION_AGE) {
             return Ok(range);
         }
-        self.set(|known| known.asked = Some(Instant::now()));
+        self.known.lock().asked = Some(Instant::now());
         let engine = self.clone();
         let asking = tokio::spawn(async move { engine.ask_range().await });
         match timeout(VERSION_WAIT, asking).await {
@@ -202,15 +194,13 @@ impl Engine {
         let (_, version) = self.get("/version").await?;
         let read = |key: &str| version[key].as_str().and_then(ApiVersion::parse);
         // An Engine without these fields would be older than any that runs.
-        let newest = read("ApiVersion").unwrap_or(ApiVersion { major: 1, minor: 24 });
+        let newest = read("ApiVersion").unwrap_or(ApiVersion::v1(24));
         let oldest = read("MinAPIVersion").unwrap_or(newest);
         let range = EngineRange { oldest, newest };
-        self.set(|known| {
-            *known = Known {
-                asked: Some(Instant::now()),
-                range: Some(range),
-            }
-        });
+        *self.known.lock() = Known {
+            asked: Some(Instant::now()),
+            range: Some(range),
+        };
         Ok(range)
     }
 }

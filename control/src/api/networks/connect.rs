@@ -17,13 +17,11 @@ pub async fn connect(api: &Api, reference: &str, call: Call) -> Answer {
     let (mut call, bytes) = take_body(call).await?;
     let mut body: Value = parse_json(&bytes)?;
     container::spell_connect(&mut body);
-    let Some(target) = containers::overlay_of(api, reference).await? else {
+    let target = containers::overlay_of(api, reference).await?;
+    // The Engine says what is wrong with a malformed body.
+    let Some(target) = target.filter(|_| container::is_connect_body(&body)) else {
         return Ok(stream(pass_with(api, call, bytes.to_vec()).await?));
     };
-    if !container::is_connect_body(&body) {
-        // The Engine words what is wrong with it.
-        return Ok(stream(pass_with(api, call, bytes.to_vec()).await?));
-    }
     let name = body["Container"].as_str().unwrap_or("");
     if name.is_empty() {
         return Err(bad_request("invalid name or ID supplied: \"\""));

@@ -53,7 +53,7 @@ pub async fn inspect(api: &Api, reference: &str, call: Call, query: &Query) -> A
 }
 
 /// First version with `Status`.
-const STATUS: ApiVersion = ApiVersion { major: 1, minor: 52 };
+const STATUS: ApiVersion = ApiVersion::v1(52);
 
 /// What a client wants to know of a network beside its record.
 #[derive(Clone, Copy)]

@@ -38,7 +38,7 @@ pub fn twins(daemon: &dyn NodeDaemon) -> Twins {
 }
 
 /// The overlay that a reference means for sure: by full id, name, or a part of its twin's id.
-pub(super) fn surely<'a>(twins: &'a Twins, reference: &str) -> Option<&'a NetworkItem> {
+pub fn surely<'a>(twins: &'a Twins, reference: &str) -> Option<&'a NetworkItem> {
     twins
         .exact(reference)
         .or_else(|| twins.by_engine_prefix(reference))

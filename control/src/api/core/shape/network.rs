@@ -89,7 +89,7 @@ struct Spec {
     ipam: Option<IpamOptions>,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct IpamOptions {
     driver: Driver,
@@ -155,10 +155,7 @@ impl From<&Network> for SwarmNetwork {
             },
             ipam_options: match is_overlay {
                 true => ipam(&network.ipam),
-                false => IpamOptions {
-                    driver: Driver::default(),
-                    configs: Vec::new(),
-                },
+                false => IpamOptions::default(),
             },
         }
     }
