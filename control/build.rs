@@ -27,7 +27,7 @@ const RAFT: &[Rpc] = &[
 ];
 const CONTROL: &[Rpc] = &[
     ("Manager", "Propose", "ProposeRequest", "ProposeReply"),
-    ("Manager", "ReadIndex", "ReadIndexRequest", "ReadIndexReply"),
+    ("Manager", "ReadIndex", "Nothing", "ReadIndexReply"),
     ("Manager", "Health", "HealthRequest", "HealthReply"),
     ("Manager", "Audit", "AuditRequest", "AuditReply"),
     (
@@ -44,14 +44,14 @@ const CONTROL: &[Rpc] = &[
     ),
 ];
 const CA: &[Rpc] = &[
-    ("Anyone", "GetRoot", "RootRequest", "RootReply"),
+    ("Anyone", "GetRoot", "Nothing", "RootReply"),
     ("Anyone", "Issue", "IssueRequest", "IssueReply"),
     ("Node", "Renew", "RenewRequest", "RenewReply"),
     ("Node", "Prove", "Nothing", "Nothing"),
 ];
 const MEMBERSHIP: &[Rpc] = &[
     ("Manager", "Join", "JoinRequest", "MembershipReply"),
-    ("Leaver", "Leave", "LeaveRequest", "MembershipReply"),
+    ("Leaver", "Leave", "Nothing", "MembershipReply"),
 ];
 const LOGS: &[Rpc] = &[
     ("Manager", "Order", "OrderLog", "Ordered"),

@@ -27,7 +27,7 @@ pub(super) async fn take_up(daemon: &Daemon, unlock: Option<UnlockKey>, slot: &m
     let Err(error) = take_up_stored(daemon, unlock, slot).await else {
         return;
     };
-    match (error, state_dir::stored_node_id(&daemon.common.state_dir)) {
+    match (error, Identity::stored_node_id(&daemon.common.state_dir)) {
         (RunError::Locked, Ok(Some(node_id))) => {
             tracing::info!(node = %node_id, "this manager is locked");
             let why = "this manager is locked; run `docker swarm unlock`";

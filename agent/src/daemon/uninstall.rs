@@ -35,7 +35,7 @@ const TELL: Duration = Duration::from_secs(5);
 /// When it cannot be stored.
 pub fn keep(options: &Options) -> anyhow::Result<()> {
     // What cannot be read was a swarm's, too.
-    if matches!(state_dir::stored_node_id(&options.state_dir), Ok(None)) {
+    if matches!(Identity::stored_node_id(&options.state_dir), Ok(None)) {
         return Ok(());
     }
     let kept = Path::new(KEPT);
@@ -81,7 +81,7 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
     // Docker asks it when a network is removed.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
     tell(&options.state_dir).await;
-    if has_docker && let Ok(Some(node_id)) = state_dir::stored_node_id(&options.state_dir) {
+    if has_docker && let Ok(Some(node_id)) = Identity::stored_node_id(&options.state_dir) {
         // Docker's own Swarm may have tasks here by now.
         let ours = format!("{}={node_id}", label::NODE_ID);
         if let Err(left) = remove_containers(&engine, &ours).await {

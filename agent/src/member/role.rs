@@ -234,9 +234,9 @@ impl Setup {
         self.is_unsaved = true;
         let (state_dir, lock) = (self.state_dir.clone(), self.lock.clone());
         let identity = self.view.identity.borrow().clone();
-        blocking(move || state_dir::store_identity(&state_dir, &identity, lock.as_ref()))
+        blocking(move || identity.store(&state_dir, lock.as_ref()))
             .await
-            .map_err(RoleError::Store)?;
+            .map_err(|error| RoleError::Store(error.into()))?;
         self.is_unsaved = false;
         Ok(())
     }

@@ -12,7 +12,7 @@ use skep_swarm::model::*;
 
 use super::pace::pace;
 use crate::clock::SwarmClock;
-use crate::raft::propose::{ControlError, Proposer};
+use crate::raft::propose::Proposer;
 
 /// Between two looks at the state: what changes meanwhile is gathered.
 const GATHER: Duration = Duration::from_millis(10);
@@ -51,7 +51,7 @@ pub async fn plan_and_propose(proposer: Arc<Proposer>) {
             for change in changes {
                 // Planned again from the state that holds them: propose waits until it is applied.
                 if let Err(error) = proposer.propose(change).await {
-                    report(&error);
+                    tracing::warn!(error = %chain(&error), "cannot commit what was planned");
                     tokio::time::sleep(RETRY).await;
                     break;
                 }
@@ -81,8 +81,4 @@ async fn sleep_until(clock: &SwarmClock, wake_at: Option<Timestamp>) {
         }
         None => std::future::pending().await,
     }
-}
-
-fn report(error: &ControlError) {
-    tracing::warn!(error = %chain(error), "cannot commit what was planned");
 }

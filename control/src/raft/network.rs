@@ -116,11 +116,6 @@ impl Peers {
         }
     }
 
-    /// The channel to a member, shared by all users. Fails with `InvalidArgument` if its address is malformed.
-    pub fn channel(&self, member: &Member) -> Result<Channel, Status> {
-        self.calls.to(member)
-    }
-
     /// For connections that are not shared.
     pub fn dialer(&self) -> &Dialer {
         &self.calls.dialer
@@ -151,18 +146,18 @@ impl Peers {
     }
 
     pub fn control(&self, member: &Member) -> Result<ControlClient<Channel>, Status> {
-        let client = ControlClient::new(self.channel(member)?);
+        let client = ControlClient::new(self.calls.to(member)?);
         Ok(client
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE))
     }
 
     pub fn logs(&self, member: &Member) -> Result<LogsClient<Channel>, Status> {
-        Ok(LogsClient::new(self.channel(member)?))
+        Ok(LogsClient::new(self.calls.to(member)?))
     }
 
     pub fn visits(&self, member: &Member) -> Result<VisitsClient<Channel>, Status> {
-        Ok(VisitsClient::new(self.channel(member)?))
+        Ok(VisitsClient::new(self.calls.to(member)?))
     }
 
     /// Asks a member what it hears of a leader, without standing for election. `None`: no answer in time.

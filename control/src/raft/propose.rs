@@ -20,7 +20,7 @@ use super::pulse::{Pulses, ROLL_CALL};
 use super::tickets::Tickets;
 use super::types::*;
 use crate::rpc::channel::within;
-use crate::rpc::wire::{ProposeRequest, ReadIndexRequest};
+use crate::rpc::wire::{Nothing, ProposeRequest};
 
 /// How long a request may take, the wait for a new leader included: as long as in Swarm (moby daemon/cluster,
 /// `swarmRequestTimeout`).
@@ -344,7 +344,7 @@ impl Proposer {
             return Ok(None);
         };
         let left = deadline.saturating_duration_since(Instant::now());
-        let call = client.read_index(within(ReadIndexRequest {}, left));
+        let call = client.read_index(within(Nothing {}, left));
         match tokio::time::timeout_at(deadline, call).await {
             Ok(Ok(reply)) => Ok(reply.into_inner().index),
             // A read may be asked for again.

@@ -4,7 +4,6 @@
 //! Channels connect by themselves, with this node's certificate, and accept only the manager that is called.
 
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,13 +36,10 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 pub const ANY_MANAGER: &str = "swarm-manager";
 
 #[derive(Debug, thiserror::Error)]
-pub enum ChannelError {
-    #[error("{address} is not host:port")]
-    Address {
-        address: String,
-        #[source]
-        source: tonic::transport::Error,
-    },
+#[error("{address} is not host:port")]
+pub struct ChannelError {
+    address: String,
+    source: tonic::transport::Error,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -154,11 +150,10 @@ impl Dialer {
     /// certificate of the other end must say: a node id or [`ANY_MANAGER`]. Fails only if the address is
     /// malformed, since nothing is dialled yet.
     pub fn channel(&self, address: &str, name: &str) -> Result<Channel, ChannelError> {
-        let endpoint =
-            Endpoint::from_shared(format!("http://{address}")).map_err(|source| ChannelError::Address {
-                address: address.to_string(),
-                source,
-            })?;
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|source| ChannelError {
+            address: address.to_string(),
+            source,
+        })?;
         let endpoint = match self.kind {
             Kind::Bulk => endpoint,
             Kind::Calls | Kind::Pulses => endpoint
@@ -166,11 +161,11 @@ impl Dialer {
                 .keep_alive_timeout(KEEPALIVE_TIMEOUT)
                 .keep_alive_while_idle(true),
         };
-        let connector = Connector {
-            dialer: self.clone(),
-            address: address.to_string(),
-            name: name.to_string(),
-        };
+        let (dialer, address, name) = (self.clone(), address.to_string(), name.to_string());
+        let connector = tower::service_fn(move |_: Uri| {
+            let (dialer, address, name) = (dialer.clone(), address.clone(), name.clone());
+            async move { dialer.dial(&address, &name).await.map(TokioIo::new) }
+        });
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
@@ -184,16 +179,12 @@ impl Dialer {
             source,
         })?;
         let connecting = async {
-            let stream = TcpStream::connect(address)
-                .await
-                .map_err(|source| DialError::Connect {
-                    address: address.to_string(),
-                    source,
-                })?;
-            stream.set_nodelay(true).map_err(|source| DialError::Connect {
+            let failed = |source| DialError::Connect {
                 address: address.to_string(),
                 source,
-            })?;
+            };
+            let stream = TcpStream::connect(address).await.map_err(failed)?;
+            stream.set_nodelay(true).map_err(failed)?;
             let mut config = self.trust.config()?;
             if self.kind == Kind::Pulses {
                 Arc::make_mut(&mut config).alpn_protocols = vec![tls::PULSES.to_vec()];
@@ -236,32 +227,6 @@ async fn run_until<T>(
             address: address.to_string(),
             source: std::io::ErrorKind::ConnectionAborted.into(),
         }),
-    }
-}
-
-/// tower's way of dialling.
-#[derive(Clone)]
-struct Connector {
-    dialer: Dialer,
-    address: String,
-    name: String,
-}
-
-impl tower::Service<Uri> for Connector {
-    type Response = TokioIo<Closable<TlsStream<TcpStream>>>;
-    type Error = Box<dyn std::error::Error + Send + Sync>;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
-        std::task::Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let this = self.clone();
-        Box::pin(async move {
-            let stream = this.dialer.dial(&this.address, &this.name).await?;
-            Ok(TokioIo::new(stream))
-        })
     }
 }
 

@@ -172,9 +172,6 @@ pub struct ProposeReply {
     pub applied: Option<Applied>,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct ReadIndexRequest {}
-
 /// Absent: the one asked does not lead.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ReadIndexReply {
@@ -228,9 +225,6 @@ pub struct AuditReply {
 }
 
 // --- Certificate authority
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct RootRequest {}
 
 #[derive(Clone, PartialEq, Message)]
 pub struct RootReply {
@@ -298,9 +292,6 @@ pub struct JoinRequest {
     #[prost(string, tag = "1")]
     pub manager_address: String,
 }
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub struct LeaveRequest {}
 
 #[derive(Clone, PartialEq, Message)]
 pub struct MembershipReply {

@@ -43,11 +43,6 @@ pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
     Ok(made.on_file("make the directory", path)?)
 }
 
-/// This node's id, also while what it stored is locked; `None` when it is in no swarm.
-pub fn stored_node_id(state_dir: &Path) -> Result<Option<String>, RunError> {
-    Ok(Identity::stored_node_id(state_dir)?)
-}
-
 /// The file's content: a flipped bit in an address or a Raft id must not go unnoticed.
 #[derive(Serialize, Deserialize)]
 struct Checked {

@@ -16,7 +16,7 @@ use crate::clock::Clock;
 use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust, described, timely};
 use crate::rpc::tls::{self, TlsError};
 use crate::rpc::wire::service::ca_client::CaClient;
-use crate::rpc::wire::{IssueReply, IssueRequest, RootRequest};
+use crate::rpc::wire::{IssueReply, IssueRequest, Nothing};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,7 +42,7 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
     let token = token::parse(join_token).map_err(|_| JoinError::InvalidToken)?;
     let config = Arc::new(tls::unverified().map_err(refused)?);
     let mut client = client(Trust::Anyone(config), address)?;
-    let root_pem = match timely(CALL_TIMEOUT, RootRequest {}, |request| client.get_root(request)).await {
+    let root_pem = match timely(CALL_TIMEOUT, Nothing {}, |request| client.get_root(request)).await {
         Ok(reply) => reply.root_pem,
         // It speaks gRPC, but has no such service.
         Err(status) if status.code() == Code::Unimplemented => {

@@ -48,9 +48,6 @@ pub struct JoinParams {
 /// The outcome of a join. A worker runs no manager.
 pub struct Joined {
     pub identity: Identity,
-    pub node_id: String,
-    pub role: Role,
-    pub cluster_id: String,
     pub managers: Managers,
     pub running: Option<RunningManager>,
 }
@@ -110,9 +107,6 @@ pub async fn join(
             }
         };
         Ok(Joined {
-            node_id: identity.node_id.clone(),
-            role: identity.role,
-            cluster_id: identity.cluster_id.clone(),
             identity,
             managers,
             running,

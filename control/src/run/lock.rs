@@ -23,14 +23,5 @@ pub fn relock(
         done => done,
     }
     .map_err(RunError::Lock)?;
-    store_identity(state_dir, identity, new)
-}
-
-/// Stores a renewed certificate, its key locked with `lock` if managers are locked. Blocking.
-pub fn store_identity(
-    state_dir: &Path,
-    identity: &Identity,
-    lock: Option<&UnlockKey>,
-) -> Result<(), RunError> {
-    Ok(identity.store(state_dir, lock)?)
+    Ok(identity.store(state_dir, new)?)
 }

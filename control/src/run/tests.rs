@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::alone::force_new_cluster;
 use super::error::{JoinError, RunError};
-use super::files::{self, Facts, store_facts, stored_node_id};
+use super::files::{self, Facts, store_facts};
 use super::init::{InitParams, init};
 use super::join::{JoinParams, Joined, join};
 use super::kept::{kept, take_back};
-use super::lock::{relock, store_identity};
+use super::lock::relock;
 use super::promote::{demote, enter, promote};
 use super::start::{ManagerConfig, RunningManager, start};
 use super::whole::{self, stored};
@@ -407,7 +407,7 @@ async fn tokens_and_fingerprints_are_checked() {
     let joined = joined.unwrap();
     assert!(joined.running.is_none());
     assert_eq!(
-        (joined.role, joined.cluster_id.as_str()),
+        (joined.identity.role, joined.identity.cluster_id.as_str()),
         (Role::Worker, cluster.id.as_str())
     );
     let (facts, identity) = stored(directory.path(), None).unwrap().unwrap();
@@ -481,7 +481,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
     until("the node is ready", || {
         let state = one.running.manager.state();
         let state = state.borrow();
-        let node = &state.nodes[&joined.node_id];
+        let node = &state.nodes[&joined.identity.node_id];
         node.state() == NodeState::Ready && node.address == "127.0.0.9"
     })
     .await;
@@ -517,7 +517,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
     assert_eq!(complete.kind(), AssignmentsKind::Complete);
     let renewed = client.renew().await.unwrap();
     client.prove(&renewed).await.unwrap();
-    assert_eq!(renewed.node_id, joined.node_id);
+    assert_eq!(renewed.node_id, joined.identity.node_id);
     assert_ne!(renewed.cert_pem, joined.identity.cert_pem);
     stop_all([two, three]).await;
 }

@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 use crate::clock::Clock;
 use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described};
 use crate::rpc::tls;
+use crate::rpc::wire::Nothing;
 use crate::rpc::wire::service::ca_client::CaClient;
-use crate::rpc::wire::{Nothing, RootRequest};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,7 +43,7 @@ pub async fn is_manager_at(root_pem: &str, clock: &Clock, address: &str) -> bool
     let call = async {
         let config = tls::pinned(root_pem).map_err(|error| Status::internal(error.to_string()))?;
         let mut client = client(Trust::Pinned(Arc::new(config), clock.clone()), address)?;
-        client.get_root(RootRequest {}).await
+        client.get_root(Nothing {}).await
     };
     matches!(timeout(TIMEOUT, call).await, Ok(Ok(_)))
 }

@@ -23,8 +23,7 @@ use crate::rpc::wire::service::logs_client::LogsClient;
 use crate::rpc::wire::service::membership_client::MembershipClient;
 use crate::rpc::wire::service::visits_client::VisitsClient;
 use crate::rpc::wire::{
-    JoinRequest, LeaveRequest, LogOrder, LogPiece, MembershipReply, Nothing, RenewRequest, VisitOrder,
-    VisitPiece,
+    JoinRequest, LogOrder, LogPiece, MembershipReply, Nothing, RenewRequest, VisitOrder, VisitPiece,
 };
 
 /// As long as a manager waits for a new leader.
@@ -232,7 +231,7 @@ impl NodeClient {
 
     /// As [`Self::leave`], and waits that long for a leader.
     pub async fn leave_within(&self, patience: Duration) -> Result<(), ClientError> {
-        let reply = self.call(patience, LeaveRequest {}, |channel, request| async {
+        let reply = self.call(patience, Nothing {}, |channel, request| async {
             of_leader(MembershipClient::new(channel).leave(request).await)
         });
         granted(reply.await?)

@@ -81,7 +81,7 @@ impl Desk {
 
 #[tonic::async_trait]
 impl Ca for Desk {
-    async fn get_root(&self, _request: Request<RootRequest>) -> Result<Response<RootReply>, Status> {
+    async fn get_root(&self, _request: Request<Nothing>) -> Result<Response<RootReply>, Status> {
         let root_pem = self.cluster()?.root_ca_cert.clone();
         Ok(Response::new(RootReply { root_pem }))
     }

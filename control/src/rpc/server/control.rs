@@ -62,10 +62,7 @@ impl Control for Desk {
         Ok(Response::new(ProposeReply { applied }))
     }
 
-    async fn read_index(
-        &self,
-        _request: Request<ReadIndexRequest>,
-    ) -> Result<Response<ReadIndexReply>, Status> {
+    async fn read_index(&self, _request: Request<Nothing>) -> Result<Response<ReadIndexReply>, Status> {
         let index = self.proposer.read_index_here().await.map_err(status)?;
         Ok(Response::new(ReadIndexReply { index }))
     }

@@ -16,7 +16,9 @@ use skep_swarm::model::{CertNames, Roster, Subject};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::codegen::http;
+use tonic::service::Routes;
 use tonic::{Request, Status};
+use tower::layer::layer_fn;
 use tower::{Layer, Service};
 
 use crate::raft::group::Group;
@@ -192,17 +194,12 @@ impl Guard {
     fn let_in(&self, path: &str, peer: Option<&Peer>) -> Result<Option<Caller>, Status> {
         let access = access_of(path).ok_or_else(|| Status::unimplemented("there is no such method"))?;
         let Some(names) = peer.and_then(|peer| peer.names.clone()) else {
-            return if access == Access::Anyone {
-                Ok(None)
-            } else {
-                Err(nobody())
-            };
+            return (access == Access::Anyone).then_some(None).ok_or_else(nobody);
         };
         // Who has a certificate must be of the swarm still, whatever it asks.
-        let access = if access == Access::Anyone {
-            Access::Leaver
-        } else {
-            access
+        let access = match access {
+            Access::Anyone => Access::Leaver,
+            other => other,
         };
         match self.admit(&names, access) {
             Ok(()) => Ok(Some(Caller(names))),
@@ -212,24 +209,17 @@ impl Guard {
 }
 
 /// Puts [`Guarded`] in front of all services.
-#[derive(Clone)]
-pub(super) struct GuardLayer(pub Arc<Guard>);
+pub(super) fn guarding(guard: Arc<Guard>) -> impl Layer<Routes, Service = Guarded<Routes>> + Clone {
+    layer_fn(move |inner| Guarded {
+        guard: guard.clone(),
+        inner,
+    })
+}
 
 #[derive(Clone)]
 pub(super) struct Guarded<S> {
     guard: Arc<Guard>,
     inner: S,
-}
-
-impl<S> Layer<S> for GuardLayer {
-    type Service = Guarded<S>;
-
-    fn layer(&self, inner: S) -> Guarded<S> {
-        Guarded {
-            guard: self.0.clone(),
-            inner,
-        }
-    }
 }
 
 impl<S> Service<http::Request<Body>> for Guarded<S>

@@ -21,12 +21,8 @@ const PIECES: usize = 8;
 impl Logs for Desk {
     async fn order(&self, request: Request<OrderLog>) -> Result<Response<Ordered>, Status> {
         let OrderLog { node_id, order } = request.into_inner();
-        Ok(Response::new(
-            self.lead
-                .dispatcher
-                .pass_on(&node_id, ManagerWord::Log(order))
-                .await,
-        ))
+        let ordered = self.lead.dispatcher.pass_on(&node_id, ManagerWord::Log(order));
+        Ok(Response::new(ordered.await))
     }
 
     type PublishStream = Pin<Box<dyn Stream<Item = Result<Nothing, Status>> + Send>>;

@@ -47,7 +47,7 @@ impl Membership for Desk {
         }))
     }
 
-    async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<MembershipReply>, Status> {
+    async fn leave(&self, request: Request<Nothing>) -> Result<Response<MembershipReply>, Status> {
         let (node_id, source) = (caller(&request)?.node_id, source(&request));
         // Who cleans a copied disk does not mean the node that it was copied from.
         if let Err(copied) = self.lead.dispatcher.check_source(&node_id, source) {

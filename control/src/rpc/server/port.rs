@@ -24,7 +24,7 @@ use tonic::transport::Server;
 
 use super::Desk;
 use super::door::{Guest, Limited, MAX_SENT};
-use super::guard::GuardLayer;
+use super::guard::guarding;
 use crate::ca::Identity;
 use crate::rpc::gate::{Closable, Peer};
 use crate::rpc::tls::{self, PULSES, TlsError};
@@ -49,16 +49,17 @@ const LEARN: Duration = Duration::from_secs(1);
 const QUEUE: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
-pub enum ServerError {
-    #[error("listen on {address}")]
-    Listen { address: SocketAddr, source: io::Error },
+#[error("listen on {address}")]
+pub struct ServerError {
+    address: SocketAddr,
+    source: io::Error,
 }
 
 /// Binds the port. Nothing is served before [`serve`].
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServerError> {
     TcpListener::bind(address)
         .await
-        .map_err(|source| ServerError::Listen { address, source })
+        .map_err(|source| ServerError { address, source })
 }
 
 pub type Stream = Closable<TlsStream<TcpStream>>;
@@ -120,7 +121,7 @@ async fn serve_nodes(
     Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .layer(GuardLayer(desk.guard.clone()))
+        .layer(guarding(desk.guard.clone()))
         .add_routes(routes(&desk, MAX_MESSAGE))
         .serve_with_incoming(ReceiverStream::new(incoming))
         .await
@@ -130,7 +131,7 @@ async fn serve_strangers(
     desk: Arc<Desk>,
     incoming: mpsc::Receiver<io::Result<Limited<Stream>>>,
 ) -> Result<(), tonic::transport::Error> {
-    let guard = GuardLayer(desk.guard.clone());
+    let guard = guarding(desk.guard.clone());
     let authority = CaServer::from_arc(desk).max_decoding_message_size(STRANGER_MESSAGE);
     let refuse = || async {
         let status = Status::unauthenticated("this call needs a node certificate");

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 
 use super::Desk;
-use super::guard::GuardLayer;
+use super::guard::guarding;
 use super::port::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Stream};
 use crate::rpc::wire::service::raft_server::RaftServer;
 
@@ -23,7 +23,7 @@ pub async fn serve_pulses(desk: Arc<Desk>, accepted: mpsc::Receiver<Stream>) {
     let serving = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .layer(GuardLayer(desk.guard.clone()))
+        .layer(guarding(desk.guard.clone()))
         .add_service(RaftServer::from_arc(desk))
         .serve_with_incoming(incoming);
     if let Err(error) = serving.await {

@@ -19,12 +19,8 @@ use crate::rpc::wire::*;
 impl Visits for Desk {
     async fn order(&self, request: Request<OrderVisit>) -> Result<Response<Ordered>, Status> {
         let OrderVisit { node_id, order } = request.into_inner();
-        Ok(Response::new(
-            self.lead
-                .dispatcher
-                .pass_on(&node_id, ManagerWord::Visit(order))
-                .await,
-        ))
+        let ordered = self.lead.dispatcher.pass_on(&node_id, ManagerWord::Visit(order));
+        Ok(Response::new(ordered.await))
     }
 
     type OpenStream = Pin<Box<dyn Stream<Item = Result<VisitPiece, Status>> + Send>>;

@@ -197,7 +197,7 @@ async fn a_clock_that_is_wrong_is_told() {
     for clock in &clocks {
         let (_, _, joined) = node.join_as(&node.cluster().worker_token).await;
         let joined = joined.unwrap();
-        ids.push(joined.node_id);
+        ids.push(joined.identity.node_id.clone());
         sessions.push(session(SessionConfig {
             credentials: Outlook::new(&joined.identity, joined.managers, clock).credentials,
             hello: hello(),

@@ -19,7 +19,9 @@ impl Node {
     async fn newcomer(&self) -> (TempDir, Arc<RunningManager>) {
         let (directory, _, joined) = self.join_as(&self.cluster().worker_token).await;
         let worker = joined.unwrap();
-        self.ask_for(&worker.node_id, Role::Manager).await.unwrap();
+        self.ask_for(&worker.identity.node_id, Role::Manager)
+            .await
+            .unwrap();
         let renewed = self.client_of(&worker.identity).renew().await.unwrap();
         let (roster, clock) = (worker.managers.roster, Clock::default());
         let running = promote(directory.path(), &renewed, renewed.raft_id, None, roster, clock).await;

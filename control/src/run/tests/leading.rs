@@ -222,7 +222,7 @@ async fn a_worker_that_is_silent_goes_down_and_comes_back() {
     let joined = joined.unwrap();
     let is = |wanted: NodeState| {
         let mut state = manager.state();
-        let node_id = joined.node_id.clone();
+        let node_id = joined.identity.node_id.clone();
         async move {
             let reached = state.wait_for(|state| state.nodes[&node_id].state() == wanted);
             timeout(PATIENCE, reached).await.unwrap().unwrap();
@@ -264,18 +264,22 @@ async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
         .await
         .unwrap();
     assert_eq!(applied.address, "192.0.2.100/24".parse().ok());
-    let index = manager.state().borrow().nodes[&joined.node_id].index;
+    let index = manager.state().borrow().nodes[&joined.identity.node_id].index;
     let told = |node: &FakeNode| node.items.ingress_addresses.values().next().cloned();
     worker
         .step_until("an owner", |node| {
             told(node).is_some_and(|item| item.owners == [index])
         })
         .await;
-    let version = manager.state().borrow().nodes[&joined.node_id].meta.version;
-    let mut spec = manager.state().borrow().nodes[&joined.node_id].spec.clone();
+    let version = manager.state().borrow().nodes[&joined.identity.node_id]
+        .meta
+        .version;
+    let mut spec = manager.state().borrow().nodes[&joined.identity.node_id]
+        .spec
+        .clone();
     spec.availability = Availability::Drain as i32;
     let drain = UpdateNode {
-        id: joined.node_id.clone(),
+        id: joined.identity.node_id.clone(),
         version,
         spec,
     };
@@ -336,7 +340,7 @@ async fn a_greeting_that_changes_while_the_session_opens_reaches_the_leader() {
     managers.send_replace(joined.managers.clone());
     until("the leader has the new greeting", || {
         let state = one.running.manager.state().borrow().clone();
-        state.nodes[&joined.node_id].message == "the disk is full"
+        state.nodes[&joined.identity.node_id].message == "the disk is full"
     })
     .await;
     stop_all([one]).await;

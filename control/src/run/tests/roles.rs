@@ -39,12 +39,14 @@ async fn a_worker_is_promoted_and_demoted_again() {
     let one = first().await;
     let (directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let worker = joined.unwrap();
-    one.ask_for(&worker.node_id, Role::Manager).await.unwrap();
-    let raft_id = one.record(&worker.node_id).raft_id;
+    one.ask_for(&worker.identity.node_id, Role::Manager)
+        .await
+        .unwrap();
+    let raft_id = one.record(&worker.identity.node_id).raft_id;
     assert_ne!(raft_id, 0);
     let renewed = one.client_of(&worker.identity).renew().await.unwrap();
     assert_eq!(renewed.role, Role::Manager);
-    store_identity(directory.path(), &renewed, None).unwrap();
+    renewed.store(directory.path(), None).unwrap();
     let running = promote(
         directory.path(),
         &renewed,
@@ -63,9 +65,9 @@ async fn a_worker_is_promoted_and_demoted_again() {
     running.manager.propose(network("by-the-new-one")).await.unwrap();
     assert!(one.has("by-the-new-one"));
 
-    one.ask_for(&worker.node_id, Role::Worker).await.unwrap();
+    one.ask_for(&worker.identity.node_id, Role::Worker).await.unwrap();
     until("it is told that it is a worker", || {
-        let record = one.record(&worker.node_id);
+        let record = one.record(&worker.identity.node_id);
         record.raft_id == 0 && record.manager_address.is_empty() && voters(&one).len() == 1
     })
     .await;
@@ -171,7 +173,10 @@ async fn a_locked_manager_starts_with_its_key_alone() {
     let other = UnlockKey::new([8; 32]);
     assert!(matches!(stored(path, Some(&other)), Err(RunError::Locked)));
     let (facts, identity) = stored(path, Some(&key)).unwrap().unwrap();
-    assert_eq!(stored_node_id(path).unwrap(), Some(identity.node_id.clone()));
+    assert_eq!(
+        Identity::stored_node_id(path).unwrap(),
+        Some(identity.node_id.clone())
+    );
     let config = facts.manager_config(path, identity.clone(), Some(key.clone()));
     let running = start_again(config).await.unwrap();
     running.manager.barrier().await.unwrap();
