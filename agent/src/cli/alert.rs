@@ -11,7 +11,7 @@ use hyper::Method;
 use jiff::SignedDuration;
 use serde_json::{Value, json};
 
-use super::ask::{ask, request, tell};
+use super::ask::{ask, get, request, tell};
 use super::show::{list, table, text};
 use super::{Format, Output};
 use crate::alerts::core::shown::{Row, Shown};
@@ -111,7 +111,7 @@ async fn set(webhook: &Webhook) -> anyhow::Result<()> {
 
 /// Ids of those with an address for alerts.
 async fn secrets() -> anyhow::Result<Vec<String>> {
-    let secrets: Value = serde_json::from_slice(&request(Method::GET, "/secrets", None).await?)?;
+    let secrets: Value = get("/secrets").await?;
     let ours = list(&secrets)
         .iter()
         .filter(|secret| !secret["Spec"]["Labels"][WEBHOOK].is_null());

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skep_plumbing::http::speak;
 use tokio::net::UnixStream;
@@ -34,6 +35,21 @@ pub async fn tell(method: Method, page: &str, body: Option<&Value>) -> anyhow::R
         return Ok(Value::Null);
     }
     serde_json::from_slice(&answer).context("read the agent's answer")
+}
+
+/// Reads the JSON at any path of the API.
+pub async fn get<T: DeserializeOwned>(path: &str) -> anyhow::Result<T> {
+    let answer = request(Method::GET, path, None).await?;
+    serde_json::from_slice(&answer).context("read the agent's answer")
+}
+
+/// Like [`ask`], but fails if the page holds an error.
+pub async fn ask_or_fail(page: &str) -> anyhow::Result<Value> {
+    let answer = ask(page).await?;
+    match answer["error"].as_str() {
+        Some(error) => bail!("{error}"),
+        None => Ok(answer),
+    }
 }
 
 /// Any request of the Docker API, or of Skep's own. What the agent refuses is an error in its words.

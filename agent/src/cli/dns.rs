@@ -45,10 +45,7 @@ pub async fn run(command: DnsCommand) -> anyhow::Result<()> {
     let DnsCommand::Zone { command } = command;
     match command {
         ZoneCommand::Add { name } => add(&name).await,
-        ZoneCommand::Ls(output) => {
-            let answer = ask(PAGE).await?;
-            output.output.print(&answer, shown)
-        }
+        ZoneCommand::Ls(output) => output.output.print(&ask(PAGE).await?, shown),
         ZoneCommand::Rm { name } => {
             let removed = tell(Method::DELETE, &format!("{PAGE}/{}", escape(&name)), None).await?;
             say!("the swarm no longer answers for {}", text(&removed["zone"]));

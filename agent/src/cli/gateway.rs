@@ -13,7 +13,7 @@ use skep_swarm::core::gateway::{IMAGE, STRICT};
 use tokio::time::{Instant, sleep};
 
 use super::Output;
-use super::ask::request;
+use super::ask::{get, request};
 use super::show::{list, text};
 use crate::gateway::io::files::{PROGRAM, SOCKET};
 use crate::logging::Log;
@@ -165,15 +165,13 @@ async fn on(options: &On) -> anyhow::Result<()> {
     if options.email.is_some() && !orders {
         settings.entry(ACME.to_string()).or_insert("on".to_string());
     }
-    let spec = match &known {
-        Some(service) => changed(service["Spec"].clone(), options, &settings),
-        None => changed(fresh(), options, &settings),
-    };
+    let spec = known
+        .as_ref()
+        .map_or_else(fresh, |service| service["Spec"].clone());
+    let spec = changed(spec, options, &settings);
     match &known {
         Some(service) => update(service, &spec).await?,
-        None => {
-            request(Method::POST, "/services/create", Some(&spec)).await?;
-        }
+        None => drop(request(Method::POST, "/services/create", Some(&spec)).await?),
     }
     if let Some(opened) = preview::opened(&before, &after) {
         eprintln!("{opened}");
@@ -241,7 +239,7 @@ async fn wait() -> anyhow::Result<()> {
     let began = Instant::now();
     let mut said = BTreeSet::new();
     loop {
-        let tasks: Value = serde_json::from_slice(&request(Method::GET, TASKS, None).await?)?;
+        let tasks: Value = get(TASKS).await?;
         let tasks = list(&tasks);
         let running = tasks.iter().filter(|task| task["Status"]["State"] == "running");
         let running = running.count();

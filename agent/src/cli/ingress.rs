@@ -8,7 +8,7 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::ask::{ask, escape, tell};
+use super::ask::{ask, ask_or_fail, escape, tell};
 use super::{Output, show};
 
 /// How long a move may take until the node holds the address: it must have been seen to answer for some seconds.
@@ -73,10 +73,7 @@ pub enum AddressCommand {
 /// When the agent cannot be reached, or refuses.
 pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
     match command {
-        IngressCommand::Ls(output) => {
-            let addresses = held().await?;
-            output.output.print(&addresses, show::ingress)
-        }
+        IngressCommand::Ls(output) => output.output.print(&held().await?, show::ingress),
         IngressCommand::Move {
             address,
             node,
@@ -110,10 +107,7 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
 
 /// The addresses as this node sees them held, written as clients write them: without prefix length.
 async fn held() -> anyhow::Result<Value> {
-    let mut page = ask("ingress").await?;
-    if let Some(error) = page["error"].as_str() {
-        bail!("{error}");
-    }
+    let mut page = ask_or_fail("ingress").await?;
     let mut addresses = page["addresses"].take();
     for row in addresses.as_array_mut().into_iter().flatten() {
         if let Some(address) = row["address"].as_str().and_then(|text| text.split('/').next()) {

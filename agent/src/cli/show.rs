@@ -43,11 +43,7 @@ pub fn tunnel(answer: &Value) -> String {
         &["HOSTNAME", "ADDRESS", "IN THE TUNNEL"],
         &["hostname", "address", "tunnel"],
     );
-    [Some(facts.to_string()), peers]
-        .into_iter()
-        .flatten()
-        .collect::<Vec<_>>()
-        .join("\n\n")
+    peers.map_or_else(|| facts.to_string(), |peers| format!("{facts}\n\n{peers}"))
 }
 
 /// What is encrypted in the swarm.

@@ -2,11 +2,10 @@
 
 use anyhow::Context;
 use clap::Subcommand;
-use hyper::Method;
 use serde_json::Value;
 use skep_migrate::core::export::export;
 
-use super::ask::request;
+use super::ask::get;
 
 #[derive(Debug, Subcommand)]
 pub enum StackCommand {
@@ -21,15 +20,11 @@ pub enum StackCommand {
 /// When the agent cannot be reached or refuses, or when there is no such stack.
 pub async fn run(command: StackCommand) -> anyhow::Result<()> {
     let StackCommand::Export { stack } = command;
-    let exported = export(&stack, &all("/services").await?, &all("/networks").await?);
+    let (services, networks): (Vec<Value>, Vec<Value>) = (get("/services").await?, get("/networks").await?);
+    let exported = export(&stack, &services, &networks);
     let exported =
         exported.with_context(|| format!("there is no stack {stack}: `docker stack ls` lists the stacks"))?;
     exported.notes.iter().for_each(|note| eprintln!("{note}"));
     say!("{}", exported.file);
     Ok(())
-}
-
-async fn all(path: &str) -> anyhow::Result<Vec<Value>> {
-    let answer = request(Method::GET, path, None).await?;
-    serde_json::from_slice(&answer).context("read the agent's answer")
 }

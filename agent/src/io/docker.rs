@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bollard::errors::Error as BollardError;
 use bollard::models::{
-    ContainerSummary, GenericResourcesInner, LocalNodeState, NetworkConnectRequest, NetworkDisconnectRequest,
-    PluginsInfo,
+    ContainerInspectResponse, ContainerSummary, GenericResourcesInner, LocalNodeState, NetworkConnectRequest,
+    NetworkDisconnectRequest, PluginsInfo,
 };
 use bollard::query_parameters::*;
 use bollard::{ClientVersion, Docker};
@@ -220,14 +220,13 @@ impl Engine {
 
     /// Ids of all containers, stopped ones included; only those with `label` (`key` or `key=value`) if it is given.
     pub async fn container_ids(&self, label: Option<&str>) -> Result<Vec<String>, EngineError> {
-        let list = self.list(label).await?;
+        let list = self.list(true, label.map(|label| ("label", label))).await?;
         Ok(list.into_iter().filter_map(|c| c.id).collect())
     }
 
     /// Names of the running containers that belong to no task.
     pub async fn running_plain_containers(&self) -> Result<Vec<String>, EngineError> {
-        let docker = self.client("list", "containers")?;
-        let list = within("list", "containers", READ, docker.list_containers(None)).await?;
+        let list = self.list(false, None).await?;
         let is_task = |container: &ContainerSummary| {
             let labels = container.labels.as_ref();
             labels.is_some_and(|labels| labels.contains_key(label::TASK_ID))
@@ -241,17 +240,13 @@ impl Engine {
 
     /// Ids of the containers that run on a network.
     pub async fn users_of(&self, network_id: &str) -> Result<Vec<String>, EngineError> {
-        let docker = self.client("list", "containers")?;
-        let filters = HashMap::from([("network", vec![network_id])]);
-        let options = ListContainersOptionsBuilder::default().filters(&filters).build();
-        let list = within("list", "containers", READ, docker.list_containers(Some(options))).await?;
+        let list = self.list(false, Some(("network", network_id))).await?;
         Ok(list.into_iter().filter_map(|c| c.id).collect())
     }
 
     /// Names of the running containers that have mounted one of these paths of the host.
     pub async fn containers_that_mount(&self, paths: &[&str]) -> Result<Vec<String>, EngineError> {
-        let docker = self.client("list", "containers")?;
-        let list = within("list", "containers", READ, docker.list_containers(None)).await?;
+        let list = self.list(false, None).await?;
         let has_mounted = |container: &ContainerSummary| {
             let mut mounts = container.mounts.iter().flatten();
             mounts.any(|mount| {
@@ -268,26 +263,34 @@ impl Engine {
             .collect())
     }
 
-    async fn list(&self, label: Option<&str>) -> Result<Vec<ContainerSummary>, EngineError> {
+    async fn list(
+        &self,
+        with_ended: bool,
+        filter: Option<(&str, &str)>,
+    ) -> Result<Vec<ContainerSummary>, EngineError> {
         let docker = self.client("list", "containers")?;
-        let mut options = ListContainersOptionsBuilder::default().all(true);
-        if let Some(label) = label {
-            options = options.filters(&HashMap::from([("label", vec![label])]));
+        let mut options = ListContainersOptionsBuilder::default().all(with_ended);
+        if let Some((key, value)) = filter {
+            options = options.filters(&HashMap::from([(key, vec![value])]));
         }
         let call = docker.list_containers(Some(options.build()));
         within("list", "containers", READ, call).await
     }
 
+    async fn inspect(&self, id: &str) -> Result<ContainerInspectResponse, EngineError> {
+        let docker = self.client("inspect", id)?;
+        within("inspect", id, READ, docker.inspect_container(id, None)).await
+    }
+
     /// The rows of all containers of tasks, also of a swarm that this node has forgotten. Rows have no process id.
     pub async fn task_rows(&self) -> Result<Vec<Container>, EngineError> {
-        let rows = self.list(Some(label::TASK_ID)).await?;
+        let rows = self.list(true, Some(("label", label::TASK_ID))).await?;
         Ok(rows.into_iter().filter_map(state::listed).collect())
     }
 
     /// One container, if it is there and belongs to a task.
     pub async fn container(&self, id: &str) -> Result<Option<Container>, EngineError> {
-        let docker = self.client("inspect", id)?;
-        match within("inspect", id, READ, docker.inspect_container(id, None)).await {
+        match self.inspect(id).await {
             Ok(answer) => Ok(state::inspected(answer)),
             Err(error) if error.status() == Some(404) => Ok(None),
             Err(error) => Err(error),
@@ -296,8 +299,7 @@ impl Engine {
 
     /// Path of a container's network namespace; None while it has none.
     pub async fn sandbox(&self, id: &str) -> Result<Option<String>, EngineError> {
-        let docker = self.client("inspect", id)?;
-        let answer = within("inspect", id, READ, docker.inspect_container(id, None)).await?;
+        let answer = self.inspect(id).await?;
         let key = answer.network_settings.and_then(|settings| settings.sandbox_key);
         Ok(key.filter(|key| !key.is_empty()))
     }
@@ -313,8 +315,7 @@ impl Engine {
             .build();
         let call = docker.create_container(Some(options), creation.body);
         let id = within("create", &creation.name, CHANGE, call).await?.id;
-        for request in creation.connect {
-            let (network, mut request) = request;
+        for (network, mut request) in creation.connect {
             request.container = id.clone();
             let joined = within(
                 "connect to a network",
@@ -342,7 +343,7 @@ impl Engine {
         wanted: &[(String, &NetworkAttachment)],
     ) -> Result<(), EngineError> {
         let docker = self.client("inspect", id)?;
-        let answer = within("inspect", id, READ, docker.inspect_container(id, None)).await?;
+        let answer = self.inspect(id).await?;
         let networks = answer.network_settings.and_then(|settings| settings.networks);
         let networks = networks.unwrap_or_default().into_values();
         let present: BTreeSet<String> = networks.filter_map(|network| network.network_id).collect();

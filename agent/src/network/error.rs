@@ -6,7 +6,6 @@ use skep_ebpf_loader::DatapathError;
 use skep_plumbing::FileError;
 use skep_probe::ProbeError;
 
-use crate::ingress::io::interfaces::InterfaceError;
 use crate::ingress::io::raw::RawError;
 use crate::io::docker::EngineError;
 use crate::io::docker::networks::TwinError;
@@ -52,8 +51,7 @@ pub enum NetworkError {
     Probe(#[from] ProbeError),
     #[error(transparent)]
     Raw(#[from] RawError),
-    #[error(transparent)]
-    Interface(#[from] InterfaceError),
+
     #[error(transparent)]
     Tunnel(#[from] TunnelError),
 }

@@ -11,11 +11,12 @@ use super::core::fixed::NAMESPACE;
 use super::{Driver, NetworkError, tunnel};
 use crate::ingress::core::carry::changes;
 use crate::ingress::core::home::Homes;
-use crate::ingress::io::interfaces::{InterfaceError, Interfaces};
+use crate::ingress::io::interfaces::Interfaces;
 use crate::io::blocking::in_place;
 use crate::io::docker::Engine;
 use crate::io::docker::networks::TwinError;
 use crate::network::io::key_file::KeyFile;
+use crate::network::io::links::LinkError;
 use crate::network::io::namespace::Namespace;
 use crate::network::io::{firewalld, iptables, nft};
 
@@ -82,7 +83,7 @@ pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
 }
 
 /// Removes the ingress addresses from the interfaces, together with the routes to their subnets.
-async fn put_addresses_down() -> Result<(), InterfaceError> {
+async fn put_addresses_down() -> Result<(), LinkError> {
     let interfaces = Interfaces::open()?;
     let standing = interfaces.standing().await?;
     for change in changes(&Homes::new(), &BTreeSet::new(), &standing) {

@@ -19,7 +19,7 @@ use crate::certificates::core::certificate::{Certificate, join};
 use crate::certificates::core::names::{stored_as, title};
 use crate::certificates::core::shown::{Row, Shown};
 use crate::certificates::core::stock::{ACME, IMPORTED};
-use crate::cli::ask::{ask, request};
+use crate::cli::ask::{ask_or_fail, get, request};
 use crate::cli::show::{list, table, text};
 use crate::cli::{Format, Output};
 use crate::core::time::time;
@@ -111,7 +111,7 @@ async fn set(name: &str, pem: &str, acme: Option<&str>) -> anyhow::Result<()> {
 
 /// Secrets that have one of the labels with this value: their names and ids.
 async fn secrets(value: &str, labels: &[&str]) -> anyhow::Result<BTreeMap<String, String>> {
-    let secrets: Value = serde_json::from_slice(&request(Method::GET, "/secrets", None).await?)?;
+    let secrets: Value = get("/secrets").await?;
     let has = |secret: &&Value| {
         labels
             .iter()
@@ -130,10 +130,7 @@ async fn remove(id: &str) -> anyhow::Result<()> {
 }
 
 async fn ls(format: Format) -> anyhow::Result<()> {
-    let answer = ask("gateway/certificates").await?;
-    if let Some(error) = answer["error"].as_str() {
-        bail!("{error}");
-    }
+    let answer = ask_or_fail("gateway/certificates").await?;
     match format {
         Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
         Format::Table => say!("{}", shown(&serde_json::from_value(answer)?)),
@@ -158,11 +155,10 @@ fn shown(answer: &Shown) -> String {
         [] => "no certificate, and no host that wants one".to_string(),
         _ => rows.to_string(),
     };
-    [Some(rows), answer.obstacle.clone()]
-        .into_iter()
-        .flatten()
-        .collect::<Vec<_>>()
-        .join("\n\n")
+    match &answer.obstacle {
+        Some(obstacle) => format!("{rows}\n\n{obstacle}"),
+        None => rows,
+    }
 }
 
 fn state(row: &Row) -> String {

@@ -1,18 +1,15 @@
 //! `skep gateway stats`: shows what this node's gateway served in the last minute. `gateway/core/tally.rs` does the counting.
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use serde_json::Value;
 
-use crate::cli::ask::ask;
+use crate::cli::ask::ask_or_fail;
 use crate::cli::show::table;
 use crate::cli::{Format, Output};
 use crate::gateway::core::tally::Row;
 
 pub async fn show(output: &Output) -> anyhow::Result<()> {
-    let answer = ask("gateway/stats").await?;
-    if let Some(error) = answer["error"].as_str() {
-        bail!("{error}");
-    }
+    let answer = ask_or_fail("gateway/stats").await?;
     match output.output {
         Format::Json => say!("{}", serde_json::to_string_pretty(&answer)?),
         Format::Table => say!("{}", shown(answer)?),

@@ -19,8 +19,9 @@ use crate::ingress::core::carry::{Change, changes};
 use crate::ingress::core::home::Homes;
 use crate::ingress::core::shown::node_name;
 use crate::ingress::io::hook;
-use crate::ingress::io::interfaces::{InterfaceError, Interfaces};
+use crate::ingress::io::interfaces::Interfaces;
 use crate::network::Feed;
+use crate::network::io::links::LinkError;
 
 /// Addresses live three times as long.
 const RENEW: Duration = Duration::from_secs(3);
@@ -203,7 +204,7 @@ impl Care {
 
     /// # Errors
     /// The first change that was refused; the others are made.
-    async fn try_carry(&self, homes: &Homes, own: &BTreeSet<u32>) -> Result<(), InterfaceError> {
+    async fn try_carry(&self, homes: &Homes, own: &BTreeSet<u32>) -> Result<(), LinkError> {
         let standing = self.interfaces.standing().await?;
         let mut result = Ok(());
         for change in changes(homes, own, &standing) {

@@ -1,7 +1,6 @@
 //! Adds and removes ingress addresses and routes through rtnetlink. Sets the metric of the routes, and how long an address stays after
 //! the agent dies. `ingress/core/carry.rs` decides which changes to make.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use futures_util::TryStreamExt;
@@ -17,29 +16,12 @@ use rtnetlink::{Handle, RouteMessageBuilder, new_connection};
 use crate::ingress::core::carry::{Change, Standing};
 use crate::network::core::fixed::PROTOCOL;
 use crate::network::io::links::read::{is_of_the_swarm, read_subnet};
+use crate::network::io::links::{self, LinkError};
 
 /// An address nobody renews goes by itself.
 const LIFE_S: u32 = 10;
 /// Whatever else leads to the subnet goes first.
 const METRIC: u32 = 4096;
-
-#[derive(Debug, thiserror::Error)]
-pub enum InterfaceError {
-    #[error("open rtnetlink: {0}")]
-    Open(#[source] io::Error),
-    #[error("list {what}: {source}")]
-    List {
-        what: &'static str,
-        source: rtnetlink::Error,
-    },
-    #[error("{operation} {object} on interface {interface}: {source}")]
-    Change {
-        operation: &'static str,
-        object: String,
-        interface: u32,
-        source: rtnetlink::Error,
-    },
-}
 
 /// A connection to the kernel.
 #[derive(Debug, Clone)]
@@ -50,8 +32,8 @@ impl Interfaces {
     ///
     /// # Errors
     /// When the kernel gives no socket.
-    pub fn open() -> Result<Self, InterfaceError> {
-        let (connection, handle, _) = new_connection().map_err(InterfaceError::Open)?;
+    pub fn open() -> Result<Self, LinkError> {
+        let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
         tokio::spawn(connection);
         Ok(Self(handle))
     }
@@ -60,12 +42,12 @@ impl Interfaces {
     ///
     /// # Errors
     /// When a list cannot be had.
-    pub async fn standing(&self) -> Result<Standing, InterfaceError> {
+    pub async fn standing(&self) -> Result<Standing, LinkError> {
         let addresses = self.0.address().get().execute().try_collect::<Vec<_>>();
-        let addresses = addresses.await.map_err(list("addresses"))?;
+        let addresses = addresses.await.map_err(links::change("list", "addresses"))?;
         let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let routes = self.0.route().get(all).execute().try_collect::<Vec<_>>();
-        let routes = routes.await.map_err(list("routes"))?;
+        let routes = routes.await.map_err(links::change("list", "routes"))?;
         let ours = addresses.iter().filter(|message| is_of_the_swarm(message));
         Ok(Standing {
             addresses: ours
@@ -79,7 +61,7 @@ impl Interfaces {
     ///
     /// # Errors
     /// What the kernel refuses.
-    pub async fn make(&self, change: Change) -> Result<(), InterfaceError> {
+    pub async fn make(&self, change: Change) -> Result<(), LinkError> {
         let (operation, object, interface, result) = match change {
             Change::AddRoute(at, subnet) => (
                 "add route to",
@@ -114,12 +96,8 @@ impl Interfaces {
             }
         };
         // An interface that is gone has taken all of it along.
-        gone(result, libc::ENODEV).map_err(|source| InterfaceError::Change {
-            operation,
-            object,
-            interface,
-            source,
-        })
+        let object = format!("{object} on interface {interface}");
+        gone(result, libc::ENODEV).map_err(links::change(operation, &object))
     }
 
     async fn carry(&self, at: u32, address: IpAddr) -> Result<(), rtnetlink::Error> {
@@ -196,8 +174,4 @@ fn gone(result: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink
         Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == -code => Ok(()),
         result => result,
     }
-}
-
-fn list(what: &'static str) -> impl FnOnce(rtnetlink::Error) -> InterfaceError {
-    move |source| InterfaceError::List { what, source }
 }

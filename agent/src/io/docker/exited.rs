@@ -1,11 +1,8 @@
 //! Asks the Docker Engine which containers have exited, and why it could not restart them.
 
-use std::collections::HashMap;
-
 use bollard::models::{ContainerStateStatusEnum, RestartPolicyNameEnum};
-use bollard::query_parameters::ListContainersOptionsBuilder;
 
-use super::{Engine, EngineError, READ, within};
+use super::{Engine, EngineError};
 use crate::core::autostart::Exited;
 
 impl Engine {
@@ -14,18 +11,7 @@ impl Engine {
     /// # Errors
     /// When the Engine does not answer.
     pub async fn exited_ids(&self) -> Result<Vec<String>, EngineError> {
-        let docker = self.client("list", "containers")?;
-        let filters = HashMap::from([("status", vec!["exited"])]);
-        let options = ListContainersOptionsBuilder::default()
-            .all(true)
-            .filters(&filters);
-        let list = within(
-            "list",
-            "containers",
-            READ,
-            docker.list_containers(Some(options.build())),
-        )
-        .await?;
+        let list = self.list(true, Some(("status", "exited"))).await?;
         Ok(list.into_iter().filter_map(|container| container.id).collect())
     }
 
@@ -35,8 +21,8 @@ impl Engine {
     /// When the Engine does not answer.
     pub async fn exited(&self, id: &str) -> Result<Option<Exited>, EngineError> {
         use RestartPolicyNameEnum as Policy;
-        let docker = self.client("inspect", id)?;
-        let answer = match within("inspect", id, READ, docker.inspect_container(id, None)).await {
+
+        let answer = match self.inspect(id).await {
             Err(error) if error.status() == Some(404) => return Ok(None),
             answer => answer?,
         };

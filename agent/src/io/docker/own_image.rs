@@ -10,7 +10,7 @@ use futures_util::TryStreamExt;
 use skep_swarm::core::gateway;
 
 use super::create::Creation;
-use super::{CHANGE, Engine, EngineError, failed, within};
+use super::{CHANGE, Engine, EngineError, within};
 use crate::gateway::GatewayFiles;
 use crate::io::blocking::in_place;
 use crate::logging;
@@ -38,14 +38,7 @@ impl Engine {
         let body = body_full(Bytes::from_static(&NO_FILES));
         let made = docker.create_image(Some(options), Some(body), None);
         let made = made.try_for_each(|_| async { Ok(()) });
-        tokio::time::timeout(CHANGE, made)
-            .await
-            .map_err(|_| EngineError::Deadline {
-                operation: "make",
-                object: name.to_string(),
-                seconds: CHANGE.as_secs(),
-            })?
-            .map_err(|source| failed("make", name, source))
+        within("make", name, CHANGE, made).await
     }
 
     /// Whether they are gone: not while containers use them, or a container is to be made that does.

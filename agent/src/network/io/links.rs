@@ -42,11 +42,7 @@ const NO_VNI: u32 = 0;
 pub enum LinkError {
     #[error("open rtnetlink: {0}")]
     Open(#[source] io::Error),
-    #[error("list {what}: {source}")]
-    List {
-        what: &'static str,
-        source: rtnetlink::Error,
-    },
+
     #[error("{operation} {object}: {source}")]
     Change {
         operation: &'static str,
@@ -162,10 +158,7 @@ impl Links {
     async fn interfaces(&self) -> Result<Vec<LinkMessage>, LinkError> {
         let _listing = self.listing.lock().await;
         let messages = self.handle.link().get().execute().try_collect().await;
-        messages.map_err(|source| LinkError::List {
-            what: "interfaces",
-            source,
-        })
+        messages.map_err(change("list", "interfaces"))
     }
 
     async fn subnets(&self) -> Result<BTreeMap<u32, Vec<IpNet>>, LinkError> {
@@ -178,10 +171,7 @@ impl Links {
             .try_collect::<Vec<_>>()
             .await;
         drop(listing);
-        let messages = messages.map_err(|source| LinkError::List {
-            what: "addresses",
-            source,
-        })?;
+        let messages = messages.map_err(change("list", "addresses"))?;
         let mut subnets: BTreeMap<u32, Vec<IpNet>> = BTreeMap::new();
         for message in messages.iter().filter(|message| !is_of_the_swarm(message)) {
             if let Some(subnet) = read_subnet(message) {
@@ -202,10 +192,7 @@ impl Links {
             .execute()
             .try_collect::<Vec<RouteMessage>>()
             .await;
-        let messages = messages.map_err(|source| LinkError::List {
-            what: "routes",
-            source,
-        })?;
+        let messages = messages.map_err(change("list", "routes"))?;
         let defaults = messages.iter().filter(|route| {
             route.header.destination_prefix_length == 0 && route.header.kind == RouteType::Unicast
         });
@@ -451,7 +438,7 @@ fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static,
     Ok(messages)
 }
 
-fn change<T: ToString + ?Sized>(
+pub fn change<T: ToString + ?Sized>(
     operation: &'static str,
     object: &T,
 ) -> impl FnOnce(rtnetlink::Error) -> LinkError {
