@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use aya::Ebpf;
 use aya::maps::lpm_trie::Key;
 use aya::maps::{Array, HashMap, MapData, MapInfo, PerCpuArray};
+use aya::{Ebpf, Pod};
 use skep_ebpf_common::*;
 
 use crate::core::contents::{Contents, content_maps};
@@ -168,56 +168,31 @@ impl Maps {
 
     /// The node's own outer address, in network order; 0: none is known.
     pub fn set_own_underlay(&mut self, address_be: u32) -> Result<(), MapsError> {
-        self.own_underlay
-            .set(0, address_be, 0)
-            .map_err(|source| MapsError::Write {
-                map: "OWN_UNDERLAY",
-                source,
-            })
+        set(&mut self.own_underlay, "OWN_UNDERLAY", 0, &[address_be])
     }
 
     /// The port on which containers may read the node's metrics.
     pub fn set_metrics_port(&mut self, port: Option<u16>) -> Result<(), MapsError> {
         let port_be = u32::from(port.unwrap_or(0).to_be());
-        self.metrics_port
-            .set(0, port_be, 0)
-            .map_err(|source| MapsError::Write {
-                map: "METRICS_PORT",
-                source,
-            })
+        set(&mut self.metrics_port, "METRICS_PORT", 0, &[port_be])
     }
 
     pub fn write_rows(&mut self, base: u32, rows: &[Row]) -> Result<(), MapsError> {
-        for (index, row) in (base..).zip(rows) {
-            self.rows
-                .set(index, row, 0)
-                .map_err(|source| MapsError::Write { map: "ROWS", source })?;
-        }
-        Ok(())
+        set(&mut self.rows, "ROWS", base, rows)
     }
 
     pub fn write_tasks(&mut self, base: u32, tasks: &[TaskValue]) -> Result<(), MapsError> {
-        for (index, task) in (base..).zip(tasks) {
-            self.tasks
-                .set(index, task, 0)
-                .map_err(|source| MapsError::Write { map: "TASKS", source })?;
-        }
-        Ok(())
+        set(&mut self.tasks, "TASKS", base, tasks)
     }
 
     /// There are no flows yet, so none has another port than its client's.
     pub fn begin_without_flows(&mut self) -> Result<(), MapsError> {
-        self.own_ports.set(0, 1, 0).map_err(|source| MapsError::Write {
-            map: "OWN_PORTS",
-            source,
-        })
+        set(&mut self.own_ports, "OWN_PORTS", 0, &[1])
     }
 
     /// From now on the programs of this layout work, whatever stands behind them.
     pub fn open_gate(&mut self) -> Result<(), MapsError> {
-        self.gate
-            .set(0, 1, 0)
-            .map_err(|source| MapsError::Write { map: "GATE", source })
+        set(&mut self.gate, "GATE", 0, &[1])
     }
 
     /// Drops by number of their reason, summed over CPUs.
@@ -240,4 +215,18 @@ fn sums(map: &PerCpuArray<MapData, u64>, name: &'static str, slots: u32) -> Resu
             Ok(values.iter().sum())
         })
         .collect()
+}
+
+/// Writes `values` to an array, from the index `base` on.
+fn set<V: Pod>(
+    array: &mut Array<MapData, V>,
+    map: &'static str,
+    base: u32,
+    values: &[V],
+) -> Result<(), MapsError> {
+    for (index, value) in (base..).zip(values) {
+        let written = array.set(index, value, 0);
+        written.map_err(|source| MapsError::Write { map, source })?;
+    }
+    Ok(())
 }

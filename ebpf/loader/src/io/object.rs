@@ -165,7 +165,7 @@ fn load_all(object: &mut Ebpf, pins: &Path, names: &[&'static str]) -> Result<()
         names.iter().partition(|name| kept::path(pins, name).exists());
     for program in pinned {
         let found = SchedClassifier::from_pin(kept::path(pins, program));
-        *named(object, program)? = found.map_err(|source| ObjectError::Program { program, source })?;
+        *named(object, program)? = found.map_err(not_loaded(program))?;
     }
     load_side_by_side(object, &missing)?;
     for program in missing {
@@ -196,21 +196,19 @@ fn load_side_by_side(object: &mut Ebpf, names: &[&'static str]) -> Result<(), Ob
 }
 
 fn load_one(program: &mut aya::programs::Program, name: &'static str) -> Result<(), ObjectError> {
-    let failed = |source| ObjectError::Program {
-        program: name,
-        source,
-    };
+    let failed = not_loaded(name);
     let program: &mut SchedClassifier = program.try_into().map_err(failed)?;
     program.load().map_err(failed)
+}
+
+fn not_loaded(program: &'static str) -> impl Fn(ProgramError) -> ObjectError + Copy {
+    move |source| ObjectError::Program { program, source }
 }
 
 /// Puts a program into its place among those that others go on in. There it stays while the map is pinned.
 fn continue_in(object: &mut Ebpf, name: &'static str, slot: u32) -> Result<(), ObjectError> {
     const MAP: &str = "PROGRAMS";
-    let failed = |source| ObjectError::Program {
-        program: name,
-        source,
-    };
+    let failed = not_loaded(name);
     let program = named(object, name)?.fd().map_err(failed)?;
     let program = program.try_clone().map_err(|source| failed(source.into()))?;
     let map = object.map_mut(MAP).ok_or(ObjectError::Missing(MAP))?;
@@ -229,10 +227,7 @@ pub fn put_in(
     slot: u32,
     places: &mut ProgramArray<MapData>,
 ) -> Result<(), ObjectError> {
-    let failed = |source| ObjectError::Program {
-        program: name,
-        source,
-    };
+    let failed = not_loaded(name);
     let program = named(object, name)?;
     program.load().map_err(failed)?;
     let put = program.fd().map_err(failed).and_then(|fd| {
@@ -252,10 +247,7 @@ pub fn get(object: &mut Ebpf, program: Program) -> Result<&mut SchedClassifier, 
 
 fn named<'a>(object: &'a mut Ebpf, name: &'static str) -> Result<&'a mut SchedClassifier, ObjectError> {
     let found = object.program_mut(name).ok_or(ObjectError::Missing(name))?;
-    found.try_into().map_err(|source| ObjectError::Program {
-        program: name,
-        source,
-    })
+    found.try_into().map_err(not_loaded(name))
 }
 
 /// Name, translated size in bytes and verified instructions of each loaded program.
@@ -270,12 +262,7 @@ pub fn sizes(object: &mut Ebpf) -> Result<Vec<(&'static str, u32, u32)>, ObjectE
     names
         .into_iter()
         .map(|name| {
-            let info = named(object, name)?
-                .info()
-                .map_err(|source| ObjectError::Program {
-                    program: name,
-                    source,
-                })?;
+            let info = named(object, name)?.info().map_err(not_loaded(name))?;
             Ok((
                 name,
                 info.size_translated().unwrap_or(0),

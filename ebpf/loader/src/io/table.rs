@@ -46,9 +46,7 @@ pub struct Table<K, V> {
 
 impl<K: Pod + Ord, V: Pod + PartialEq> Table<K, V> {
     pub fn open(object: &mut Ebpf, name: &'static str) -> Result<Self, MapsError> {
-        let map: HashMap<MapData, K, V> = take(object, name)?
-            .try_into()
-            .map_err(|source| MapsError::Open { map: name, source })?;
+        let map: HashMap<MapData, K, V> = open(object, name)?;
         let held = map
             .iter()
             .collect::<Result<BTreeMap<K, V>, MapError>>()
@@ -133,15 +131,11 @@ pub fn is_absent(error: &MapError) -> bool {
     }
 }
 
-fn take(object: &mut Ebpf, name: &'static str) -> Result<Map, MapsError> {
-    object.take_map(name).ok_or(MapsError::Missing(name))
-}
-
 pub fn open<M: TryFrom<Map, Error = MapError>>(
     object: &mut Ebpf,
     name: &'static str,
 ) -> Result<M, MapsError> {
-    take(object, name)?
-        .try_into()
+    let map = object.take_map(name).ok_or(MapsError::Missing(name))?;
+    map.try_into()
         .map_err(|source| MapsError::Open { map: name, source })
 }

@@ -97,15 +97,7 @@ pub fn run(
             source,
         })?;
     bytes.truncate(result.data_size_out as usize);
-    let note = |slot: usize| {
-        let at = CB + slot * 4;
-        u32::from_ne_bytes([
-            context_out[at],
-            context_out[at + 1],
-            context_out[at + 2],
-            context_out[at + 3],
-        ])
-    };
+    let note = |slot: usize| u32::from_ne_bytes(context_out[CB..].as_chunks::<4>().0[slot]);
     let nonsense = || TestRunError::Verdict {
         program: name,
         verdict: note(0),
