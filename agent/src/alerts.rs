@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use skep_control::{ApiError, ControlError, Manager, measured_by};
 use skep_swarm::core::faults::{Disks, Facts, Fault, find};
 use skep_swarm::core::state::{ClusterState, node_name};
-use skep_swarm::model::{Change, NodeState, PayloadKind, UpdatePayload};
+use skep_swarm::model::{Change, PayloadKind, UpdatePayload};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -145,10 +145,7 @@ async fn all_disks(
     manager: &Manager,
     state: &ClusterState,
 ) -> BTreeMap<String, Disks> {
-    let ready = state
-        .nodes
-        .values()
-        .filter(|node| node.state() == NodeState::Ready);
+    let ready = state.ready_nodes();
     let asked: Vec<_> = ready
         .map(|node| async {
             let disks = match node.id == own_id {

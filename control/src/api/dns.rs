@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::core::zones::{Answering, LABEL, parse, rival, with, without, zones};
-use skep_swarm::model::{Node, NodeState};
+use skep_swarm::model::Node;
 use tokio::time::timeout;
 
 use super::Api;
@@ -96,10 +96,7 @@ async fn remove(api: &Api, name: &str) -> Answer {
 
 /// All nodes that are not down, by name; the error is for users.
 async fn ask_all<'a>(api: &Api, state: &'a ClusterState) -> Vec<(&'a Node, Result<Answering, String>)> {
-    let nodes = state
-        .nodes
-        .values()
-        .filter(|node| node.state() == NodeState::Ready);
+    let nodes = state.ready_nodes();
     let asked = nodes.map(|node| async move {
         let answer = timeout(PATIENCE, ask(api, &node.id)).await;
         let answer = answer.unwrap_or_else(|_| Err("it does not answer".to_string()));

@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::{Response, StatusCode};
 use skep_plumbing::chain;
-use skep_swarm::model::{Flow, NodeState};
+use skep_swarm::model::Flow;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, interval, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -143,8 +143,7 @@ fn ready_nodes(api: &Api) -> Vec<String> {
         return Vec::new();
     };
     let state = manager.state().borrow().clone();
-    let nodes = state.nodes.values();
-    let ready = nodes.filter(|node| node.state() == NodeState::Ready);
+    let ready = state.ready_nodes();
     ready.map(|node| node.id.clone()).collect()
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hyper::client::conn::http1::SendRequest;
-use skep_swarm::model::{Measure, NodeState};
+use skep_swarm::model::Measure;
 use tokio::time::{Instant, timeout};
 
 use super::Api;
@@ -42,8 +42,7 @@ pub async fn all(api: &Api) -> Result<All, ApiError> {
         return Ok(Arc::clone(all));
     }
     let state = manager.state().borrow().clone();
-    let nodes = state.nodes.values();
-    let ready = nodes.filter(|node| node.state() == NodeState::Ready);
+    let ready = state.ready_nodes();
     let asked = ready.map(|node| async {
         let measure = timeout(PATIENCE, one(api, &node.id)).await.ok().flatten()?;
         Some((node.id.clone(), measure))

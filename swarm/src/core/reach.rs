@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::state::ClusterState;
-use crate::model::{Node, NodeState, Task};
+use crate::model::Task;
 
 /// Each node tests this many nodes before it and this many after it, in the order of node indexes. It also tests all managers.
 const NEIGHBOURS: usize = 10;
@@ -50,21 +50,18 @@ pub fn news(state: &ClusterState, told: &BTreeMap<String, BTreeSet<u32>>) -> Vec
     if told.values().all(BTreeSet::is_empty) && !state.nodes.values().any(|node| node.is_cut_off) {
         return Vec::new();
     }
-    let ready = || {
-        state
-            .nodes
-            .values()
-            .filter(|node| node.state() == NodeState::Ready)
-    };
-    let nodes: BTreeSet<u32> = ready().map(|node| node.index).collect();
-    let managers: BTreeSet<u32> = ready()
+
+    let nodes: BTreeSet<u32> = state.ready_nodes().map(|node| node.index).collect();
+    let managers: BTreeSet<u32> = state
+        .ready_nodes()
         .filter(|node| node.raft_id != 0)
         .map(|node| node.index)
         .collect();
-    let told: BTreeMap<u32, &BTreeSet<u32>> = ready()
+    let told: BTreeMap<u32, &BTreeSet<u32>> = state
+        .ready_nodes()
         .filter_map(|node| Some((node.index, told.get(&node.id)?)))
         .collect();
-    let news = ready().filter_map(|node| {
+    let news = state.ready_nodes().filter_map(|node| {
         let is_cut_off = is_cut_off(node.index, &partners(node.index, &nodes, &managers), &told)?;
         (is_cut_off != node.is_cut_off).then(|| (node.id.clone(), is_cut_off))
     });
@@ -86,16 +83,8 @@ fn is_cut_off(node: u32, partners: &BTreeSet<u32>, told: &BTreeMap<u32, &BTreeSe
 /// Whether most nodes seem to be cut off. The scheduler then ignores `is_cut_off`, because no single node is at fault and tasks must
 /// run somewhere.
 pub fn is_split(state: &ClusterState) -> bool {
-    let ready = || {
-        state
-            .nodes
-            .values()
-            .filter(|node| node.state() == NodeState::Ready)
-    };
-    let cut_off = ready()
-        .filter(|node: &&std::sync::Arc<Node>| node.is_cut_off)
-        .count();
-    cut_off > 0 && 2 * cut_off > ready().count()
+    let cut_off = state.ready_nodes().filter(|node| node.is_cut_off).count();
+    cut_off > 0 && 2 * cut_off > state.ready_nodes().count()
 }
 
 /// Whether the task uses an overlay network. The ingress network for published ports counts as an overlay network.

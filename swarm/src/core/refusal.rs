@@ -28,3 +28,8 @@ pub fn exists(kind: &str, name: &str) -> Refused {
         format!("name conflicts with an existing object: {kind} {name} already exists"),
     )
 }
+
+/// Like [`exists`], for the objects whose refusal Swarm words more briefly.
+pub fn duplicate(kind: &str, name: &str) -> Refused {
+    refuse(Code::AlreadyExists, format!("{kind} {name} already exists"))
+}

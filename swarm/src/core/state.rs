@@ -126,6 +126,12 @@ impl ClusterState {
             .is_some_and(|n| n.state() != NodeState::Down)
     }
 
+    pub fn ready_nodes(&self) -> impl Iterator<Item = &Arc<Node>> + Clone {
+        self.nodes
+            .values()
+            .filter(|node| node.state() == NodeState::Ready)
+    }
+
     /// Whether the network is local to each node. The managers allocate no addresses in such a network.
     pub fn is_node_local(&self, network_id: &str) -> bool {
         let network = self.networks.get(network_id);

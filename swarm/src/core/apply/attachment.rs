@@ -6,16 +6,13 @@ use std::sync::Arc;
 
 use super::entry::{Answer, At};
 use crate::core::address::{self, AddressBook, Family, Unavailable};
-use crate::core::refusal::{blocked, invalid, not_found, refuse};
+use crate::core::refusal::{blocked, duplicate, invalid, not_found, refuse};
 use crate::core::state::{ClusterState, Rested};
 use crate::model::*;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer {
     if state.attachments.contains_key(&c.id) || state.tasks.contains_key(&c.id) {
-        return Err(refuse(
-            Code::AlreadyExists,
-            format!("attachment {} already exists", c.id),
-        ));
+        return Err(duplicate("attachment", &c.id));
     }
     if !state.nodes.contains_key(&c.node_id) {
         return Err(not_found("node", &c.node_id));

@@ -17,16 +17,16 @@ pub fn run(state: &mut ClusterState, at: At, c: &RunService) -> Answer {
     let mut service = Service::clone(&known);
     let name = &known.spec.name;
     let (Some(cron), Some(job)) = (&mut service.cron, &mut service.job) else {
-        return Err(failed(format!("service {name} cannot run: it has no schedule")));
+        return Err(blocked(format!("service {name} cannot run: it has no schedule")));
     };
     let by_hand = c.tick == 0;
     match c.state() {
         RunState::Complete | RunState::Failed | RunState::Replaced => end(cron, at, c),
         _ if !by_hand && c.tick <= cron.decided => {
-            return Err(failed(format!("this run of {name} was decided on before")));
+            return Err(blocked(format!("this run of {name} was decided on before")));
         }
         RunState::Running => {
-            begin(cron, job, at, c).map_err(|text| failed(format!("service {name} {text}")))?;
+            begin(cron, job, at, c).map_err(|text| blocked(format!("service {name} {text}")))?;
         }
         RunState::Skipped | RunState::Missed => leave_out(cron, c),
     }
@@ -37,10 +37,6 @@ pub fn run(state: &mut ClusterState, at: At, c: &RunService) -> Answer {
     at.touch(&mut service.meta);
     state.services.insert(c.service_id.clone(), Arc::new(service));
     Ok(Applied::default())
-}
-
-fn failed(text: String) -> Refused {
-    blocked(text)
 }
 
 fn begin(cron: &mut CronStatus, job: &mut JobStatus, at: At, c: &RunService) -> Result<(), String> {
@@ -150,7 +146,7 @@ pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), R
     let is_on = labels.contains_key(ADOPTS) && state.level() >= LEVEL;
     let mut services = state.services.values().filter(|_| is_on);
     match services.find(|service| is_swarm_cronjob(&service.spec)) {
-        Some(service) => Err(failed(format!(
+        Some(service) => Err(blocked(format!(
             "service {0} is swarm-cronjob and would start the same jobs: remove it first, with 'docker service rm {0}'",
             service.spec.name
         ))),
@@ -162,7 +158,7 @@ pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), R
 pub(super) fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
     let is_on = swarm_labels(state).contains_key(ADOPTS) && state.level() >= LEVEL;
     if is_on && is_swarm_cronjob(spec) {
-        return Err(failed(format!(
+        return Err(blocked(format!(
             "the swarm starts these jobs itself, so service {} must not: leave it out, or run 'skep cron off'",
             spec.name
         )));

@@ -11,7 +11,7 @@ use ipnet::{IpNet, Ipv4Net};
 
 use super::entry::{Answer, At};
 use crate::core::ingress::{self, ADDRESS_LABEL, Behind, MODE_LABEL, address_of, mode_of};
-use crate::core::refusal::{blocked, invalid, not_found, refuse};
+use crate::core::refusal::{blocked, duplicate, invalid, not_found};
 use crate::core::state::{ClusterState, node_name};
 use crate::core::{address, affinity, allow};
 use crate::model::*;
@@ -23,10 +23,7 @@ const MAX_ADDRESSES: usize = 256;
 pub fn create(state: &mut ClusterState, at: At, c: &CreateIngressAddress) -> Answer {
     let address = checked(state, &c.spec)?;
     if c.id.is_empty() || state.ingress_addresses.contains_key(&c.id) {
-        return Err(refuse(
-            Code::AlreadyExists,
-            format!("ingress address {} already exists", c.id),
-        ));
+        return Err(duplicate("ingress address", &c.id));
     }
     if state.ingress_addresses.len() >= MAX_ADDRESSES {
         return Err(blocked(format!(
@@ -58,10 +55,7 @@ fn checked(state: &ClusterState, spec: &IngressAddressSpec) -> Result<Ipv4Net, R
         .map_err(|_| invalid(format!("invalid ingress address '{text}'")))?;
     let address = net.addr();
     if state.ingress_address(address.into()).is_some() {
-        return Err(refuse(
-            Code::AlreadyExists,
-            format!("ingress address {address} already exists"),
-        ));
+        return Err(duplicate("ingress address", &address.to_string()));
     }
     if let Some(node) = state.nodes.values().find(|n| has(n, address)) {
         let name = node_name(node);
@@ -180,7 +174,7 @@ pub fn check_labels(
 }
 
 fn check_dsr(state: &ClusterState) -> Result<(), Refused> {
-    let ready = state.nodes.values().filter(|n| n.state() == NodeState::Ready);
+    let ready = state.ready_nodes();
     let told = ready.filter_map(|n| Some((n, n.description.as_ref()?)));
     let Some((node, description)) = told.into_iter().find(|(_, d)| d.dsr() == Dsr::Dropped) else {
         return Ok(());

@@ -13,23 +13,17 @@ use super::entry::{Answer, At};
 use super::task;
 use crate::core::address::{self, Family};
 use crate::core::gateway::is_gateway_task;
-use crate::core::refusal::{blocked, invalid, not_found, refuse};
+use crate::core::refusal::{blocked, duplicate, invalid, not_found, refuse};
 use crate::core::state::*;
 use crate::model::*;
 
 pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
     let name = &c.spec.name;
     if state.networks.contains_key(&c.id) {
-        return Err(refuse(
-            Code::AlreadyExists,
-            format!("network {} already exists", c.id),
-        ));
+        return Err(duplicate("network", &c.id));
     }
     if state.network_named(name).is_some() {
-        return Err(refuse(
-            Code::AlreadyExists,
-            format!("network with name {name} already exists"),
-        ));
+        return Err(duplicate("network with name", name));
     }
     if let Some(present) = state.ingress().filter(|_| c.spec.ingress) {
         return Err(refuse(

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::entry::{Answer, At, in_sequence};
 use super::{join_token, probe_key, retire};
 use crate::core::newest::newest;
-use crate::core::refusal::{blocked, invalid, not_found, refuse};
+use crate::core::refusal::{blocked, duplicate, invalid, not_found};
 use crate::core::state::{ClusterState, REST, Rested};
 use crate::core::{awaited, level};
 use crate::model::*;
@@ -20,10 +20,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
     let former = state.nodes.get(&c.node.id).cloned();
     let may_take = |former: &Node| c.node.awaited_as.is_some() && awaited::open_role(former).is_some();
     if former.as_ref().is_some_and(|former| !may_take(former)) {
-        return Err(refuse(
-            Code::AlreadyExists,
-            format!("node {} already exists", c.node.id),
-        ));
+        return Err(duplicate("node", &c.node.id));
     }
     level::admits(state, c.node.newest_level)?;
     for text in [&c.node.address, &c.node.data_path_address] {

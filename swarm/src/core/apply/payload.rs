@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::entry::{Answer, At, in_sequence};
 use crate::core::payload::references;
-use crate::core::refusal::{invalid, not_found, refuse};
+use crate::core::refusal::{duplicate, invalid, not_found};
 use crate::core::state::ClusterState;
 use crate::model::*;
 
@@ -17,10 +17,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreatePayload) -> Answer {
     let of_kind = state.payloads(kind);
     let is_taken = |p: &Arc<Payload>| p.spec.name.eq_ignore_ascii_case(name);
     if of_kind.contains_key(&c.id) || of_kind.values().any(is_taken) {
-        return Err(refuse(
-            Code::AlreadyExists,
-            format!("{} {name} already exists", kind.word()),
-        ));
+        return Err(duplicate(kind.word(), name));
     }
     let payload = Payload {
         id: c.id.clone(),

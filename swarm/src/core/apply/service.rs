@@ -149,10 +149,8 @@ fn rest_vips(state: &mut ClusterState, at: At, old: &Service, new: &Service) {
 /// Rolls the service back to its previous spec. The result has the update status of `next`. The failed spec is dropped, so nobody can
 /// roll back to it. If the rollback is impossible, for example because a network was removed, the update is paused.
 pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next: Service) -> Service {
-    let spec = old.previous_spec.clone().ok_or_else(|| {
-        let message = "no previous spec is available";
-        blocked(message)
-    });
+    let spec = old.previous_spec.clone();
+    let spec = spec.ok_or_else(|| blocked("no previous spec is available"));
     match spec.and_then(|spec| with_spec(state, at, &next, spec)) {
         Ok(mut service) => {
             service.previous_spec = None;
