@@ -222,16 +222,24 @@ impl Driver {
     /// # Errors
     /// When the call fails. Dockerd shows the error to its user.
     pub async fn call(&self, operation: &str, body: &[u8]) -> Result<Value, DriverError> {
+        let done = |()| json!({});
         match operation {
             "Plugin.Activate" => Ok(json!({ "Implements": ["NetworkDriver"] })),
             "NetworkDriver.GetCapabilities" => Ok(json!({ "Scope": "local", "ConnectivityScope": "local" })),
-            "NetworkDriver.CreateNetwork" => self.create_network(&read(operation, body)?).await,
-            "NetworkDriver.DeleteNetwork" => self.delete_network(&read(operation, body)?).await,
+            "NetworkDriver.CreateNetwork" => self.adopt(&read(operation, body)?).await.map(done),
+            "NetworkDriver.DeleteNetwork" => {
+                self.forget(&read::<wire::NetworkRef>(operation, body)?.network_id)
+                    .await;
+                Ok(json!({}))
+            }
             "NetworkDriver.CreateEndpoint" => self.create_endpoint(&read(operation, body)?).await,
             "NetworkDriver.DeleteEndpoint" => self.delete_endpoint(&read(operation, body)?).await,
             "NetworkDriver.EndpointOperInfo" => Ok(json!({ "Value": {} })),
             "NetworkDriver.Join" => self.join(&read(operation, body)?).await,
-            "NetworkDriver.Leave" => self.leave(&read(operation, body)?).await,
+            "NetworkDriver.Leave" => {
+                let request: wire::EndpointRef = read(operation, body)?;
+                self.unplug(&request.endpoint_id).await.map(done)
+            }
             "NetworkDriver.ProgramExternalConnectivity" => self.program_ports(&read(operation, body)?).await,
             "NetworkDriver.RevokeExternalConnectivity" => self.revoke_ports(&read(operation, body)?).await,
             // These calls matter only to drivers of global scope, so they get an empty answer.
@@ -241,11 +249,6 @@ impl Driver {
             | "NetworkDriver.FreeNetwork" => Ok(json!({})),
             other => Err(DriverError::UnknownCall(other.to_string())),
         }
-    }
-
-    async fn create_network(&self, request: &wire::CreateNetwork) -> Result<Value, DriverError> {
-        self.adopt(request).await?;
-        Ok(json!({}))
     }
 
     /// Records an Engine network that is new, or that is missing from the records.
@@ -258,11 +261,6 @@ impl Driver {
         state.save(true)?;
         self.publish(&state);
         Ok(())
-    }
-
-    async fn delete_network(&self, request: &wire::NetworkRef) -> Result<Value, DriverError> {
-        self.forget(&request.network_id).await;
-        Ok(json!({}))
     }
 
     /// Records a swarm network that another driver, such as macvlan, has created on this node.
@@ -358,11 +356,6 @@ impl Driver {
         self.publish(&state);
         drop(state);
         apply(plane).await
-    }
-
-    async fn leave(&self, request: &wire::EndpointRef) -> Result<Value, DriverError> {
-        self.unplug(&request.endpoint_id).await?;
-        Ok(json!({}))
     }
 
     async fn unplug(&self, endpoint_id: &str) -> Result<(), DriverError> {

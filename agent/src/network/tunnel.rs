@@ -10,7 +10,7 @@ mod devices;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use skep_swarm::model::{Items, TunnelKey};
 use skep_tunnel::device::{Device, Seen};
@@ -92,7 +92,9 @@ pub async fn run(setup: Setup) {
             }
             Err(error) => {
                 tracing::error!(error = %chain(&error), "encrypted networks do not work");
-                fail(&setup.state, &error);
+                setup
+                    .state
+                    .send_modify(|state| state.problem = Some(problem(&error)));
                 sleep(TICK).await;
             }
         }
@@ -164,7 +166,7 @@ impl Tunnel {
                 if before.problem.is_none() {
                     tracing::error!(error = %chain(&error), "encrypted networks do not work");
                 }
-                state.problem = Some(format!("encrypted networks do not work on this node: {error}"));
+                state.problem = Some(problem(&error));
                 // Keep the peers' previous tunnel addresses, so that packets wait for the device and take no other path.
                 state.ways = before.ways;
             }
@@ -268,14 +270,10 @@ impl Tunnel {
     }
 }
 
-fn fail(state: &watch::Sender<State>, error: &TunnelError) {
-    state.send_modify(|state| {
-        state.problem = Some(format!("encrypted networks do not work on this node: {error}"));
-    });
+fn now_s() -> u64 {
+    u64::try_from(jiff::Timestamp::now().as_second()).unwrap_or(0)
 }
 
-fn now_s() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .map_or(0, |since| since.as_secs())
+fn problem(error: &TunnelError) -> String {
+    format!("encrypted networks do not work on this node: {error}")
 }

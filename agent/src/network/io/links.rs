@@ -235,12 +235,8 @@ impl Links {
         self.ensure_tunnel(&tunnel_links, port).await?;
         if snapshot.by_name(HOST_NAME).is_none() || snapshot.by_name(HOST_PEER_NAME).is_none() {
             self.remove(HOST_NAME).await?;
-            self.add(
-                "make",
-                HOST_NAME,
-                LinkVeth::new(HOST_NAME, HOST_PEER_NAME).build(),
-            )
-            .await?;
+            let pair = LinkVeth::new(HOST_NAME, HOST_PEER_NAME);
+            self.add(HOST_NAME, pair.build()).await?;
         }
         for name in [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER_NAME] {
             sysctl::container_facing(name)?;
@@ -300,11 +296,12 @@ impl Links {
             }
             self.remove(VXLAN_NAME).await?;
         }
-        let device = LinkVxlan::new(VXLAN_NAME, NO_VNI)
-            .port(port)
-            .learning(false)
-            .collect_metadata(true);
-        self.add("make", VXLAN_NAME, device.build()).await
+        self.make_vxlan(VXLAN_NAME, port).await
+    }
+
+    async fn make_vxlan(&self, name: &str, port: u16) -> Result<(), LinkError> {
+        let device = LinkVxlan::new(name, NO_VNI).port(port).learning(false);
+        self.add(name, device.collect_metadata(true).build()).await
     }
 
     /// Creates an endpoint's veth pair, and returns the index of the host end. The host end is brought up with the gateway's MAC
@@ -328,12 +325,9 @@ impl Links {
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())))
             .mtu(mtu)
             .address(GATEWAY_MAC.to_vec());
-        self.add("make", host_name, pair.build()).await?;
+        self.add(host_name, pair.build()).await?;
         sysctl::container_facing(host_name)?;
-        let snapshot = self.named(host_name).await?;
-        let index = snapshot
-            .ok_or_else(|| LinkError::Vanished(host_name.to_string()))?
-            .index;
+        let index = self.index_of(host_name).await?;
         let change_up = LinkUnspec::new_with_index(index)
             .link_group(ENDPOINT_GROUP)
             .up()
@@ -361,6 +355,12 @@ impl Links {
         Ok(messages.iter().map(read_link).find(|link| link.name == name))
     }
 
+    /// The index of an interface that was just made.
+    async fn index_of(&self, name: &str) -> Result<u32, LinkError> {
+        let link = self.named(name).await?;
+        Ok(link.ok_or_else(|| LinkError::Vanished(name.to_string()))?.index)
+    }
+
     /// Removes an interface if it exists.
     ///
     /// # Errors
@@ -376,13 +376,13 @@ impl Links {
         }
     }
 
-    async fn add(&self, operation: &'static str, name: &str, message: LinkMessage) -> Result<(), LinkError> {
+    async fn add(&self, name: &str, message: LinkMessage) -> Result<(), LinkError> {
         self.handle
             .link()
             .add(message)
             .execute()
             .await
-            .map_err(change(operation, &name))
+            .map_err(change("make", &name))
     }
 
     async fn set(&self, operation: &'static str, name: &str, message: LinkMessage) -> Result<(), LinkError> {

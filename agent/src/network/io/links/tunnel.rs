@@ -6,10 +6,10 @@ use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
 
-use rtnetlink::{LinkUnspec, LinkVxlan, LinkWireguard};
+use rtnetlink::{LinkUnspec, LinkWireguard};
 use skep_ebpf_loader::TUNNEL_ADDRESSES;
 
-use super::{LinkError, Links, NO_VNI, change};
+use super::{LinkError, Links, change};
 use crate::network::core::links::TUNNEL_NAME;
 use crate::network::io::namespace::Namespace;
 
@@ -23,17 +23,13 @@ impl Links {
         if self.named(TUNNEL_NAME).await?.is_some() {
             return Ok(());
         }
-        let device = LinkVxlan::new(TUNNEL_NAME, NO_VNI)
-            .port(port)
-            .learning(false)
-            .collect_metadata(true);
+
         inside.remove(TUNNEL_NAME).await?;
-        inside.add("make", TUNNEL_NAME, device.build()).await?;
-        let made = inside.named(TUNNEL_NAME).await?;
-        let made = made.ok_or_else(|| LinkError::Vanished(TUNNEL_NAME.to_string()))?;
+        inside.make_vxlan(TUNNEL_NAME, port).await?;
+        let index = inside.index_of(TUNNEL_NAME).await?;
         // The device's socket stays in the namespace where the device was made.
         let node = File::open("/proc/thread-self/ns/net").map_err(LinkError::Open)?;
-        let change = LinkUnspec::new_with_index(made.index).setns_by_fd(node.as_raw_fd());
+        let change = LinkUnspec::new_with_index(index).setns_by_fd(node.as_raw_fd());
         inside.set("move", TUNNEL_NAME, change.build()).await
     }
 
@@ -44,7 +40,7 @@ impl Links {
     /// When the kernel refuses.
     pub async fn make_wireguard(&self, name: &str, inside: &Namespace) -> Result<(), LinkError> {
         let device = LinkWireguard::new(name).setns_by_fd(inside.fd());
-        self.add("make", name, device.build()).await
+        self.add(name, device.build()).await
     }
 
     /// Sets a WireGuard device's address and MTU. `self` must be connected to the tunnel's namespace.
@@ -52,8 +48,7 @@ impl Links {
     /// # Errors
     /// When the kernel refuses.
     pub async fn set_up_wireguard(&self, name: &str, address: Ipv4Addr, mtu: u32) -> Result<(), LinkError> {
-        let link = self.named(name).await?;
-        let index = link.ok_or_else(|| LinkError::Vanished(name.to_string()))?.index;
+        let index = self.index_of(name).await?;
         let request = self.handle.address().add(index, address.into(), 32).replace();
         request.execute().await.map_err(change("add address", &address))?;
         let up = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
@@ -65,8 +60,7 @@ impl Links {
     /// # Errors
     /// When the kernel refuses.
     pub async fn lead_through(&self, name: &str, address: Ipv4Addr) -> Result<(), LinkError> {
-        let link = self.named(name).await?;
-        let index = link.ok_or_else(|| LinkError::Vanished(name.to_string()))?.index;
+        let index = self.index_of(name).await?;
         self.route_to(Ipv4Addr::from(TUNNEL_ADDRESSES), PREFIX, index, Some(address))
             .await
     }
