@@ -58,9 +58,6 @@ impl AddressError {
 }
 
 /// The address of `--data-path-addr`.
-///
-/// # Errors
-/// See [`AddressError`].
 pub fn data_path(text: &str, interfaces: &[Interface]) -> Result<IpAddr, AddressError> {
     if interfaces.iter().any(|i| i.name == text) {
         return Ok(parse(text, 0, interfaces)?.0);
@@ -72,9 +69,6 @@ pub fn data_path(text: &str, interfaces: &[Interface]) -> Result<IpAddr, Address
 }
 
 /// `text` is an address, an interface's name, or either with a port.
-///
-/// # Errors
-/// See [`AddressError`].
 pub fn parse(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpAddr, u16), AddressError> {
     let (host, port) = split(text, port)?;
     if let Ok(address) = host.parse() {
@@ -93,9 +87,6 @@ pub fn parse(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpAddr,
 }
 
 /// The address to advertise: what was asked for, else the only one this system has.
-///
-/// # Errors
-/// See [`AddressError`].
 pub fn advertise(text: &str, port: u16, interfaces: &[Interface]) -> Result<(IpAddr, u16), AddressError> {
     if text.is_empty() {
         return Ok((only_address(interfaces)?, port));

@@ -54,9 +54,6 @@ pub enum PayloadError {
 }
 
 /// The task's files.
-///
-/// # Errors
-/// [`PayloadError`].
 pub fn files(
     task: &TaskItem,
     desired: &Desired,

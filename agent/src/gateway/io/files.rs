@@ -46,9 +46,6 @@ impl GatewayFiles {
 
     /// Makes the folders, and puts this agent's program there in place of an older one. It is a link, or a copy where the
     /// folder is on another file system.
-    ///
-    /// # Errors
-    /// [`FileError`].
     pub fn prepare(&self) -> Result<(), FileError> {
         let _turn = self.turn.lock();
         for (folder, mode) in [

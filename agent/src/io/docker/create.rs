@@ -38,9 +38,6 @@ pub struct Creation {
 }
 
 /// What can be told before the image is there and the task's networks are.
-///
-/// # Errors
-/// [`CreationError`].
 pub fn check(task: &TaskItem, context: &NodeContext) -> Result<(), CreationError> {
     let spec = expand_spec(
         &task.spec.container,
@@ -49,8 +46,6 @@ pub fn check(task: &TaskItem, context: &NodeContext) -> Result<(), CreationError
     spec.mounts.iter().try_for_each(mounts::check)
 }
 
-/// # Errors
-/// [`CreationError`].
 pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, CreationError> {
     let name = task.name(&context.node_id);
     let spec = &expand_spec(&task.spec.container, &values(task, context, &name))?;

@@ -25,8 +25,6 @@ const LIBRARIES: [&str; 4] = ["/lib", "/lib64", "/usr/lib", "/usr/lib64"];
 const NO_FILES: [u8; 1024] = [0; 1024];
 
 impl Engine {
-    /// # Errors
-    /// [`EngineError`].
     pub async fn make_own_image(&self, name: &str) -> Result<(), EngineError> {
         let docker = self.client("make", name)?;
         let (repository, tag) = name.split_once(':').unwrap_or((name, "latest"));
@@ -42,9 +40,6 @@ impl Engine {
     }
 
     /// Whether they are gone: not while containers use them, or a container is to be made that does.
-    ///
-    /// # Errors
-    /// [`EngineError`].
     pub async fn remove_own_images(&self, is_wanted: impl Fn(&str) -> bool) -> Result<bool, EngineError> {
         let mut are_gone = true;
         for name in ALL {
