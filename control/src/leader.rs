@@ -1,7 +1,8 @@
 //! Starts and stops the loops that run only on the leader. Most loops have a file in `leader/`. Decides how long a leader that has
 //! lost its quorum keeps its sessions with the nodes.
 //!
-//! Each loop reads the applied state and proposes commands. No loop calls another loop. The tests are in `run/tests/terms.rs`.
+//! Each loop reads the applied state and proposes commands. No loop calls another loop. The loops are tested in `leader/tests/`,
+//! and whole terms in `run/tests/terms.rs`.
 //!
 //! | loop | reads | writes |
 //! |---|---|---|
@@ -24,6 +25,7 @@ pub mod clocks;
 pub mod dispatcher;
 pub mod joins;
 pub mod liveness;
+mod log;
 pub mod members;
 pub mod newcomers;
 pub mod pace;
@@ -35,6 +37,8 @@ pub mod repair;
 pub mod reports;
 pub mod rotation;
 pub mod seen;
+#[cfg(test)]
+mod tests;
 pub mod upgrade;
 
 use std::sync::Arc;

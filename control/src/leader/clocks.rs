@@ -9,19 +9,18 @@ use skep_swarm::core::clock::{ahead, news};
 use skep_swarm::model::*;
 
 use super::dispatcher::Dispatcher;
-use crate::raft::propose::Proposer;
+use super::log::Log;
 
 const LOOK: Duration = Duration::from_secs(2);
 
 /// Runs while this manager leads.
-pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
-    let group = proposer.group();
+pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
         tokio::time::sleep(LOOK).await;
         let clocks = dispatcher.clocks();
         let mut all: Vec<Nanos> = clocks.values().copied().collect();
         all.sort_unstable();
-        let state = group.state().borrow().clone();
+        let state = log.state().borrow().clone();
         for (node_id, own) in &clocks {
             let Some(node) = state.nodes.get(node_id) else {
                 continue;
@@ -37,7 +36,7 @@ pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
                 clock_ahead_s: Some(told),
                 ..Default::default()
             };
-            if let Err(error) = proposer.propose(Change::ReportNode(report)).await {
+            if let Err(error) = log.propose(Change::ReportNode(report)).await {
                 tracing::warn!(node_id, error = %chain(&error), "cannot record that a node's clock is wrong");
             }
         }

@@ -382,8 +382,8 @@ impl Dispatcher {
 impl Inner {
     /// Tells all sessions of another heartbeat period. Nodes have as long as after a change of leader to follow it.
     fn beat(&mut self, period: Duration) {
-        let before = self.heartbeat.replace(period);
-        if before.is_none_or(|before| before == period) {
+        // A session that opened before the term's first round was told the default.
+        if self.heartbeat.replace(period).unwrap_or(HEARTBEAT) == period {
             return;
         }
         self.since = self.since.map(|_| Instant::now());

@@ -11,7 +11,7 @@ use skep_swarm::model::*;
 use tokio::time::Instant;
 
 use super::dispatcher::{Dispatcher, Pulse, Said, heartbeat_period};
-use crate::raft::propose::Proposer;
+use super::log::Log;
 
 /// swarmkit manager/dispatcher: heartbeats that may be missed.
 const MISSED: u32 = 3;
@@ -33,14 +33,13 @@ fn verdict(state: NodeState, pulse: &Pulse, since: Instant, now: Instant, period
 }
 
 /// Runs while this manager leads.
-pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
-    let group = proposer.group();
+pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(since) = dispatcher.since() else {
             continue;
         };
-        let state = group.state().borrow().clone();
+        let state = log.state().borrow().clone();
         let period = heartbeat_period(&state);
         for node in state.nodes.values() {
             let pulse = dispatcher.pulse(&node.id);
@@ -61,7 +60,7 @@ pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
                 message: Some(verdict.message),
                 ..Default::default()
             };
-            if let Err(error) = proposer.propose(Change::ReportNode(report)).await {
+            if let Err(error) = log.propose(Change::ReportNode(report)).await {
                 tracing::warn!(node_id = node.id, error = %chain(&error), "cannot record a node's state");
             }
         }

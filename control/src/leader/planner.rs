@@ -10,9 +10,8 @@ use skep_swarm::core::plan::{Rest, plan};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 
+use super::log::Log;
 use super::pace::pace;
-use crate::clock::SwarmClock;
-use crate::raft::propose::Proposer;
 
 /// Between two looks at the state: what changes meanwhile is gathered.
 const GATHER: Duration = Duration::from_millis(10);
@@ -22,16 +21,15 @@ const FULL_SPEED: u32 = 64;
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs while this manager leads.
-pub async fn plan_and_propose(proposer: Arc<Proposer>) {
-    let group = proposer.group();
-    let mut state = group.state();
+pub async fn plan_and_propose(log: Arc<impl Log>) {
+    let mut state = log.state();
     let mut failures = FailureMemory::default();
     let mut rest = Rest::default();
     let mut rounds = 0;
     let mut pace = pace(GATHER);
     loop {
         let current = state.borrow_and_update().clone();
-        let time = group.clock().now();
+        let time = log.now();
         failures.observe(&current, time);
         let plan = plan(
             &current,
@@ -50,7 +48,7 @@ pub async fn plan_and_propose(proposer: Arc<Proposer>) {
             }
             for change in changes {
                 // Planned again from the state that holds them: propose waits until it is applied.
-                if let Err(error) = proposer.propose(change).await {
+                if let Err(error) = log.propose(change).await {
                     tracing::warn!(error = %chain(&error), "cannot commit what was planned");
                     tokio::time::sleep(RETRY).await;
                     break;
@@ -67,15 +65,15 @@ pub async fn plan_and_propose(proposer: Arc<Proposer>) {
                 }
                 pace.tick().await;
             }
-            () = sleep_until(group.clock(), plan.wake_at) => {}
+            () = sleep_until(log.now(), plan.wake_at) => {}
         }
     }
 }
 
-async fn sleep_until(clock: &SwarmClock, wake_at: Option<Timestamp>) {
+async fn sleep_until(now: Timestamp, wake_at: Option<Timestamp>) {
     match wake_at {
         Some(at) => {
-            let nanos = u64::try_from(at.saturating_sub(clock.now())).unwrap_or(0);
+            let nanos = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
             // Not in a tight loop, should the planner name a time that does nothing.
             tokio::time::sleep(Duration::from_nanos(nanos).max(GATHER)).await;
         }

@@ -10,7 +10,7 @@ use skep_swarm::model::*;
 use tokio::time::{Instant, sleep};
 
 use super::dispatcher::Dispatcher;
-use crate::raft::propose::Proposer;
+use super::log::Log;
 
 /// From one look at what nodes acknowledged to the next, and at least from one step to the next.
 const LOOK: Duration = Duration::from_millis(200);
@@ -18,9 +18,8 @@ const LOOK: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs while this manager leads.
-pub async fn renew(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
-    let group = proposer.group();
-    let mut state = group.state();
+pub async fn renew(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
+    let mut state = log.state();
     let mut named_at = Instant::now() + PATIENCE;
     loop {
         let now = state.borrow_and_update().clone();
@@ -33,7 +32,7 @@ pub async fn renew(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
         }
         let tables = dispatcher.tables();
         if let Some(done) = next(&now, &tables) {
-            turn(&proposer, done).await;
+            turn(&*log, done).await;
             named_at = Instant::now() + PATIENCE;
         } else if Instant::now() >= named_at {
             named_at = Instant::now() + PATIENCE;
@@ -47,12 +46,12 @@ pub async fn renew(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
     }
 }
 
-async fn turn(proposer: &Proposer, done: u64) {
+async fn turn(log: &impl Log, done: u64) {
     let turn = TurnProbeKey {
         done,
         key: rand::random::<[u8; 32]>().to_vec(),
     };
-    match proposer.propose(Change::TurnProbeKey(turn)).await {
+    match log.propose(Change::TurnProbeKey(turn)).await {
         Ok(_) => tracing::debug!(done, "a step towards a new probe key"),
         // The next look decides anew.
         Err(error) => tracing::warn!(error = %chain(&error), "replace the probe key"),

@@ -8,16 +8,15 @@ use skep_swarm::core::{level, reach};
 use skep_swarm::model::*;
 
 use super::dispatcher::Dispatcher;
-use crate::raft::propose::Proposer;
+use super::log::Log;
 
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Runs while this manager leads.
-pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
-    let group = proposer.group();
+pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     loop {
         tokio::time::sleep(LOOK).await;
-        let state = group.state().borrow().clone();
+        let state = log.state().borrow().clone();
         for (id, is_cut_off) in reach::news(&state, &dispatcher.reach()) {
             let change = Change::ReportNode(ReportNode {
                 id: id.clone(),
@@ -33,7 +32,7 @@ pub async fn watch(proposer: Arc<Proposer>, dispatcher: Arc<Dispatcher>) {
                 is_cut_off,
                 "overlay networks between a node and most others"
             );
-            if let Err(error) = proposer.propose(change).await {
+            if let Err(error) = log.propose(change).await {
                 tracing::warn!(node_id = id, error = %chain(&error), "cannot record whether a node is cut off");
             }
         }

@@ -11,8 +11,9 @@ use skep_swarm::model::*;
 use tokio::sync::{Mutex, mpsc};
 
 use super::dispatcher::{Dispatcher, News};
+use super::log::Log;
 use super::pace::pace;
-use crate::raft::propose::{ControlError, Proposer};
+use crate::raft::propose::ControlError;
 
 /// Between two rounds of proposals: what comes meanwhile is gathered.
 const GATHER: Duration = Duration::from_millis(10);
@@ -27,7 +28,7 @@ struct Gathered {
 
 /// Runs while this manager leads.
 pub async fn propose(
-    proposer: Arc<Proposer>,
+    log: Arc<impl Log>,
     dispatcher: Arc<Dispatcher>,
     news: Arc<Mutex<mpsc::Receiver<News>>>,
 ) {
@@ -46,7 +47,7 @@ pub async fn propose(
         join_all(
             gathered
                 .into_iter()
-                .map(|(node_id, gathered)| propose_one(&proposer, &dispatcher, node_id, gathered)),
+                .map(|(node_id, gathered)| propose_one(&*log, &dispatcher, node_id, gathered)),
         )
         .await;
     }
@@ -67,9 +68,9 @@ fn gather(gathered: &mut BTreeMap<String, Gathered>, news: News) {
     }
 }
 
-async fn propose_one(proposer: &Proposer, dispatcher: &Dispatcher, node_id: String, gathered: Gathered) {
+async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, gathered: Gathered) {
     for report in gathered.node {
-        if let Err(error) = proposer.propose(Change::ReportNode(report)).await {
+        if let Err(error) = log.propose(Change::ReportNode(report)).await {
             tracing::warn!(node_id, error = %chain(&error), "cannot record what a node says of itself");
             dispatcher.drop_session(&node_id);
         }
@@ -81,7 +82,7 @@ async fn propose_one(proposer: &Proposer, dispatcher: &Dispatcher, node_id: Stri
         node_id: node_id.clone(),
         reports: gathered.reports,
     };
-    match proposer.propose(Change::ReportTasks(report)).await {
+    match log.propose(Change::ReportTasks(report)).await {
         Ok(_) => {}
         Err(ControlError::Refused(refused)) => {
             tracing::warn!(

@@ -4,14 +4,17 @@
 //! This follows swarmkit (ca/reconciler.go). Nodes renew their certificates when they are told to trust another root.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_plumbing::chain;
 use skep_swarm::core::root;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::*;
 
+use super::log::Log;
 use crate::ca::token;
-use crate::raft::propose::Proposer;
+
+const RETRY: Duration = Duration::from_secs(1);
 
 /// The root that every node has a certificate of, if a rotation to it is under way.
 fn arrived(state: &ClusterState) -> Option<&RootRotation> {
@@ -22,9 +25,8 @@ fn arrived(state: &ClusterState) -> Option<&RootRotation> {
 }
 
 /// Runs while this manager leads.
-pub async fn finish(proposer: Arc<Proposer>) {
-    let group = proposer.group();
-    let mut state = group.state();
+pub async fn finish(log: Arc<impl Log>) {
+    let mut state = log.state();
     loop {
         let now = state.borrow_and_update().clone();
         if let Some(rotation) = arrived(&now) {
@@ -33,10 +35,13 @@ pub async fn finish(proposer: Arc<Proposer>) {
                 worker_token: token::make(&rotation.ca_cert, rand::random()),
                 manager_token: token::make(&rotation.ca_cert, rand::random()),
             };
-            match proposer.propose(Change::FinishRootRotation(change)).await {
+            match log.propose(Change::FinishRootRotation(change)).await {
                 Ok(_) => tracing::info!("the new root certificate has taken over"),
-                // Looked at again with the next change of the state.
-                Err(error) => tracing::warn!(error = %chain(&error), "finish the rotation of the root"),
+                Err(error) => {
+                    tracing::warn!(error = %chain(&error), "finish the rotation of the root");
+                    tokio::time::sleep(RETRY).await;
+                    continue;
+                }
             }
         }
         if state.changed().await.is_err() {

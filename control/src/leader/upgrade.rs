@@ -8,19 +8,18 @@ use skep_plumbing::chain;
 use skep_swarm::core::level;
 use skep_swarm::model::*;
 
-use crate::raft::propose::Proposer;
+use super::log::Log;
 
 /// Clocks may be set, so the time is looked at anew.
 const LOOK: Duration = Duration::from_secs(600);
 
 /// Runs while this manager leads.
-pub async fn finish(proposer: Arc<Proposer>) {
-    let group = proposer.group();
+pub async fn finish(log: Arc<impl Log>) {
     loop {
-        let state = group.state().borrow().clone();
-        if level::due(&state).is_some_and(|due| due <= group.clock().now()) {
+        let state = log.state().borrow().clone();
+        if level::due(&state).is_some_and(|due| due <= log.now()) {
             let level = level::common(&state);
-            match proposer.propose(Change::RaiseLevel(RaiseLevel { level })).await {
+            match log.propose(Change::RaiseLevel(RaiseLevel { level })).await {
                 Ok(_) => tracing::info!(
                     level,
                     "every node has known this level for a week: it is the swarm's now"

@@ -6,6 +6,8 @@ use tokio::sync::{Mutex, mpsc};
 use super::leading::service_spec;
 use super::*;
 use crate::leader::dispatcher::{Dispatcher, News, Opened};
+use crate::leader::joins::Joining;
+use crate::leader::members::MemberError;
 use crate::leader::reports;
 use crate::rpc::hello::Reach;
 use crate::rpc::wire::{Beat, ManagerWord, NodeWord, Report};
@@ -280,5 +282,38 @@ async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
     let reports = failed(&task_id);
     session.say(NodeWord::Report(Report { reports })).await;
     one.task_on(&worker, &task_id).await;
+    stop_all([one]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
+    let one = calm_leader().await;
+    let (joins, worker) = (&one.running.lead.joins, one.join_worker().await.node_id);
+    for node_id in ["unknown", worker.as_str()] {
+        let joined = joins.join(node_id, Some("127.0.0.1:1")).await;
+        assert!(matches!(joined, Err(MemberError::NotManager(_))), "{joined:?}");
+    }
+    let again = joins.join(&one.running.identity.node_id, None).await;
+    assert_eq!(again.unwrap(), Joining::Voter);
+    assert_eq!(one.running.group().membership().nodes().count(), 1);
+    assert!(!one.record(&worker).has_left);
+    stop_all([one]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_manager_is_never_taken_out_and_a_worker_that_leaves_loses_its_session() {
+    let one = calm_leader().await;
+    let (members, worker) = (&one.running.lead.members, one.join_worker().await.node_id);
+    let removed = members.remove_member(one.running.raft_id).await;
+    assert!(matches!(removed, Err(MemberError::LastManager)), "{removed:?}");
+    let (own, ended) = (
+        one.running.identity.node_id.clone(),
+        one.session(&worker).unwrap().opened.ended,
+    );
+    for node_id in [own.as_str(), "unknown", worker.as_str()] {
+        members.leave(node_id).await.unwrap();
+    }
+    assert!(!one.record(&own).has_left && one.running.is_voter());
+    assert!(one.record(&worker).has_left && ended.is_cancelled());
     stop_all([one]).await;
 }

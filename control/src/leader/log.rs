@@ -1,0 +1,31 @@
+//! What the leader's loops need of the Raft log. Tests implement this trait with scripted answers.
+
+use std::sync::Arc;
+
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{Applied, Change, Timestamp};
+use tokio::sync::watch;
+
+use crate::raft::propose::{ControlError, Proposer};
+
+pub trait Log {
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>>;
+    /// The time by the clocks of most managers.
+    fn now(&self) -> Timestamp;
+    /// Returns when the change is applied on this manager.
+    fn propose(&self, change: Change) -> impl Future<Output = Result<Applied, ControlError>> + Send;
+}
+
+impl Log for Proposer {
+    fn state(&self) -> watch::Receiver<Arc<ClusterState>> {
+        self.group().state()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.group().clock().now()
+    }
+
+    fn propose(&self, change: Change) -> impl Future<Output = Result<Applied, ControlError>> + Send {
+        Proposer::propose(self, change)
+    }
+}

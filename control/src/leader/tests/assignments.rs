@@ -1,0 +1,198 @@
+//! Tests what the dispatcher sends to nodes, and when a stopping task is released.
+
+use super::*;
+use crate::rpc::wire::LogOrder;
+
+fn dispatching() -> Leader {
+    let leader = Leader::of(&["a", "b"]);
+    leader.dispatch();
+    leader
+}
+
+fn move_node(leader: &Leader, node_id: &str, host: u8) {
+    leader.log.edit_node(node_id, |node| {
+        node.address = format!("10.0.0.{host}");
+        node.data_path_address = node.address.clone();
+    });
+}
+
+/// Runs a task on node `a`, and removes its service once both nodes know the task. Node `b` is sent a change with the removal.
+async fn stopping_task() -> (Leader, Session, Session) {
+    let leader = dispatching();
+    leader.log.create_service();
+    let mut task = Task {
+        id: "task".to_string(),
+        service_id: "web".to_string(),
+        node_id: "a".to_string(),
+        spec: leader.log.current().services["web"].spec.task.clone(),
+        desired_state: TaskState::Running as i32,
+        ..Default::default()
+    };
+    task.status.state = TaskState::Running as i32;
+    leader
+        .log
+        .edit(|state| drop(state.tasks.insert(task.id.clone(), Arc::new(task))));
+    let (mut a, mut b) = (leader.open("a"), leader.open("b"));
+    a.acknowledge().await;
+    b.acknowledge().await;
+    let id = "web".to_string();
+    leader
+        .log
+        .apply(Change::RemoveService(RemoveService { id }))
+        .unwrap();
+    move_node(&leader, "a", 1);
+    a.acknowledge().await;
+    (leader, a, b)
+}
+
+async fn is_released(session: &mut Session) -> bool {
+    session.read().await;
+    session.items.tasks["task"].released
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_gets_a_welcome_then_everything_then_only_differences() {
+    let leader = dispatching();
+    let mut a = leader.open("a");
+    let words = a.read().await;
+    assert!(matches!(
+        words[..],
+        [ManagerWord::Welcome(_), ManagerWord::Assignments(_)]
+    ));
+    assert_eq!(a.items.peers.len(), 2);
+    move_node(&leader, "b", 2);
+    let words = a.read().await;
+    let [ManagerWord::Assignments(difference)] = &words[..] else {
+        panic!("{} words", words.len());
+    };
+    assert_eq!(Vec::from_iter(difference.changes.put.peers.keys()), ["b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_does_not_concern_a_node_is_not_sent_and_needs_no_acknowledgement() {
+    let leader = dispatching();
+    let mut a = leader.open("a");
+    a.read().await;
+    assert_eq!(leader.dispatcher.tables()["a"], 0);
+    a.acknowledge().await;
+    leader.log.edit(|_| {});
+    assert!(a.read().await.is_empty());
+    assert_eq!(leader.dispatcher.tables()["a"], leader.log.current().index);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_node_delays_no_other_and_catches_up_without_a_further_change() {
+    let leader = dispatching();
+    let (mut slow, mut quick) = (leader.open("a"), leader.open("b"));
+    for host in 1..=40 {
+        move_node(&leader, "b", host);
+        quick.read().await;
+        assert_eq!(quick.items.peers["b"].underlay, format!("10.0.0.{host}"));
+    }
+    assert!(slow.read().await.len() < 40);
+    assert_eq!(slow.read().await.len(), 1);
+    assert_eq!(slow.items.peers["b"].underlay, "10.0.0.40");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_gets_no_items_before_the_state_knows_its_first_session() {
+    let leader = dispatching();
+    leader.log.edit_node("a", |node| node.had_session = false);
+    let mut a = leader.open("a");
+    a.read().await;
+    assert!(a.items.is_empty());
+    leader.log.edit_node("a", |node| node.had_session = true);
+    a.read().await;
+    assert!(a.items.swarm.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_node_is_not_sent_an_empty_set_and_is_forgotten() {
+    let leader = dispatching();
+    let mut a = leader.open("a");
+    a.beat(0);
+    a.read().await;
+    leader.log.edit(|state| drop(state.nodes.remove("a")));
+    assert!(a.read().await.is_empty());
+    assert!(leader.dispatcher.pulse("a").heard.is_none());
+    assert!(leader.dispatcher.clocks().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_session_replaces_the_old_one_and_gets_everything_again() {
+    let leader = dispatching();
+    let mut old = leader.open("a");
+    old.read().await;
+    let mut new = leader.open("a");
+    assert!(matches!(old.read().await[..], [ManagerWord::Redirect(_)]));
+    new.read().await;
+    assert_eq!(new.items.peers.len(), 2);
+    old.say(NodeWord::Applied(new.at));
+    leader.dispatcher.close("a", old.opened.id);
+    assert!(old.has_ended() && !new.has_ended());
+    assert_eq!(leader.dispatcher.tables()["a"], 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_of_a_removed_service_stays_with_its_node_and_keeps_its_grace_period() {
+    let (leader, mut a, mut b) = stopping_task().await;
+    tokio::spawn(crate::leader::planner::plan_and_propose(leader.log.clone()));
+    b.acknowledge().await;
+    pass(60).await;
+    a.read().await;
+    let task = &a.items.tasks["task"];
+    assert_eq!(task.desired_state, TaskState::Remove as i32);
+    assert_eq!(task.spec.container.stop_grace_period, Some(120 * SECOND));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_is_released_when_the_last_node_acknowledges_and_stays_released() {
+    let (leader, mut a, mut b) = stopping_task().await;
+    assert!(!is_released(&mut a).await);
+    b.acknowledge().await;
+    assert!(is_released(&mut a).await);
+    let _unacknowledged = leader.open("b");
+    assert!(is_released(&mut a).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_closes_no_longer_holds_up_a_release() {
+    let (leader, mut a, b) = stopping_task().await;
+    assert!(!is_released(&mut a).await);
+    leader.dispatcher.close("b", b.opened.id);
+    assert!(is_released(&mut a).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_is_dropped_no_longer_holds_up_a_release() {
+    let (leader, mut a, _b) = stopping_task().await;
+    assert!(!is_released(&mut a).await);
+    leader.dispatcher.drop_session("b");
+    assert!(is_released(&mut a).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_answer_to_an_order_tells_an_absent_node_from_a_lost_term() {
+    let leader = dispatching();
+    let _a = leader.open("a");
+    let order = async |node_id: &str| {
+        let ordered = leader
+            .dispatcher
+            .pass_on(node_id, ManagerWord::Log(LogOrder::default()))
+            .await;
+        (ordered.leads, ordered.told)
+    };
+    assert_eq!(order("a").await, (true, true));
+    assert_eq!(order("b").await, (true, false));
+    leader.dispatcher.end();
+    assert_eq!(order("a").await, (false, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_greeting_that_finds_the_queue_full_opens_no_session_and_keeps_the_old_one() {
+    let leader = dispatching();
+    let old = leader.open("a");
+    while leader.dispatcher.open("b", None, hello("")).unwrap().is_some() {}
+    assert!(leader.dispatcher.open("a", None, hello("")).unwrap().is_none());
+    assert!(!old.has_ended());
+}

@@ -1,0 +1,195 @@
+//! Tests what the leader concludes from heartbeats and greetings: nodes that are down, wrong clocks, and nodes that are cut off.
+
+use super::*;
+use crate::leader::{clocks, liveness, reach};
+use crate::rpc::hello::Reach;
+use crate::rpc::wire::Report;
+
+fn watching(node_ids: &[&str]) -> Leader {
+    let leader = Leader::of(node_ids);
+    leader.dispatch();
+    tokio::spawn(liveness::watch(leader.log.clone(), leader.dispatcher.clone()));
+    leader
+}
+
+fn is_down(leader: &Leader, node_id: &str) -> bool {
+    leader.log.node(node_id).state() == NodeState::Down
+}
+
+fn set_period(leader: &Leader, seconds: i64) {
+    leader
+        .log
+        .edit_cluster(|cluster| cluster.spec.dispatcher.heartbeat_period = seconds * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_silent_node_goes_down_and_loses_its_session() {
+    let leader = watching(&["a", "b"]);
+    let (a, b) = (leader.open("a"), leader.open("b"));
+    pass(14).await;
+    assert_eq!(leader.log.proposals(), 0);
+    a.beat(0);
+    pass(10).await;
+    assert!(!is_down(&leader, "a") && !a.has_ended());
+    assert!(is_down(&leader, "b") && b.has_ended());
+    assert_eq!(leader.log.node("b").message, "heartbeat failure");
+    assert_eq!(leader.log.proposals(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_greetings_and_acknowledgements_are_no_heartbeats() {
+    let leader = watching(&["a"]);
+    let a = leader.open("a");
+    pass(10).await;
+    a.say(NodeWord::Report(Report::default()));
+    a.say(NodeWord::Hello(hello("")));
+    a.say(NodeWord::Applied(1));
+    pass(6).await;
+    assert!(is_down(&leader, "a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_session_alone_does_not_make_a_node_down() {
+    let leader = watching(&["a"]);
+    let a = leader.open("a");
+    pass(10).await;
+    a.beat(0);
+    leader.dispatcher.close("a", a.opened.id);
+    pass(14).await;
+    assert!(!is_down(&leader, "a"));
+    pass(2).await;
+    assert!(is_down(&leader, "a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_verdict_that_cannot_be_recorded_is_proposed_again() {
+    let leader = watching(&["a"]);
+    leader.log.fail(3);
+    pass(17).await;
+    assert!(is_down(&leader, "a"));
+    assert_eq!(leader.log.proposals(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_returns_has_the_state_that_it_reports() {
+    let leader = watching(&["a"]);
+    pass(16).await;
+    assert!(is_down(&leader, "a"));
+    let unable = Hello {
+        is_unable: true,
+        ..hello("the disk is full")
+    };
+    leader.open("a").say(NodeWord::Hello(unable));
+    pass(1).await;
+    let node = leader.log.node("a");
+    assert_eq!(
+        (node.state(), node.message.as_str()),
+        (NodeState::Unknown, "the disk is full")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_node_goes_down_between_terms_and_a_new_term_counts_anew() {
+    let leader = watching(&["a"]);
+    pass(10).await;
+    leader.dispatcher.end();
+    pass(60).await;
+    leader.dispatcher.begin(&mut *leader.news.lock().await);
+    pass(14).await;
+    assert!(!is_down(&leader, "a"));
+    pass(2).await;
+    assert!(is_down(&leader, "a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shorter_heartbeat_period_is_announced_and_counts_from_the_change() {
+    let leader = watching(&["a"]);
+    let mut a = leader.open("a");
+    a.read().await;
+    pass(10).await;
+    set_period(&leader, 1);
+    let words = a.read().await;
+    assert!(matches!(&words[0], ManagerWord::Welcome(welcome) if welcome.heartbeat_period_ms == 1000));
+    pass(2).await;
+    assert!(!is_down(&leader, "a"));
+    pass(2).await;
+    assert!(is_down(&leader, "a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_session_of_a_term_learns_the_swarms_heartbeat_period() {
+    let leader = Leader::of(&["a"]);
+    set_period(&leader, 1);
+    // The session opens before the dispatcher's first round.
+    let mut a = leader.open("a");
+    leader.dispatch();
+    let periods = a.read().await.into_iter().filter_map(|word| match word {
+        ManagerWord::Welcome(welcome) => Some(welcome.heartbeat_period_ms),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(periods).pop(), Some(1000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_machine_may_be_the_node_after_two_silent_periods() {
+    let leader = Leader::of(&["a"]);
+    let (first, second) = ("10.0.0.1".parse().ok(), "10.0.0.2".parse().ok());
+    let _session = leader.dispatcher.open("a", first, hello("")).unwrap();
+    pass(9).await;
+    assert!(leader.dispatcher.check_source("a", second).is_err());
+    pass(2).await;
+    assert_eq!(leader.dispatcher.check_source("a", second), Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_clock_is_recorded_once_despite_a_failure_and_cleared_when_it_is_set() {
+    let leader = Leader::of(&["a", "b", "c"]);
+    tokio::spawn(clocks::watch(leader.log.clone(), leader.dispatcher.clone()));
+    let [a, b, c] = ["a", "b", "c"].map(|node_id| leader.open(node_id));
+    a.beat(0);
+    b.beat(0);
+    c.beat(3600 * SECOND);
+    leader.log.fail(1);
+    pass(21).await;
+    assert!(leader.log.node("c").clock_ahead_s > 3000);
+    assert_eq!(leader.log.proposals(), 2);
+    c.beat(0);
+    pass(2).await;
+    assert_eq!(leader.log.node("c").clock_ahead_s, 0);
+}
+
+/// Three nodes of which `c` reaches no other.
+fn with_a_node_cut_off() -> (Leader, Session) {
+    let leader = Leader::of(&["a", "b", "c"]);
+    tokio::spawn(reach::watch(leader.log.clone(), leader.dispatcher.clone()));
+    let [a, b, c] = ["a", "b", "c"].map(|node_id| leader.open(node_id));
+    a.say(tested(&[]));
+    b.say(tested(&[]));
+    c.say(tested(&[1, 2]));
+    (leader, c)
+}
+
+fn tested(cut: &[u32]) -> NodeWord {
+    let reach = Some(Reach { cut: cut.to_vec() });
+    NodeWord::Hello(Hello { reach, ..hello("") })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_is_recorded_as_cut_off_until_it_reaches_the_others_again() {
+    let (leader, c) = with_a_node_cut_off();
+    leader.log.fail(1);
+    pass(10).await;
+    assert!(leader.log.node("c").is_cut_off);
+    assert_eq!(leader.log.proposals(), 2);
+    c.say(tested(&[]));
+    pass(2).await;
+    assert!(!leader.log.node("c").is_cut_off);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_swarm_at_level_one_is_not_told_of_nodes_that_are_cut_off() {
+    let (leader, _c) = with_a_node_cut_off();
+    leader.log.edit_cluster(|cluster| cluster.level = 1);
+    pass(10).await;
+    assert_eq!(leader.log.proposals(), 0);
+}

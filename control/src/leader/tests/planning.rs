@@ -1,0 +1,84 @@
+//! Tests when the planner's loop proposes, rests, retries and slows down.
+
+use super::*;
+use crate::leader::planner::plan_and_propose;
+
+fn planning() -> Arc<Script> {
+    let log = Leader::of(&["a"]).log;
+    tokio::spawn(plan_and_propose(log.clone()));
+    log
+}
+
+/// The node of each task.
+fn placed(log: &Script) -> Vec<String> {
+    log.current()
+        .tasks
+        .values()
+        .map(|task| task.node_id.clone())
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_planner_rests_until_a_change_and_after_its_work() {
+    let log = planning();
+    pass(60).await;
+    assert_eq!(log.proposals(), 0);
+    log.create_service();
+    settle().await;
+    assert_eq!(placed(&log), ["a"]);
+    let proposals = log.proposals();
+    pass(60).await;
+    assert_eq!(log.proposals(), proposals);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_proposal_is_repeated_after_a_pause_though_nothing_changes() {
+    let log = planning();
+    log.fail(3);
+    log.create_service();
+    settle().await;
+    assert_eq!(log.proposals(), 1);
+    pass(2).await;
+    assert_eq!(placed(&log), ["a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_planned_twice_while_a_proposal_is_slow() {
+    let log = planning();
+    log.answers.lock().push_back(Answer::Late(10));
+    log.create_service();
+    pass(1).await;
+    log.edit(|_| {});
+    pass(5).await;
+    assert_eq!(log.proposals(), 1);
+    pass(5).await;
+    assert_eq!(placed(&log), ["a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn steps_that_change_nothing_do_not_fill_the_log() {
+    let log = planning();
+    log.answers.lock().extend((0..1000).map(|_| Answer::Ignored));
+    log.create_service();
+    pass(10).await;
+    assert!(
+        (65..100).contains(&log.proposals()),
+        "{} proposals",
+        log.proposals()
+    );
+    log.answers.lock().clear();
+    pass(5).await;
+    assert_eq!(placed(&log), ["a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_without_a_node_is_placed_when_a_node_returns() {
+    let log = planning();
+    log.edit_node("a", |node| node.state = NodeState::Down as i32);
+    log.create_service();
+    pass(10).await;
+    assert_eq!(placed(&log), [""]);
+    log.edit_node("a", |node| node.state = NodeState::Ready as i32);
+    settle().await;
+    assert_eq!(placed(&log), ["a"]);
+}

@@ -1,0 +1,105 @@
+//! Tests how the nodes' reports are gathered into proposals, and what a failed proposal does to a session.
+
+use super::*;
+use crate::leader::reports;
+use crate::rpc::wire::Report;
+
+/// Two sessions whose greetings are recorded and no longer count as proposals.
+async fn reporting() -> (Leader, Session, Session) {
+    let leader = Leader::of(&["a", "b"]);
+    tokio::spawn(reports::propose(
+        leader.log.clone(),
+        leader.dispatcher.clone(),
+        leader.news.clone(),
+    ));
+    let (a, b) = (leader.open("a"), leader.open("b"));
+    settle().await;
+    leader.log.proposed.lock().clear();
+    (leader, a, b)
+}
+
+fn report(task_id: &str) -> NodeWord {
+    let reports = vec![TaskReport {
+        task_id: task_id.to_string(),
+        status: TaskStatus::default(),
+    }];
+    NodeWord::Report(Report { reports })
+}
+
+/// Each proposal as its node and its tasks, or its node and its message.
+fn proposed(leader: &Leader) -> Vec<String> {
+    let text = |change: &Change| match change {
+        Change::ReportNode(report) => format!("{} says {}", report.id, report.message.as_deref().unwrap()),
+        Change::ReportTasks(tasks) => {
+            let ids: Vec<&str> = tasks
+                .reports
+                .iter()
+                .map(|report| report.task_id.as_str())
+                .collect();
+            format!("{}: {}", tasks.node_id, ids.join(" "))
+        }
+        _ => panic!("no report"),
+    };
+    leader.log.proposed.lock().iter().map(text).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_of_one_moment_become_one_proposal_for_each_node_after_its_greeting() {
+    let (leader, a, b) = reporting().await;
+    a.say(report("1"));
+    b.say(report("2"));
+    a.say(report("3"));
+    a.say(NodeWord::Hello(hello("full")));
+    settle().await;
+    assert_eq!(proposed(&leader), ["a says full", "a: 1 3", "b: 2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_proposal_delays_no_other_node_of_its_batch_and_later_reports_are_gathered() {
+    let (leader, a, b) = reporting().await;
+    leader.log.answers.lock().push_back(Answer::Late(5));
+    a.say(report("1"));
+    b.say(report("2"));
+    for task_id in ["3", "4"] {
+        pass(1).await;
+        a.say(report(task_id));
+    }
+    assert_eq!(proposed(&leader), ["a: 1", "b: 2"]);
+    pass(5).await;
+    assert_eq!(proposed(&leader), ["a: 1", "b: 2", "a: 3 4"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_reports_keep_the_session_and_an_unknown_outcome_ends_it() {
+    let (leader, a, b) = reporting().await;
+    let errors = [
+        ControlError::Refused(Refused::default()),
+        ControlError::Timeout(1),
+    ];
+    leader.log.answers.lock().extend(errors.map(Answer::Fails));
+    a.say(report("1"));
+    b.say(report("2"));
+    settle().await;
+    assert!(!a.has_ended() && b.has_ended());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_greeting_that_cannot_be_recorded_ends_the_session_so_that_the_node_greets_again() {
+    let (leader, a, b) = reporting().await;
+    leader.log.fail(1);
+    a.say(NodeWord::Hello(hello("lost")));
+    b.say(NodeWord::Hello(hello("kept")));
+    settle().await;
+    assert!(a.has_ended() && !b.has_ended());
+    assert_eq!(leader.log.node("b").message, "kept");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_session_reports_nothing() {
+    let (leader, old, _b) = reporting().await;
+    leader.open("a").say(NodeWord::Hello(hello("new")));
+    old.say(NodeWord::Hello(hello("old")));
+    old.say(report("1"));
+    settle().await;
+    assert_eq!(proposed(&leader), ["a says ", "a says new"]);
+}
