@@ -16,7 +16,8 @@ use crate::core::causes::chain;
 use crate::core::desired::Desired;
 use crate::io::{local_networks, system};
 use crate::member::Start;
-use crate::network::io::nft::{self, NftError};
+use crate::network::io::nft;
+use crate::network::io::tool::ToolError;
 use crate::network::take_twins_away;
 
 /// Docker answers after this time, and goes on (moby daemon/cluster: swarmConnectTimeout).
@@ -114,7 +115,7 @@ async fn refuse_without_rules() -> Result<(), ApiError> {
     match nft::check().await {
         Ok(()) => Ok(()),
         // The host is busy.
-        Err(failure @ NftError::TimedOut { .. }) => {
+        Err(failure @ ToolError::TimedOut(..)) => {
             tracing::warn!(error = %chain(&failure), "try the firewall rules");
             Ok(())
         }

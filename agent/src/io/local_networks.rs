@@ -1,7 +1,6 @@
 //! Reads this node's non-swarm networks from the kernel's routes, and watches for changes. `core/local_networks.rs` selects the
 //! networks to report to the managers, so that overlay networks avoid those subnets.
 
-use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -15,29 +14,21 @@ use crate::common::View;
 use crate::core::causes::chain;
 use crate::core::local_networks::local_networks;
 use crate::network::core::fixed::PROTOCOL;
-use crate::network::io::links::Links;
+use crate::network::io::links::{LinkError, Links, change};
 
 /// Changes come in bursts, most of them for containers.
 const PAUSE: Duration = Duration::from_secs(1);
-
-#[derive(Debug, thiserror::Error)]
-pub enum LocalNetworksError {
-    #[error("open rtnetlink")]
-    Open(#[source] io::Error),
-    #[error("list routes")]
-    List(#[source] rtnetlink::Error),
-}
 
 /// As CIDR texts. The default route and Skep's own are not among them.
 ///
 /// # Errors
 /// When the kernel does not tell its routes.
-pub async fn read() -> Result<Vec<String>, LocalNetworksError> {
-    let (connection, handle, _) = new_connection().map_err(LocalNetworksError::Open)?;
+pub async fn read() -> Result<Vec<String>, LinkError> {
+    let (connection, handle, _) = new_connection().map_err(LinkError::Open)?;
     tokio::spawn(connection);
     let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
     let routes = handle.route().get(all).execute().try_collect::<Vec<_>>();
-    let routes = routes.await.map_err(LocalNetworksError::List)?;
+    let routes = routes.await.map_err(change("list", "routes"))?;
     let networks: Vec<Ipv4Net> = routes.iter().filter_map(destination).collect();
     Ok(local_networks(&networks))
 }

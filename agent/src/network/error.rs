@@ -10,10 +10,8 @@ use crate::ingress::io::raw::RawError;
 use crate::io::docker::EngineError;
 use crate::io::docker::networks::TwinError;
 use crate::network::driver::DriverError;
-use crate::network::io::firewalld::FirewalldError;
-use crate::network::io::iptables::IptablesError;
 use crate::network::io::links::LinkError;
-use crate::network::io::nft::NftError;
+use crate::network::io::tool::ToolError;
 use crate::network::tunnel::TunnelError;
 
 #[derive(Debug, thiserror::Error)]
@@ -38,11 +36,7 @@ pub enum NetworkError {
     #[error(transparent)]
     Link(#[from] LinkError),
     #[error(transparent)]
-    Nft(#[from] NftError),
-    #[error(transparent)]
-    Iptables(#[from] IptablesError),
-    #[error(transparent)]
-    Firewalld(#[from] FirewalldError),
+    Tool(#[from] ToolError),
     #[error(transparent)]
     Twin(#[from] TwinError),
     #[error(transparent)]

@@ -17,3 +17,4 @@ pub mod resolv_conf;
 pub mod sandbox;
 pub mod sysctl;
 pub mod test_socket;
+pub mod tool;

@@ -4,7 +4,6 @@
 //!
 //! The settings are not permanent: a reload of firewalld or a reboot undoes them.
 
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,6 +13,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::network::core::links::NAME_PREFIX;
+use crate::network::io::tool::ToolError;
 
 /// This deadline is long because firewalld answers nobody while it reloads its rules.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -23,29 +23,11 @@ const SERVICE: &str = "org.fedoraproject.FirewallD1";
 /// The firewalld zone that accepts and forwards all packets. This zone always exists.
 const ZONE: &str = "trusted";
 
-#[derive(Debug, thiserror::Error)]
-pub enum FirewalldError {
-    #[error("run busctl to {operation}: {source}")]
-    Run {
-        operation: &'static str,
-        source: io::Error,
-    },
-    #[error("firewalld did not {operation} within {} s", DEADLINE.as_secs())]
-    TimedOut { operation: &'static str },
-    #[error("firewalld refused to {operation}: {message}")]
-    Refused {
-        operation: &'static str,
-        message: String,
-    },
-    #[error("read what busctl prints: {0}")]
-    Read(#[from] serde_json::Error),
-}
-
 /// Puts Skep's interfaces into a zone that lets their packets pass, unless the user has chosen another zone for them.
 ///
 /// # Errors
 /// When firewalld refuses.
-pub async fn ensure() -> Result<(), FirewalldError> {
+pub async fn ensure() -> Result<(), ToolError> {
     if !runs().await? {
         return Ok(());
     }
@@ -56,7 +38,7 @@ pub async fn ensure() -> Result<(), FirewalldError> {
     }
 }
 
-async fn trust() -> Result<(), FirewalldError> {
+async fn trust() -> Result<(), ToolError> {
     if zone().await?.is_empty() {
         change("trust Skep's interfaces", "addInterface").await?;
     }
@@ -67,14 +49,14 @@ async fn trust() -> Result<(), FirewalldError> {
 ///
 /// # Errors
 /// When firewalld refuses.
-pub async fn remove() -> Result<(), FirewalldError> {
+pub async fn remove() -> Result<(), ToolError> {
     if runs().await? && zone().await? == ZONE {
         change("forget Skep's interfaces", "removeInterface").await?;
     }
     Ok(())
 }
 
-async fn runs() -> Result<bool, FirewalldError> {
+async fn runs() -> Result<bool, ToolError> {
     if !NEEDS.iter().all(|path| Path::new(path).exists()) {
         return Ok(false);
     }
@@ -87,12 +69,12 @@ async fn runs() -> Result<bool, FirewalldError> {
 }
 
 /// Returns the firewalld zone of Skep's interfaces; empty if they are in no zone.
-async fn zone() -> Result<String, FirewalldError> {
+async fn zone() -> Result<String, ToolError> {
     let question = ["getZoneOfInterface", "s", &interfaces()];
     ask("name a zone", ZONES, &question).await
 }
 
-async fn change(operation: &'static str, method: &str) -> Result<(), FirewalldError> {
+async fn change(operation: &'static str, method: &str) -> Result<(), ToolError> {
     let _zone: String = ask(operation, ZONES, &[method, "ss", ZONE, &interfaces()]).await?;
     Ok(())
 }
@@ -119,7 +101,7 @@ async fn ask<T: DeserializeOwned>(
     operation: &'static str,
     object: [&str; 3],
     question: &[&str],
-) -> Result<T, FirewalldError> {
+) -> Result<T, ToolError> {
     let mut busctl = Command::new("busctl");
     busctl.args(["--json=short", "--auto-start=no", "call"]);
     // The variable is removed, because systemd would otherwise treat busctl's error reports as messages from the agent.
@@ -127,11 +109,13 @@ async fn ask<T: DeserializeOwned>(
     let output = busctl.args(object).args(question).kill_on_drop(true).output();
     let output = timeout(DEADLINE, output)
         .await
-        .map_err(|_| FirewalldError::TimedOut { operation })?
-        .map_err(|source| FirewalldError::Run { operation, source })?;
+        .map_err(|_| ToolError::TimedOut("firewalld", operation, DEADLINE))?
+        .map_err(|source| ToolError::Run("busctl", operation, source))?;
     if !output.status.success() {
         let message = String::from_utf8_lossy(&output.stderr).trim().to_string();
-        return Err(FirewalldError::Refused { operation, message });
+        return Err(ToolError::Refused("firewalld", operation, message));
     }
-    Ok(serde_json::from_slice::<Answer<T>>(&output.stdout)?.data).map(|[answer]| answer)
+    let read = serde_json::from_slice(&output.stdout);
+    let Answer { data: [answer] } = read.map_err(|error| ToolError::Read("busctl", error))?;
+    Ok(answer)
 }

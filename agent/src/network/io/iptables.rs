@@ -12,24 +12,9 @@ use tokio::time::timeout;
 
 use crate::network::core::firewall::{Chain, chain_for_rules, is_own_rule, may_stop_questions};
 use crate::network::core::refusal::reason;
+use crate::network::io::tool::ToolError;
 
 const DEADLINE: Duration = Duration::from_secs(10);
-
-#[derive(Debug, thiserror::Error)]
-pub enum IptablesError {
-    #[error("run iptables to {operation}: {source}")]
-    Run {
-        operation: &'static str,
-        source: io::Error,
-    },
-    #[error("iptables did not {operation} within {} s", DEADLINE.as_secs())]
-    TimedOut { operation: &'static str },
-    #[error("iptables refused to {operation}: {message}")]
-    Refused {
-        operation: &'static str,
-        message: String,
-    },
-}
 
 /// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they are not needed there. If
 /// INPUT may block packets from containers to their node, adds a rule there, too. Returns whether DOCKER-USER is in use. In that case,
@@ -37,7 +22,7 @@ pub enum IptablesError {
 ///
 /// # Errors
 /// When iptables refuses.
-pub async fn ensure() -> Result<bool, IptablesError> {
+pub async fn ensure() -> Result<bool, ToolError> {
     let Some(forward) = list(Chain::Forward).await? else {
         return Ok(false);
     };
@@ -68,7 +53,7 @@ pub async fn ensure() -> Result<bool, IptablesError> {
 ///
 /// # Errors
 /// When iptables refuses.
-pub async fn remove() -> Result<(), IptablesError> {
+pub async fn remove() -> Result<(), ToolError> {
     for chain in [Chain::DockerUser, Chain::Forward, Chain::Input] {
         if list(chain).await?.is_some_and(|rules| count(&rules) > 0) {
             remove_from(chain).await?;
@@ -82,18 +67,18 @@ fn count(rules: &str) -> usize {
 }
 
 /// Lists a chain's rules. Returns `None` if the chain is missing, or if iptables is missing (possible with Docker's nftables backend).
-async fn list(chain: Chain) -> Result<Option<String>, IptablesError> {
+async fn list(chain: Chain) -> Result<Option<String>, ToolError> {
     match run("list a chain", &["-S", chain.name()], &[]).await {
         Ok(output) if output.status.success() => {
             Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
         }
         Ok(_) => Ok(None),
-        Err(IptablesError::Run { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(ToolError::Run(_, _, source)) if source.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-async fn add_to(chain: Chain) -> Result<(), IptablesError> {
+async fn add_to(chain: Chain) -> Result<(), ToolError> {
     for rule in chain.rules() {
         if !has(chain, &rule).await? {
             let operation = "add a rule that lets containers' packets pass";
@@ -103,7 +88,7 @@ async fn add_to(chain: Chain) -> Result<(), IptablesError> {
     Ok(())
 }
 
-async fn remove_from(chain: Chain) -> Result<(), IptablesError> {
+async fn remove_from(chain: Chain) -> Result<(), ToolError> {
     for rule in chain.rules() {
         if has(chain, &rule).await? {
             let operation = "remove a rule that lets containers' packets pass";
@@ -113,24 +98,24 @@ async fn remove_from(chain: Chain) -> Result<(), IptablesError> {
     Ok(())
 }
 
-async fn has(chain: Chain, rule: &[String]) -> Result<bool, IptablesError> {
+async fn has(chain: Chain, rule: &[String]) -> Result<bool, ToolError> {
     let output = run("check a rule", &["-C", chain.name()], rule).await?;
     Ok(output.status.success())
 }
 
-fn accepted(operation: &'static str, output: Output) -> Result<(), IptablesError> {
+fn accepted(operation: &'static str, output: Output) -> Result<(), ToolError> {
     if output.status.success() {
         return Ok(());
     }
     let message = reason(&String::from_utf8_lossy(&output.stderr));
-    Err(IptablesError::Refused { operation, message })
+    Err(ToolError::Refused("iptables", operation, message))
 }
 
-async fn run(operation: &'static str, head: &[&str], rule: &[String]) -> Result<Output, IptablesError> {
+async fn run(operation: &'static str, head: &[&str], rule: &[String]) -> Result<Output, ToolError> {
     let mut command = Command::new("iptables");
     command.arg("--wait").args(head).args(rule).kill_on_drop(true);
     let output = timeout(DEADLINE, command.output())
         .await
-        .map_err(|_| IptablesError::TimedOut { operation })?;
-    output.map_err(|source| IptablesError::Run { operation, source })
+        .map_err(|_| ToolError::TimedOut("iptables", operation, DEADLINE))?;
+    output.map_err(|source| ToolError::Run("iptables", operation, source))
 }

@@ -2,7 +2,6 @@
 //! "nft refused to" come from here. The rules are in `network/core/firewall.rs` and `network/core/sandbox.rs`.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -16,30 +15,15 @@ use crate::network::core::fixed::RESOLVER;
 use crate::network::core::refusal::reason;
 use crate::network::core::sandbox::untracked;
 use crate::network::core::{questions, samples};
+use crate::network::io::tool::ToolError;
 
 const DEADLINE: Duration = Duration::from_secs(10);
-
-#[derive(Debug, thiserror::Error)]
-pub enum NftError {
-    #[error("run nft to {operation}: {source}")]
-    Run {
-        operation: &'static str,
-        source: io::Error,
-    },
-    #[error("nft did not {operation} within {} s", DEADLINE.as_secs())]
-    TimedOut { operation: &'static str },
-    #[error("nft refused to {operation}: {message}")]
-    Refused {
-        operation: &'static str,
-        message: String,
-    },
-}
 
 /// Replaces Skep's nftables table in one transaction.
 ///
 /// # Errors
 /// When nft is missing or refuses the script. The old table then stays in force.
-pub async fn apply(script: &str) -> Result<(), NftError> {
+pub async fn apply(script: &str) -> Result<(), ToolError> {
     run("replace table skep", &["-f", "-"], script).await
 }
 
@@ -47,7 +31,7 @@ pub async fn apply(script: &str) -> Result<(), NftError> {
 ///
 /// # Errors
 /// When nft is not installed.
-pub async fn exists() -> Result<bool, NftError> {
+pub async fn exists() -> Result<bool, ToolError> {
     match run(
         "look for table skep",
         &["list", "chain", "inet", TABLE, "skep_postrouting"],
@@ -56,7 +40,7 @@ pub async fn exists() -> Result<bool, NftError> {
     .await
     {
         Ok(()) => Ok(true),
-        Err(NftError::Refused { .. }) => Ok(false),
+        Err(ToolError::Refused(..)) => Ok(false),
         Err(error) => Err(error),
     }
 }
@@ -65,7 +49,7 @@ pub async fn exists() -> Result<bool, NftError> {
 ///
 /// # Errors
 /// When nft is missing or refuses the script. The old table then stays in force.
-pub async fn apply_questions(script: &str) -> Result<(), NftError> {
+pub async fn apply_questions(script: &str) -> Result<(), ToolError> {
     run("replace table skep_dns", &["-f", "-"], script).await
 }
 
@@ -73,7 +57,7 @@ pub async fn apply_questions(script: &str) -> Result<(), NftError> {
 ///
 /// # Errors
 /// When nft is missing or refuses the script.
-pub async fn remove() -> Result<(), NftError> {
+pub async fn remove() -> Result<(), ToolError> {
     let questions = questions::script(&BTreeSet::new());
     let script = format!("{questions}table inet {TABLE}\ndelete table inet {TABLE}\n");
     run("remove table skep", &["-f", "-"], &script).await
@@ -83,7 +67,7 @@ pub async fn remove() -> Result<(), NftError> {
 ///
 /// # Errors
 /// When the namespace is gone, nft is missing, or nft refuses the script.
-pub async fn untrack(namespace: &str) -> Result<(), NftError> {
+pub async fn untrack(namespace: &str) -> Result<(), ToolError> {
     let script = untracked(RESOLVER);
     apply_inside(Path::new(namespace), "leave a container untracked", &script).await
 }
@@ -92,7 +76,7 @@ pub async fn untrack(namespace: &str) -> Result<(), NftError> {
 ///
 /// # Errors
 /// When nft is missing or refuses a rule.
-pub async fn check() -> Result<(), NftError> {
+pub async fn check() -> Result<(), ToolError> {
     for script in samples::scripts() {
         run("take Skep's rules", &["-c", "-f", "-"], &script).await?;
     }
@@ -103,21 +87,21 @@ pub async fn check() -> Result<(), NftError> {
 ///
 /// # Errors
 /// The same errors as for [`untrack`].
-pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &str) -> Result<(), NftError> {
+pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &str) -> Result<(), ToolError> {
     let mut nsenter = Command::new("nsenter");
     nsenter.arg(format!("--net={}", namespace.display()));
     nsenter.args(["nft", "-f", "-"]);
     finish(operation, nsenter, script).await
 }
 
-async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), NftError> {
+async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), ToolError> {
     let mut nft = Command::new("nft");
     nft.args(arguments);
     finish(operation, nft, input).await
 }
 
-async fn finish(operation: &'static str, mut command: Command, input: &str) -> Result<(), NftError> {
-    let run_error = |source| NftError::Run { operation, source };
+async fn finish(operation: &'static str, mut command: Command, input: &str) -> Result<(), ToolError> {
+    let run_error = |source| ToolError::Run("nft", operation, source);
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -135,7 +119,7 @@ async fn finish(operation: &'static str, mut command: Command, input: &str) -> R
     let work = async { tokio::join!(writing, child.wait_with_output()) };
     let (written, output) = timeout(DEADLINE, work)
         .await
-        .map_err(|_| NftError::TimedOut { operation })?;
+        .map_err(|_| ToolError::TimedOut("nft", operation, DEADLINE))?;
     let output = output.map_err(run_error)?;
     // The exit status is checked first. If nft refuses a script and exits early, its message is more useful than "broken pipe".
     if output.status.success() {
@@ -144,7 +128,7 @@ async fn finish(operation: &'static str, mut command: Command, input: &str) -> R
     let printed = String::from_utf8_lossy(&output.stderr);
     tracing::debug!(operation, %printed, "nft refused");
     let message = reason(&printed);
-    Err(NftError::Refused { operation, message })
+    Err(ToolError::Refused("nft", operation, message))
 }
 
 #[cfg(test)]

@@ -11,8 +11,9 @@ use crate::core::causes::chain;
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::sandbox::{names_table, no_names_table};
 use crate::network::io::namespace;
-use crate::network::io::nft::{self, NftError};
+use crate::network::io::nft;
 use crate::network::io::sysctl;
+use crate::network::io::tool::ToolError;
 
 /// How long to wait for a container's namespace. Older Engines make the namespace only after their network drivers have answered. The
 /// container's process starts tens of milliseconds later.
@@ -24,7 +25,7 @@ pub enum SandboxError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
-    Nft(#[from] NftError),
+    Nft(#[from] ToolError),
 }
 
 /// Whether the namespace exists. If the check fails, the namespace counts as missing.
