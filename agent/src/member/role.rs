@@ -159,7 +159,9 @@ impl Setup {
             member: running.as_ref().is_some_and(RunningManager::is_member),
             stored: self.stored,
             is_refused: false,
-            is_stranded: running.as_ref().is_some_and(RunningManager::is_stranded)
+            is_stranded: running
+                .as_ref()
+                .is_some_and(|running| running.manager.is_stranded())
                 && self.view.problem(Part::Storage).is_none(),
         }
     }

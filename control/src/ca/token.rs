@@ -9,13 +9,6 @@ const DIGEST_LEN: usize = 50;
 const SECRET_LEN: usize = 25;
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// A token taken apart (swarmkit ca/certificates.go `ParseJoinToken`).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JoinToken {
-    /// SHA-256 of the root certificate's PEM text.
-    pub root_digest: [u8; 32],
-}
-
 /// Swarm's text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid join token")]
@@ -48,8 +41,8 @@ pub fn with_new_secret(token: &str, random: [u8; 16]) -> Option<String> {
     Some(format!("{front}-{}", base36(&random, SECRET_LEN)))
 }
 
-/// Checks the form and takes the digest out.
-pub fn parse(text: &str) -> Result<JoinToken, InvalidToken> {
+/// Checks the form of a token, and returns its digest of the root certificate.
+pub fn parse(text: &str) -> Result<[u8; 32], InvalidToken> {
     let (digest, secret) = text
         .strip_prefix(PREFIX)
         .and_then(|rest| rest.split_once('-'))
@@ -60,9 +53,7 @@ pub fn parse(text: &str) -> Result<JoinToken, InvalidToken> {
     {
         return Err(InvalidToken);
     }
-    Ok(JoinToken {
-        root_digest: from_base36(digest).ok_or(InvalidToken)?,
-    })
+    from_base36(digest).ok_or(InvalidToken)
 }
 
 /// Compares in a time that depends only on the lengths.
@@ -120,7 +111,7 @@ mod tests {
     fn a_token_has_swarm_form_and_names_its_root() {
         let token = make("root", [255; 16]);
         assert_eq!(token.len(), "SWMTKN-1-".len() + 50 + 1 + 25);
-        assert_eq!(parse(&token).unwrap().root_digest, root_digest("root"));
+        assert_eq!(parse(&token).unwrap(), root_digest("root"));
         // 2^128 - 1 in base 36.
         assert!(token.ends_with("-f5lxx1zz5pnorynqglhzmsp33"));
     }

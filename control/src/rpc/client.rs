@@ -18,7 +18,6 @@ use tonic::{Status, Streaming};
 
 use super::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described};
 use super::contents::Contents;
-use super::gate::Gate;
 use super::hello::Hello;
 use super::wire::service::dispatcher_client::DispatcherClient;
 use super::wire::{Beat, LogOrder, ManagerToNode, ManagerWord, NodeToManager, NodeWord, Report, VisitOrder};
@@ -89,7 +88,7 @@ pub fn session(config: SessionConfig) -> SessionHandle {
     let credentials = config.credentials;
     let client = SessionClient {
         seen: config.hello.seen.clone(),
-        dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::new(Gate::default())),
+        dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
         credentials,
         hello: config.hello,
         contents: Contents::default(),

@@ -39,7 +39,7 @@ fn unreachable(address: &str, why: &str) -> JoinError {
 
 /// Fetches the root certificate (PEM) from `host:port` and checks that it is the one the token names.
 pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinError> {
-    let token = token::parse(join_token).map_err(|_| JoinError::InvalidToken)?;
+    let digest = token::parse(join_token).map_err(|_| JoinError::InvalidToken)?;
     let config = Arc::new(tls::unverified().map_err(refused)?);
     let mut client = client(Trust::Anyone(config), address)?;
     let root_pem = match timely(CALL_TIMEOUT, Nothing {}, |request| client.get_root(request)).await {
@@ -52,9 +52,9 @@ pub async fn fetch_root(address: &str, join_token: &str) -> Result<String, JoinE
         }
         Err(status) => return Err(unreachable(address, &described(&status))),
     };
-    if token::root_digest(&root_pem) != token.root_digest {
+    if token::root_digest(&root_pem) != digest {
         return Err(JoinError::Fingerprint {
-            expected: hex(&token.root_digest),
+            expected: hex(&digest),
         });
     }
     Ok(root_pem)

@@ -112,13 +112,11 @@ pub async fn join(
             running,
         })
     };
-    match joined.await {
-        Ok(joined) => Ok(joined),
-        Err(error) => {
-            whole::clear(state_dir)?;
-            Err(error)
-        }
+    let joined = joined.await;
+    if joined.is_err() {
+        whole::clear(state_dir)?;
     }
+    joined
 }
 
 fn without(managers: &Managers, own: &str) -> Managers {

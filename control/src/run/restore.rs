@@ -54,13 +54,11 @@ pub async fn restore(
         ..facts.manager_config(state_dir, identity, lock.clone())
     };
     whole::prepare(state_dir, Step::Restore)?;
-    match store_and_start(config, &facts, state).await {
-        Ok(running) => Ok((running, lock)),
-        Err(error) => {
-            whole::clear(state_dir)?;
-            Err(error)
-        }
+    let started = store_and_start(config, &facts, state).await;
+    if started.is_err() {
+        whole::clear(state_dir)?;
     }
+    Ok((started?, lock))
 }
 
 /// The address of a node of the backup where a manager of that swarm answers.

@@ -302,11 +302,6 @@ impl RunningManager {
         self.group.clock().own()
     }
 
-    /// Whether it stopped because its disk took no writes. It can be started again when the disk does.
-    pub fn is_stranded(&self) -> bool {
-        self.group.is_stranded()
-    }
-
     /// Whether this member knows itself as a voter. One that was promoted and has not been taken in yet does not.
     pub fn is_voter(&self) -> bool {
         let raft_id = self.raft_id;

@@ -90,8 +90,8 @@ impl Ca for Desk {
         let (_, caller, request) = request.into_parts();
         let invalid = || Status::invalid_argument(token::InvalidToken.to_string());
         // Cheap checks first: anybody may call this.
-        let form = token::parse(&request.token).map_err(|_| invalid())?;
-        if form.root_digest != token::root_digest(&self.cluster()?.root_ca_cert) {
+        let digest = token::parse(&request.token).map_err(|_| invalid())?;
+        if digest != token::root_digest(&self.cluster()?.root_ca_cert) {
             return Err(invalid());
         }
         // A rotated token must not be taken by a manager that lags behind.

@@ -146,7 +146,7 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
     let cluster = one.cluster();
     assert_eq!(cluster.root_ca_cert, new_root.root_pem);
     assert_eq!(
-        token::parse(&cluster.worker_token).unwrap().root_digest.to_vec(),
+        token::parse(&cluster.worker_token).unwrap().to_vec(),
         root::digest(&new_root.root_pem)
     );
     let (_, _, joined) = two.join_as(&cluster.worker_token).await;
