@@ -1,6 +1,7 @@
 //! Loads the embedded eBPF programs into the kernel, with their maps and constants. The programs for IPv6 are loaded separately, once
 //! a network or published port has IPv6. `kept.rs` reuses programs that an earlier agent of the same build loaded.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -11,6 +12,7 @@ use aya::{Ebpf, EbpfError, EbpfLoader};
 use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
 use skep_plumbing::{FileError, chain};
 
+use crate::core::linkage::without_global_contexts;
 use crate::core::sizes::{half_open_flows, samples};
 use crate::io::flows::HALF_OPEN;
 use crate::io::kept;
@@ -18,6 +20,9 @@ use crate::io::netns::{self, CookieError};
 
 /// What `cargo xtask build-ebpf` made.
 pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT"));
+
+/// The kernel's own type information. The file is missing if the kernel was built without `CONFIG_DEBUG_INFO_BTF`.
+const KERNEL_BTF: &str = "/sys/kernel/btf/vmlinux";
 
 /// Maps that stand for those of another layout, and the names of these.
 const BEFORE: [(&str, &str); 2] = [("FLOWS_BEFORE", "FLOWS"), ("FRAGMENTS_BEFORE", "FRAGMENTS")];
@@ -101,6 +106,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     // All that the loader is told below, apart from the size of `SAMPLES`, which no kept program uses.
     let settings = format!("{:?}", (config, cookie, source.max_flows, gated, source.flows_of));
+    let bytes = for_this_kernel(source.object)?;
     let lent = kept::begin(source.pins, source.object, &settings)?;
     let mut loader = EbpfLoader::new();
     for (map, pin) in lent {
@@ -142,13 +148,22 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
             loader.map_pin_path(map, own.unwrap_or_else(|| before.join(HALF_OPEN[0])));
         }
     }
-    let loaded = loader.load(source.object);
+    let loaded = loader.load(&bytes);
     kept::end_loan(source.pins)?;
     let mut object = loaded.map_err(ObjectError::Load)?;
     let names: Vec<&str> = Program::ALL.iter().map(|program| program.name()).collect();
     load_all(&mut object, source.pins, &names)?;
     continue_in(&mut object, Program::Overlay.name(), OVERLAY)?;
     Ok(object)
+}
+
+fn for_this_kernel(object: &[u8]) -> Result<Cow<'_, [u8]>, ObjectError> {
+    if Path::new(KERNEL_BTF).exists() {
+        return Ok(Cow::Borrowed(object));
+    }
+    tracing::info!("the kernel has no BTF, so it takes longer to check the eBPF programs");
+    let adapted = without_global_contexts(object).ok_or(ObjectError::Missing("readable BTF"))?;
+    Ok(Cow::Owned(adapted))
 }
 
 /// Loads those for IPv6: where nothing has it, they would only cost memory and the verifier's time.
