@@ -218,3 +218,37 @@ fn fits_platform(node: &Node, platforms: &[Platform]) -> bool {
             })
         })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Docker names a node's architecture as the kernel does. The `docker` CLI takes the platforms from the image's manifest.
+    #[test]
+    fn a_mixed_swarm_places_tasks_by_the_platforms_of_the_image() {
+        let linux = |architecture: &&str| Platform {
+            architecture: architecture.to_string(),
+            os: "linux".into(),
+        };
+        let fitting = |image: &[&str]| -> Vec<&str> {
+            let platforms: Vec<Platform> = image.iter().map(linux).collect();
+            let fits = |architecture: &&str| {
+                let description = NodeDescription {
+                    platform: Some(linux(architecture)),
+                    ..Default::default()
+                };
+                let node = Node {
+                    description: Some(description),
+                    ..Default::default()
+                };
+                fits_platform(&node, &platforms)
+            };
+            ["x86_64", "aarch64"].into_iter().filter(fits).collect()
+        };
+        assert_eq!(fitting(&["amd64"]), ["x86_64"]);
+        assert_eq!(fitting(&["arm64", "unknown"]), ["aarch64"]);
+        assert_eq!(fitting(&["s390x", "arm64", "amd64"]), ["x86_64", "aarch64"]);
+        assert_eq!(fitting(&[]), ["x86_64", "aarch64"]);
+        assert!(fitting(&["riscv64"]).is_empty());
+    }
+}
