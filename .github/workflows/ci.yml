@@ -1,4 +1,4 @@
-# Runs lint and all tests. The release workflow calls this one, too.
+# Runs lint and all tests, and builds the package for arm64. The release workflow calls this one, too.
 name: CI
 
 on:
@@ -22,9 +22,30 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The upgrade test looks for the tag of the previous release.
+          fetch-depth: 0
+      - name: Download the previous release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          tag=$(git tag --list 'v[0-9]*' --merged HEAD --no-contains HEAD --sort=version:refname | tail -n 1)
+          [ -z "$tag" ] || gh release download "$tag" --pattern 'skep_*_amd64.deb' --dir target/released ||
+            echo "$tag is not published, so the tests build it"
       - name: Make the Debian image
         run: docker build --tag skep-build .github
       # The tests make namespaces and cgroups, and load eBPF programs. Their Docker Engines keep data in /var/lib, which must not be
       # an overlay.
       - name: Lint and test
         run: docker run --rm --init --privileged --cgroupns=host --volume /var/lib --volume "$PWD:/skep" skep-build .ci/run
+
+  arm64:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Make the Debian image
+        run: docker build --tag skep-build .github
+      - name: Compile and package for arm64
+        run: docker run --rm --init --volume "$PWD:/skep" skep-build cargo xtask package --debug --arch arm64

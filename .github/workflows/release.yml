@@ -15,7 +15,7 @@ jobs:
   release:
     needs: test
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     environment: release
     permissions:
       contents: write

@@ -11,9 +11,22 @@ use crate::{command, target_dir, workspace};
 /// Only ends a build that hangs. The build has the lowest priority, so it can take as long as all other builds on the machine.
 const DEADLINE: Duration = Duration::from_secs(3600);
 
+/// The environment variable that names a finished program, for machines without a compiler.
+pub const PREBUILT: &str = "SKEP_TESTBOX";
+
 /// Returns the path of the program, and builds it first if its sources are newer. Larger builds that run meanwhile get the CPU first.
 pub fn build() -> Result<PathBuf> {
-    let triple = host_triple()?;
+    match std::env::var_os(PREBUILT) {
+        Some(path) => Ok(path.into()),
+        None => build_for(&host_triple()?, None),
+    }
+}
+
+/// As [`build`], for any target of rustc. A foreign target needs its own `linker`.
+pub fn build_for(triple: &str, linker: Option<&str>) -> Result<PathBuf> {
+    let linker = linker
+        .map(|linker| format!(" -Clinker={linker}"))
+        .unwrap_or_default();
     let directory = target_dir().join("testbox");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = command::run(
@@ -28,11 +41,11 @@ pub fn build() -> Result<PathBuf> {
                 "--package",
                 "skep-testbox",
                 "--target",
-                &triple,
+                triple,
             ])
             .arg("--target-dir")
             .arg(&directory)
-            .env("RUSTFLAGS", "-Ctarget-feature=+crt-static"),
+            .env("RUSTFLAGS", format!("-Ctarget-feature=+crt-static{linker}")),
         DEADLINE,
     )?;
     output.ok()?;

@@ -5,18 +5,28 @@ use std::path::PathBuf;
 use anyhow::Result;
 use skep_tests::testbox;
 
+use crate::architecture::Architecture;
 use crate::step;
 
-/// Builds the agent, and returns its path.
+/// Builds the agent for this machine, and returns its path.
 pub fn run(release: bool) -> Result<PathBuf> {
-    let mut arguments = vec!["build", "--locked", "--workspace", "--bin", "skep"];
+    for_architecture(Architecture::NATIVE, release)
+}
+
+/// Builds the agent, and returns its path.
+pub fn for_architecture(architecture: Architecture, release: bool) -> Result<PathBuf> {
+    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep"]);
     if release {
-        arguments.push("--release");
+        cargo.arg("--release");
     }
-    step::timed("build the agent", || {
-        step::quiet("build the agent", &mut step::cargo(&arguments))
-    })?;
-    Ok(binary(release))
+    architecture.compile_with(&mut cargo);
+    step::timed("build the agent", || step::quiet("build the agent", &mut cargo))?;
+    Ok(match architecture.is_native() {
+        true => binary(release),
+        false => skep_tests::target_dir()
+            .join(architecture.rust())
+            .join(in_target(release)),
+    })
 }
 
 /// Builds the agent and all else that runs in nodes on this machine. Returns the path of the agent.
@@ -31,5 +41,9 @@ pub fn with_testbox(build: impl FnOnce() -> Result<()> + Send) -> Result<()> {
 }
 
 pub fn binary(release: bool) -> PathBuf {
-    skep_tests::target_dir().join(if release { "release/skep" } else { "debug/skep" })
+    skep_tests::target_dir().join(in_target(release))
+}
+
+fn in_target(release: bool) -> &'static str {
+    if release { "release/skep" } else { "debug/skep" }
 }

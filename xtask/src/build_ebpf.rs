@@ -56,7 +56,12 @@ pub fn run() -> Result<()> {
 pub fn in_checkout(root: &Path, flags: &[String]) -> Result<()> {
     let binary = BINARIES[1];
     let built = compile(root, "kernel", &[binary], flags)?.join(binary);
-    put(&built, &root.join(OUTPUT).join(format!("{binary}.o")))
+    let object = root.join(OUTPUT).join(format!("{binary}.o"));
+    put(&built, &object)?;
+    // With a new time, an unchanged object would make cargo compile the agent again.
+    let time = newest(&built)?;
+    let dated = std::fs::File::open(&object).and_then(|file| file.set_modified(time));
+    dated.with_context(|| format!("set the time of {}", object.display()))
 }
 
 /// Builds the object with programs that log every decision, and says where it is.

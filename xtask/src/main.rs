@@ -2,6 +2,7 @@
 //! implemented in the file of the same name.
 
 mod ahead;
+mod architecture;
 mod bench;
 mod build_agent;
 mod build_ebpf;
@@ -51,7 +52,7 @@ enum Command {
     Release(release::Options),
     /// Runs the tests, all layers unless some are named.
     Test(test::Options),
-    /// The eBPF and node tests on the distribution's cloud kernel, in a virtual machine.
+    /// The eBPF and node tests and a swarm of one, on Debian's cloud kernel in a virtual machine.
     Vm(vm::Options),
     /// Leads to the live page of a demo's node; started by the demo.
     #[command(hide = true)]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use skep_tests::{command, target_dir, workspace};
 
+use crate::architecture::{Architecture, Program};
 use crate::setup::{self, Purpose};
 use crate::{build_agent, build_ebpf, step};
 
@@ -20,11 +21,14 @@ pub const MAINTAINER: &str = env!("CARGO_PKG_AUTHORS");
 /// Compressing the program takes about a minute.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-#[derive(Clone, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Packages a debug build, without its debug information, and compresses it little. For tests
     #[arg(long)]
     pub debug: bool,
+    /// The architecture of the package
+    #[arg(long, value_enum, default_value_t = Architecture::NATIVE)]
+    pub arch: Architecture,
 }
 
 /// The checkout that a package is made from.
@@ -32,6 +36,8 @@ pub struct Source<'a> {
     pub root: &'a Path,
     /// The version in the checkout's `Cargo.toml`.
     pub version: &'a str,
+    /// The version that the package claims, if that is another one.
+    pub label: Option<&'a str>,
     /// The folder that gets the package and the archive.
     pub output: PathBuf,
     /// The time of all packed files, in seconds since 1970. `None` leaves the choice to the tools.
@@ -43,6 +49,7 @@ impl Source<'_> {
         Source {
             root: workspace(),
             version: env!("CARGO_PKG_VERSION"),
+            label: None,
             output: target_dir().join("package"),
             time: None,
         }
@@ -59,8 +66,9 @@ impl Source<'_> {
 /// When a tool cannot be installed, or the build fails.
 pub fn run(options: &Options) -> Result<()> {
     setup::run(Purpose::PACKAGE, false)?;
+    setup::compiler_for(options.arch)?;
     build_ebpf::run()?;
-    let program = build_agent::run(!options.debug)?;
+    let program = Program::at(&build_agent::for_architecture(options.arch, !options.debug)?)?;
     let source = Source::workspace();
     let package = step::timed("make the Debian package", || {
         debian(&source, &program, options.debug)
@@ -80,8 +88,14 @@ pub fn run(options: &Options) -> Result<()> {
 /// # Errors
 /// When a package cannot be made.
 pub fn make_two_versions(program: &Path) -> Result<()> {
-    let made = debian(&Source::workspace(), program, true)?;
-    fs::copy(&made, now()).with_context(|| format!("copy {}", made.display()))?;
+    // Between two releases, `Cargo.toml` has the version of the previous one. apt must see the tested package as newer.
+    let label = format!("{}+tested", env!("CARGO_PKG_VERSION"));
+    let source = Source {
+        label: Some(&label),
+        ..Source::workspace()
+    };
+    let made = debian(&source, &Program::at(program)?, true)?;
+    fs::rename(&made, now()).with_context(|| format!("move {}", made.display()))?;
     let mut repack = Command::new("sh");
     repack.args(["-euc", OLDER, "older"]).arg(now()).arg(before());
     command::run(&mut repack, PATIENCE)?.ok()?;
@@ -112,11 +126,11 @@ sed -i "s/^ExecStart=/Environment=SKEP_NEWEST_LEVEL=$older\n&/" "$unit"
 dpkg-deb -Znone --build "$work" "$2"
 "#;
 
-/// Makes a Debian package of a program that is built already. Needs only `Purpose::Package` of the set-up.
+/// Makes a Debian package of a program that is built already. Needs `Purpose::Package` of the set-up, and `setup::compiler_for`.
 ///
 /// # Errors
 /// When a file cannot be made, or cargo-deb fails.
-pub fn debian(source: &Source, program: &Path, is_quick: bool) -> Result<PathBuf> {
+pub fn debian(source: &Source, program: &Program, is_quick: bool) -> Result<PathBuf> {
     // `package.metadata.deb` names this folder.
     let made = source.root.join("target/package/made");
     if made.exists() {
@@ -124,7 +138,7 @@ pub fn debian(source: &Source, program: &Path, is_quick: bool) -> Result<PathBuf
     }
     put_program(program, &made.join("usr/bin"))?;
     let share = made.join("usr/share");
-    let mut manuals = Command::new(program);
+    let mut manuals = program.command();
     command::run(manuals.arg("manuals").arg(&share), PATIENCE)?.ok()?;
     let documents = share.join("doc/skep");
     write(&documents.join("third-party.txt"), &licences::texts(program)?)?;
@@ -146,18 +160,18 @@ pub fn debian(source: &Source, program: &Path, is_quick: bool) -> Result<PathBuf
         &made.join("etc/skep/skep.toml"),
         &source.read("packaging/skep.toml")?,
     )?;
-    cargo_deb(source, is_quick)
+    cargo_deb(source, program.architecture, is_quick)
 }
 
 /// Without what only a debugger reads, which is most of a debug build.
-fn put_program(program: &Path, folder: &Path) -> Result<()> {
+fn put_program(program: &Program, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
-    let mut strip = Command::new("strip");
+    let mut strip = Command::new(program.architecture.tool("strip"));
     strip
         .args(["--strip-all", "--remove-section=.comment"])
         .arg("-o")
         .arg(folder.join("skep"))
-        .arg(program);
+        .arg(&program.path);
     command::run(&mut strip, PATIENCE)?.ok()?;
     Ok(())
 }
@@ -223,13 +237,21 @@ fn changelog(source: &Source) -> Result<String> {
     Ok(text.replace("MAINTAINER", MAINTAINER))
 }
 
-fn cargo_deb(source: &Source, is_quick: bool) -> Result<PathBuf> {
+fn cargo_deb(source: &Source, architecture: Architecture, is_quick: bool) -> Result<PathBuf> {
     let mut cargo = Command::new("cargo-deb");
     cargo.current_dir(source.root);
     if let Some(time) = source.time {
         cargo.env("SOURCE_DATE_EPOCH", time.to_string());
     }
     cargo.args(["deb", "--package", "skep-agent", "--no-build", "--locked"]);
+    if !architecture.is_native() {
+        cargo.args(["--target", &architecture.rust()]);
+        // dpkg-shlibdeps looks there. The programs of this machine skip libraries of another architecture.
+        cargo.env("LD_LIBRARY_PATH", architecture.cross_root().join("lib"));
+    }
+    if let Some(label) = source.label {
+        cargo.args(["--deb-version", label]);
+    }
     // Its own compression takes minutes in the debug build that `setup` installs. It warns of files that it does not build.
     cargo.args(["--compress-system", "--quiet"]);
     if is_quick {
@@ -237,7 +259,16 @@ fn cargo_deb(source: &Source, is_quick: bool) -> Result<PathBuf> {
     }
     let said = command::run(cargo.arg("--output").arg(&source.output), PATIENCE)?.ok()?;
     let path = said.lines().next_back().context("cargo-deb names no package")?;
-    Ok(PathBuf::from(path.trim()))
+    let package = PathBuf::from(path.trim());
+    // cargo-deb only warns if it cannot find out which libraries the program needs.
+    let mut field = Command::new("dpkg-deb");
+    let depends = command::run(field.arg("--field").arg(&package).arg("Depends"), PATIENCE)?.ok()?;
+    ensure!(
+        depends.contains("libc6"),
+        "{} does not depend on libc6: dpkg-shlibdeps has failed",
+        package.display()
+    );
+    Ok(package)
 }
 
 /// Packs the files of a Debian package together with `install.sh` and the scripts that the package runs.

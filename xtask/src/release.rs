@@ -2,16 +2,16 @@
 //! If the tag exists already, the command makes only the files again. `docs/release.md` is the manual.
 //!
 //! All work happens in a temporary checkout (`release/git.rs`). The branch, the tag and `target/dist/VERSION` change only after the
-//! last file is made.
+//! last file is made. A failed run leaves the checkout, so that the next run need not compile everything again.
 
 mod apt;
-mod architecture;
 mod changelog;
 mod checks;
 mod compile;
 mod contents;
 mod git;
 mod key;
+pub mod previous;
 mod rpm;
 mod sbom;
 mod tool;
@@ -30,6 +30,7 @@ use self::contents::Contents;
 use self::git::Git;
 use self::key::Key;
 use self::version::Version;
+use crate::architecture::{Architecture, Program};
 use crate::package::{MAINTAINER, write};
 use crate::setup::{self, Purpose};
 use crate::step;
@@ -41,9 +42,10 @@ pub struct Options {
     /// The GnuPG key that signs the release: its fingerprint or its address
     #[arg(long, env = "SKEP_RELEASE_KEY")]
     key: String,
-    /// Packs this program with little compression, and compiles nothing. For a rehearsal in a scratch clone
-    #[arg(long, value_name = "PATH")]
-    program: Option<PathBuf>,
+    /// Packs this program with little compression, and compiles nothing. For a rehearsal in a scratch clone. Repeat the option for
+    /// the other architecture
+    #[arg(long = "program", value_name = "PATH")]
+    programs: Vec<PathBuf>,
 }
 
 /// Makes the release in `target/dist/VERSION`.
@@ -64,28 +66,31 @@ pub fn run(options: &Options) -> Result<()> {
     );
     let _lock = lock(&dist)?;
     setup::run(Purpose::RELEASE, false)?;
+    let programs = options.programs.iter().map(|path| Program::at(path));
+    let programs: Vec<Program> = programs.collect::<Result<_>>()?;
+    Architecture::ALL.into_iter().try_for_each(setup::compiler_for)?;
     // The modes of the packed files must not depend on the user's settings.
     umask(Mode::from_bits_truncate(0o022));
 
-    let checkout = git.checkout(&dist.join("checkout"))?;
+    let checkout = git.checkout(&dist.join("checkout"), &facts.head)?;
     let is_new = facts.tagged.is_none();
     if is_new {
-        step::timed("write the version", || write_version(&checkout.git, version))?;
+        step::timed("write the version", || write_version(&checkout, version))?;
     }
-    let time = checkout.git.time()?;
+    let time = checkout.time()?;
     let key = Key::find(&options.key, None, time)?;
-    let made = checkout.git.root().join("target/dist");
+    let made = checkout.root().join("target/dist");
     let contents = Contents {
-        root: checkout.git.root(),
+        root: checkout.root(),
         version,
         time,
         key: &key,
-        program: options.program.as_deref(),
+        programs: &programs,
     };
     contents.make(&made)?;
 
     if is_new {
-        git.adopt(&facts.head, &checkout.git.head()?, version, key.fingerprint())?;
+        git.adopt(&facts.head, &checkout.head()?, version, key.fingerprint())?;
     }
     fs::rename(&made, &folder).with_context(|| {
         format!(
@@ -100,7 +105,7 @@ pub fn run(options: &Options) -> Result<()> {
             version.tag()
         );
     }
-    Ok(())
+    checkout.remove()
 }
 
 fn facts(git: &Git, version: Version) -> Result<Facts> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use skep_tests::{command, newest_nft, tools};
 
+use crate::architecture::Architecture;
 use crate::{ahead, step};
 
 const BPF_LINKER: &str = "0.12.0";
@@ -51,6 +52,10 @@ pub enum Purpose {
     Rpm,
     /// Run the tests in a virtual machine.
     VirtualMachine,
+    /// Compile for arm64 on an amd64 machine, and run the result.
+    Arm64,
+    /// Run an arm64 virtual machine.
+    Arm64Machine,
     /// Boot Debian machines with systemd, and install the package there.
     Machines,
     /// Unpack Debian's packages into a folder.
@@ -396,6 +401,36 @@ const NEEDS: &[Need] = &[
         source: Source::Packages(&["kmod"]),
         is_there: || in_path("modprobe"),
     },
+    Need {
+        purpose: Purpose::Arm64,
+        what: "a C compiler for arm64",
+        why: "compiles ring and zlib-ng, and links the program",
+        source: Source::Packages(&["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"]),
+        is_there: || {
+            in_path("aarch64-linux-gnu-gcc") && Architecture::Arm64.cross_root().join("lib/libc.so").exists()
+        },
+    },
+    Need {
+        purpose: Purpose::Arm64,
+        what: "Rust's standard library for arm64",
+        why: "is a part of the program",
+        source: Source::Other("rustup target add, a few seconds", install_arm64_library),
+        is_there: arm64_library,
+    },
+    Need {
+        purpose: Purpose::Arm64,
+        what: "qemu-aarch64",
+        why: "runs the program, which writes its own man pages and lists its licences",
+        source: Source::Packages(&["qemu-user"]),
+        is_there: || in_path("qemu-aarch64"),
+    },
+    Need {
+        purpose: Purpose::Arm64Machine,
+        what: "qemu for arm64",
+        why: "runs the kernel for arm64",
+        source: Source::Packages(&["qemu-system-arm"]),
+        is_there: || in_path("qemu-system-aarch64"),
+    },
 ];
 
 /// Where Debian has virtiofsd: 13 and later, and 12.
@@ -425,6 +460,15 @@ pub fn run(purposes: &[Purpose], dry_run: bool) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Installs what this machine needs to compile and package for `architecture`.
+pub fn compiler_for(architecture: Architecture) -> Result<()> {
+    match architecture {
+        _ if architecture.is_native() => Ok(()),
+        Architecture::Arm64 => run(&[Purpose::Arm64], false),
+        Architecture::Amd64 => bail!("only an amd64 machine can build for amd64"),
+    }
 }
 
 fn missing<'a>(needs: &[&'a Need]) -> Vec<&'a Need> {
@@ -593,6 +637,23 @@ fn install_crate(name: &str, version: &str) -> Result<()> {
         .env("CARGO_PROFILE_DEV_DEBUG", "0")
         .env("CARGO_INCREMENTAL", "0");
     step::quiet(&format!("build {name}"), &mut command)
+}
+
+fn install_arm64_library() -> Result<()> {
+    let mut rustup = Command::new("rustup");
+    rustup.args(["target", "add", &Architecture::Arm64.rust()]);
+    step::quiet("download the standard library", &mut rustup)
+}
+
+fn arm64_library() -> bool {
+    let mut rustc = Command::new("rustc");
+    rustc.args([
+        "--print",
+        "target-libdir",
+        "--target",
+        &Architecture::Arm64.rust(),
+    ]);
+    output(&mut rustc).is_some_and(|folder| Path::new(&folder).is_dir())
 }
 
 fn bpf_compiler() -> bool {

@@ -11,6 +11,7 @@ use clap::{Args, ValueEnum};
 use skep_tests::machines::tree;
 use skep_tests::suite;
 
+use crate::release::previous;
 use crate::setup::{self, Purpose, need_root};
 use crate::{build_agent, build_ebpf, package, step};
 
@@ -109,6 +110,14 @@ const UNIT_THREADS: &str = "8";
 
 const LINES_OF_A_FAILURE: usize = 12;
 
+/// What the tests with nodes and machines get.
+struct Subject {
+    /// The agent is a release build.
+    release: bool,
+    /// The package of the previous release, if there is one.
+    released: Option<PathBuf>,
+}
+
 /// How a layer ended, and after which time.
 type Outcome = (Layer, Duration, Result<()>);
 
@@ -133,17 +142,20 @@ pub fn run(options: &Options) -> Result<()> {
     if options.no_run {
         return Ok(());
     }
+    let mut released = None;
     if layers.contains(&Layer::Machines) {
         let program = build_agent::binary(release);
         step::timed("make two packages", || package::make_two_versions(&program))?;
+        released = previous::package()?;
     }
+    let subject = Subject { release, released };
     let mut results = Vec::new();
     for stage in STAGES {
         if let Some(lock) = options.measure_after.as_ref().filter(|_| stage == MEASURING) {
             wait_for_lock(lock)?;
         }
         let [shown, aside] = lanes(stage, layers);
-        results.extend(test_stage(&shown, &aside, release)?);
+        results.extend(test_stage(&shown, &aside, &subject)?);
     }
     summary(&results)
 }
@@ -164,11 +176,11 @@ fn lanes(stage: [&[Layer]; 2], wanted: &[Layer]) -> [Vec<Layer>; 2] {
 }
 
 /// Runs two lanes side by side. The output of `shown` appears at once, and the output of `aside` when both lanes have ended.
-fn test_stage(shown: &[Layer], aside: &[Layer], release: bool) -> Result<Vec<Outcome>> {
+fn test_stage(shown: &[Layer], aside: &[Layer], subject: &Subject) -> Result<Vec<Outcome>> {
     let log = |layer: &Layer| skep_tests::target_dir().join(format!("test-{}.log", layer.name()));
     let others = || -> Vec<Outcome> {
         let run = |layer: &Layer| {
-            test(*layer, release, |command| {
+            test(*layer, subject, |command| {
                 step::aside(&layer.name(), command, &log(layer))
             })
         };
@@ -176,7 +188,7 @@ fn test_stage(shown: &[Layer], aside: &[Layer], release: bool) -> Result<Vec<Out
     };
     let outcomes = std::thread::scope(|scope| {
         let others = scope.spawn(others);
-        let run = |layer: &Layer| test(*layer, release, |command| step::loud("tests", command));
+        let run = |layer: &Layer| test(*layer, subject, |command| step::loud("tests", command));
         let mut outcomes: Vec<Outcome> = shown.iter().map(run).collect();
         let others = others.join();
         outcomes.extend(others.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
@@ -247,16 +259,22 @@ fn shortened(failures: &str) -> String {
     lines.join("\n")
 }
 
-fn test(layer: Layer, release: bool, run: impl FnOnce(&mut Command) -> Result<()>) -> Outcome {
+fn test(layer: Layer, subject: &Subject, run: impl FnOnce(&mut Command) -> Result<()>) -> Outcome {
     let mut command = test_command(layer.targets());
     if layer == Layer::Unit {
         command.env("RUST_TEST_THREADS", UNIT_THREADS);
     }
     if layer.has_nodes() {
         command
-            .env("SKEP_BINARY", build_agent::binary(release))
+            .env("SKEP_BINARY", build_agent::binary(subject.release))
             .env("SKEP_PACKAGE", package::now())
             .env("SKEP_PACKAGE_BEFORE", package::before())
+            .envs(
+                subject
+                    .released
+                    .iter()
+                    .map(|package| ("SKEP_PACKAGE_RELEASED", package)),
+            )
             .env(suite::FAILURES, failures());
     }
     let begin = Instant::now();

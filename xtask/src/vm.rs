@@ -1,20 +1,29 @@
-//! `cargo xtask vm`: runs the eBPF and node tests in a virtual machine, on the distribution's cloud kernel. This file also lists the
-//! tests that are skipped there. On Debian 12, the kernel is Linux 6.1, the oldest that Skep supports. It has WireGuard but no tcx.
+//! `cargo xtask vm`: runs the eBPF and node tests and a swarm of one in a virtual machine, on the distribution's cloud kernel. This
+//! file also lists the tests that are skipped there. On Debian 12, the kernel is Linux 6.1, the oldest that Skep supports. It has
+//! WireGuard but no tcx.
 //!
-//! The guest reads this machine's root folder through virtiofs, and keeps its own writes in memory. Without KVM, the guest is slow.
-//! The tests then show whether things work, but not how fast they are.
+//! The guest reads this machine's root folder through virtiofs, and keeps its own writes in memory. A guest of another architecture
+//! gets Debian's programs for that architecture (`vm/tree.rs`). Without KVM, the guest is slow. The tests then show whether things
+//! work, but not how fast they are.
 
 mod kernel;
 mod machine;
+mod tree;
 
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use skep_tests::command::quote;
+use skep_tests::{newest_nft, target_dir, testbox};
 
 use self::kernel::Kernel;
+use self::machine::Machine;
+use crate::architecture::{Architecture, Program};
 use crate::setup::{self, Purpose, need_root};
-use crate::{build_ebpf, step};
+use crate::{build_agent, build_ebpf, step};
 
 /// Targets whose tests say how the kernel behaves, and which of them. Without KVM a CPU is too slow for the leases of ingress addresses,
 /// for a flood, and for as many packets as a restart is measured by; Linux 6.1 has no tcx, and does not count what is in a map:
@@ -27,7 +36,12 @@ const TARGETS: [(&str, &str); 3] = [
     ("wireguard", ""),
     ("network", "--skip an_ingress_address"),
 ];
-const NAMES: [&str; TARGETS.len()] = [TARGETS[0].0, TARGETS[1].0, TARGETS[2].0];
+/// The target that runs `vm/swarm.sh` with a release build.
+const SWARM: &str = "swarm";
+const NAMES: [&str; TARGETS.len() + 1] = [TARGETS[0].0, TARGETS[1].0, TARGETS[2].0, SWARM];
+const MEMORY_OF_TESTS: &str = "6G";
+/// The smallest host that `docs/install.md` allows.
+const MEMORY_OF_SWARM: &str = "512M";
 
 /// What to run.
 #[derive(Clone, Debug, clap::Args)]
@@ -37,34 +51,124 @@ pub struct Options {
     /// These targets instead of all.
     #[arg(long = "target", value_parser = NAMES)]
     targets: Vec<String>,
+    /// The architecture of the virtual machine.
+    #[arg(long, value_enum, default_value_t = Architecture::NATIVE)]
+    arch: Architecture,
+    /// The target `swarm` runs this program instead of a new release build.
+    #[arg(long, value_name = "PATH")]
+    program: Option<PathBuf>,
     /// Uses KVM, where it works: many times as fast.
     #[arg(long)]
     kvm: bool,
 }
 
+impl Options {
+    fn has(&self, target: &str) -> bool {
+        match self.targets.is_empty() {
+            // The swarm has no tests with names that a filter could match.
+            true => target != SWARM || self.filters.is_empty(),
+            false => self.targets.iter().any(|word| word == target),
+        }
+    }
+}
+
 /// Builds the tests here and runs them there.
 pub fn run(options: &Options) -> Result<()> {
     need_root("a virtual machine with this machine's files")?;
-    setup::run(Purpose::TEST, false)?;
+    ensure!(
+        options.arch.is_native() || !options.kvm,
+        "KVM cannot run another architecture: leave --kvm out"
+    );
+    ensure!(
+        options.program.is_none() || options.has(SWARM),
+        "only the target swarm uses --program"
+    );
+    setup::compiler_for(options.arch)?;
+    let needs: &[Purpose] = match options.arch.is_native() {
+        true => Purpose::TEST,
+        false => &[Purpose::Nodes, Purpose::Trees],
+    };
+    setup::run(needs, false)?;
     setup::run(&[Purpose::VirtualMachine], false)?;
-    build_ebpf::run()?;
-    let kernel = step::timed("the cloud kernel", Kernel::get)?;
-    let is_chosen =
-        |name: &str| options.targets.is_empty() || options.targets.iter().any(|word| word == name);
-    let mut commands = Vec::new();
-    for (name, chosen) in TARGETS.into_iter().filter(|(name, _)| is_chosen(name)) {
-        let program = step::timed(&format!("build the tests of {name}"), || build(name))?;
-        let words = options.filters.join(" ");
-        commands.push(format!("{program} {chosen} {words}"));
+    if options.arch == Architecture::Arm64 {
+        setup::run(&[Purpose::Arm64Machine], false)?;
     }
-    let what = format!("tests on Linux {}", kernel.release);
-    step::timed(&what, || machine::run(&kernel, &commands, options.kvm))
+    let folder = std::path::absolute(target_dir().join("vm").join(options.arch.debian()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
+    let machine = Machine {
+        kernel: step::timed("the cloud kernel", || Kernel::get(&folder, options.arch))?,
+        folder,
+        kvm: options.kvm,
+    };
+    if options.has(SWARM) {
+        run_swarm(&machine, options)?;
+    }
+    run_tests(&machine, options)
+}
+
+fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
+    let program = match &options.program {
+        Some(path) => Program::at(path)?,
+        None => {
+            build_ebpf::run()?;
+            Program::at(&build_agent::for_architecture(options.arch, true)?)?
+        }
+    };
+    ensure!(
+        program.architecture == options.arch,
+        "{} needs --arch {}",
+        program.path.display(),
+        program.architecture.debian()
+    );
+    // The guest does not see all folders of this machine.
+    let copy = machine.folder.join("skep");
+    fs::copy(&program.path, &copy).with_context(|| format!("copy {}", program.path.display()))?;
+    let command = format!("sh xtask/src/vm/swarm.sh {}", quote(&copy.to_string_lossy()));
+    let what = format!("a swarm on Linux {}", machine.kernel.release);
+    step::timed(&what, || machine::run(machine, MEMORY_OF_SWARM, &[command]))
+}
+
+fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
+    let mut commands = Vec::new();
+    for (name, skipped) in TARGETS.into_iter().filter(|(name, _)| options.has(name)) {
+        build_ebpf::run()?;
+        let program = step::timed(&format!("build the tests of {name}"), || {
+            build(name, options.arch)
+        })?;
+        let helpers = match name == "network" && !options.arch.is_native() {
+            true => step::timed("the helpers of the nodes", || {
+                foreign_helpers(&machine.folder, options.arch)
+            })?,
+            false => String::new(),
+        };
+        commands.push(format!(
+            "{helpers} {program} {skipped} {}",
+            options.filters.join(" ")
+        ));
+    }
+    if commands.is_empty() {
+        return Ok(());
+    }
+    let what = format!("tests on Linux {}", machine.kernel.release);
+    step::timed(&what, || machine::run(machine, MEMORY_OF_TESTS, &commands))
+}
+
+/// Provides what test nodes need, because a foreign guest has no compiler and no network. Returns the variable that tells the tests.
+fn foreign_helpers(folder: &Path, architecture: Architecture) -> Result<String> {
+    newest_nft::install_in(folder, architecture.debian())?;
+    let testbox = testbox::build_for(&architecture.rust(), Some(&architecture.tool("gcc")))?;
+    Ok(format!(
+        "{}={}",
+        testbox::PREBUILT,
+        quote(&testbox.to_string_lossy())
+    ))
 }
 
 /// The program with a target's tests.
-fn build(target: &str) -> Result<String> {
+fn build(target: &str, architecture: Architecture) -> Result<String> {
     let arguments = ["test", "--locked", "--workspace", "--no-run", "--test", target];
     let mut command = step::cargo(&arguments);
+    architecture.compile_with(&mut command);
     command.arg("--message-format=json-render-diagnostics");
     let output = command.stderr(Stdio::inherit()).output().context("cargo")?;
     ensure!(output.status.success(), "cargo: {}", output.status);

@@ -45,7 +45,7 @@ const OPERATIONS: &str = include_str!("../../../docs/operations.md");
 const SMALL: u64 = 80 << 20;
 
 /// All requests that clients send while `work` is done must be answered, and no task may be replaced.
-fn under_load(stage: &Stage, work: impl FnOnce() -> Result<()>) -> Result<()> {
+pub fn under_load(stage: &Stage, work: impl FnOnce() -> Result<()>) -> Result<()> {
     let before = containers(stage)?;
     // Through the first machine, to tasks on all of them.
     let url = format!("http://{}:8080/", stage.machine(1).address());
@@ -68,7 +68,7 @@ fn containers(stage: &Stage) -> Result<Vec<String>> {
     stage.machines.on_all(list)
 }
 
-fn answers_everywhere(stage: &Stage) -> Result<()> {
+pub fn answers_everywhere(stage: &Stage) -> Result<()> {
     for machine in &stage.machines.all {
         let url = format!("http://{}:8080/", machine.address());
         until(&format!("answers through {}", machine.name()), PATIENCE, || {
@@ -90,6 +90,17 @@ fn three_lines_make_a_swarm(stage: &Stage) -> Result<()> {
     })?;
     let around = "clients that use tcp://127.0.0.1:2375 reach the Docker Engine, not Skep";
     ensure!(said[2].contains(around), "{}", said[2]);
+    make_swarm(stage)?;
+    println!(
+        "    from machines with Docker to a service that answers on three of them: {:.0} s",
+        begin.elapsed().as_secs_f64()
+    );
+    the_documented_stack_file_is_taken(stage.machine(1))?;
+    deploy_database(stage.machine(1))
+}
+
+/// Makes a swarm of three managers, with the service `web` on port 8080.
+pub fn make_swarm(stage: &Stage) -> Result<()> {
     let first = stage.machine(1);
     first.docker_ok(&["swarm", "init"])?;
     let said = first.docker_ok(&["swarm", "join-token", "manager"])?;
@@ -111,13 +122,7 @@ fn three_lines_make_a_swarm(stage: &Stage) -> Result<()> {
         "8080:80",
         "skep-test",
     ])?;
-    answers_everywhere(stage)?;
-    println!(
-        "    from machines with Docker to a service that answers on three of them: {:.0} s",
-        begin.elapsed().as_secs_f64()
-    );
-    the_documented_stack_file_is_taken(first)?;
-    deploy_database(first)
+    answers_everywhere(stage)
 }
 
 /// The machine's CLI is the oldest that is supported.
@@ -168,7 +173,7 @@ fn restarts_of_docker_and_skep_stop_nothing(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-fn wait_for_level(machine: &Machine, text: &str) -> Result<()> {
+pub fn wait_for_level(machine: &Machine, text: &str) -> Result<()> {
     until(text, PATIENCE, || {
         let said = machine.sh("skep upgrade status")?;
         ensure!(said.contains(text), "{said}");

@@ -3,13 +3,15 @@
 //! Skep is removed (`moving` again). `skep migrate run` is tested at the same time, on a fourth machine (`in_place`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as an older version,
-//! and supports only the previous feature level (docs/upgrade.md).
+//! and supports only the previous feature level (docs/upgrade.md). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package,
+//! and `released` runs last.
 
 mod firewall;
 mod in_place;
 mod inventory;
 mod living;
 mod moving;
+mod released;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -43,6 +45,23 @@ impl Stage {
 }
 
 fn main() -> ExitCode {
+    let story = run_story();
+    let Some(package) = std::env::var_os("SKEP_PACKAGE_RELEASED") else {
+        println!("no earlier release has a tag here, so no upgrade from a release is tested");
+        return story;
+    };
+    let upgrade = suite::run(
+        || released::stage(boot(&[0; 3])?, package.as_ref()),
+        released::TESTS,
+    );
+    if story == ExitCode::SUCCESS {
+        upgrade
+    } else {
+        story
+    }
+}
+
+fn run_story() -> ExitCode {
     let story: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
     std::thread::scope(|scope| {
         let beside = scope.spawn(|| suite::run(|| boot(&[0]), in_place::TESTS));

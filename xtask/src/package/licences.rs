@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use skep_tests::{command, workspace};
 
+use crate::architecture::{Architecture, Program};
 use crate::step;
 
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -27,15 +28,11 @@ const NAMES: [&str; 6] = [
 ];
 
 /// The list of parts, and below it each text with the parts that it is for.
-pub fn texts(program: &Path) -> Result<String> {
-    let list = command::run(Command::new(program).arg("licences"), PATIENCE)?.ok()?;
-    let parts = command::run(
-        Command::new(program).args(["licences", "--output", "json"]),
-        PATIENCE,
-    )?
-    .ok()?;
+pub fn texts(program: &Program) -> Result<String> {
+    let list = command::run(program.command().arg("licences"), PATIENCE)?.ok()?;
+    let parts = command::run(program.command().args(["licences", "--output", "json"]), PATIENCE)?.ok()?;
     let parts: Vec<Value> = serde_json::from_str(&parts)?;
-    let crates = crates()?;
+    let crates = crates(program.architecture)?;
     let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
     texts.insert(
         fs::read_to_string(workspace().join("LICENSE"))?,
@@ -68,9 +65,8 @@ struct Crate {
     authors: String,
 }
 
-/// All that cargo may build for this machine, by name and version.
-fn crates() -> Result<BTreeMap<String, Crate>> {
-    let host = command::run(Command::new("rustc").args(["--print", "host-tuple"]), PATIENCE)?.ok()?;
+/// All crates that cargo may build for an architecture, by name and version.
+fn crates(architecture: Architecture) -> Result<BTreeMap<String, Crate>> {
     let mut cargo = step::cargo(&[
         "metadata",
         "--format-version",
@@ -79,7 +75,7 @@ fn crates() -> Result<BTreeMap<String, Crate>> {
         "--filter-platform",
     ]);
     let text = command::run(
-        cargo.args([host.trim(), "--filter-platform", "bpfel-unknown-none"]),
+        cargo.args([&architecture.rust(), "--filter-platform", "bpfel-unknown-none"]),
         PATIENCE,
     )?
     .ok()?;

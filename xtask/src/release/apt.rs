@@ -11,7 +11,8 @@ use anyhow::Result;
 use jiff::Timestamp;
 
 use super::key::Key;
-use super::{architecture, tool};
+use super::tool;
+use crate::architecture::Architecture;
 use crate::package::write;
 
 const SUITE: &str = "dists/stable";
@@ -23,7 +24,7 @@ pub fn repository(folder: &Path, packages: &[PathBuf], key: &Key, time: Timestam
         tool::copy_into(package, &folder.join("pool"))?;
     }
     let suite = folder.join(SUITE);
-    let architectures: Vec<&str> = architecture::ALL.iter().map(|one| one.debian).collect();
+    let architectures = Architecture::ALL.map(Architecture::debian);
     for architecture in &architectures {
         let list = tool::run(ftparchive(folder).args(["--arch", architecture, "packages", "pool"]))?;
         write(

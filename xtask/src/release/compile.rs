@@ -8,12 +8,12 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use skep_tests::command;
 
-use super::architecture::Architecture;
 use super::tool;
+use crate::architecture::Architecture;
 use crate::{build_ebpf, step};
 
 /// Builds the eBPF programs and the agent in the checkout `root`, and returns the path of the agent. `time` is in seconds since 1970.
-pub fn program(root: &Path, architecture: &Architecture, time: i64) -> Result<PathBuf> {
+pub fn program(root: &Path, architecture: Architecture, time: i64) -> Result<PathBuf> {
     let folders = renamed_folders(root)?;
     let flags = |option: &str| -> Vec<String> {
         let flag = |(from, to): &(PathBuf, String)| format!("{option}={}={to}", from.display());
@@ -27,9 +27,14 @@ pub fn program(root: &Path, architecture: &Architecture, time: i64) -> Result<Pa
     build_ebpf::in_checkout(root, &rust)?;
     let target = root.join("target");
     let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep", "--release"]);
+    architecture.compile_with(&mut cargo);
+    if architecture.is_native() {
+        // With a target, the flags do not apply to build scripts and macros. Both architectures then share these.
+        cargo.args(["--target", &architecture.rust()]);
+    }
     cargo
         .current_dir(root)
-        .args(["--target", architecture.rust, "--target-dir"])
+        .arg("--target-dir")
         .arg(&target)
         .env("SOURCE_DATE_EPOCH", time.to_string())
         .env("CARGO_INCREMENTAL", "0")
@@ -37,7 +42,7 @@ pub fn program(root: &Path, architecture: &Architecture, time: i64) -> Result<Pa
         .env("CC_SHELL_ESCAPED_FLAGS", "1")
         .env("CFLAGS", c.join(" "));
     step::quiet("build the agent", &mut cargo)?;
-    Ok(target.join(architecture.rust).join("release/skep"))
+    Ok(target.join(architecture.rust()).join("release/skep"))
 }
 
 /// Each folder with sources, and its name in the program. If several folders contain a file, the last one counts.

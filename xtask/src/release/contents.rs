@@ -7,10 +7,10 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 
-use super::architecture::{self, Architecture};
 use super::key::Key;
 use super::version::Version;
 use super::{apt, changelog, compile, rpm, sbom, tool};
+use crate::architecture::{Architecture, Program};
 use crate::package::{self, Source, write};
 use crate::step;
 
@@ -22,13 +22,16 @@ pub struct Contents<'a> {
     /// The time of the release commit, in seconds since 1970.
     pub time: i64,
     pub key: &'a Key,
-    /// A program that is packed in place of a compiled one.
-    pub program: Option<&'a Path>,
+    /// If there are any, these programs are packed, and nothing is compiled.
+    pub programs: &'a [Program],
 }
 
 impl Contents<'_> {
-    /// Makes `downloads/`, `repository/` and `notes.md` in `folder`.
+    /// Makes `downloads/`, `repository/` and `notes.md` in `folder`. Replaces what a failed run has left there.
     pub fn make(&self, folder: &Path) -> Result<()> {
+        if folder.exists() {
+            fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
+        }
         let (downloads, repository) = (folder.join("downloads"), folder.join("repository"));
         fs::create_dir_all(&downloads).with_context(|| format!("make {}", downloads.display()))?;
         let changelog = tool::read(&self.root.join("CHANGELOG.md"))?;
@@ -36,10 +39,15 @@ impl Contents<'_> {
             &folder.join("notes.md"),
             &format!("{}\n", changelog::notes(&changelog, self.version)?),
         )?;
-        let packages = architecture::ALL
-            .iter()
-            .map(|architecture| self.packages(architecture, &downloads));
-        let (debs, rpms): (Vec<PathBuf>, Vec<PathBuf>) = packages.collect::<Result<_>>()?;
+        let compiled = |architecture| self.packages(&self.compile(architecture)?, &downloads);
+        let packages: Result<_> = match self.programs {
+            [] => Architecture::ALL.into_iter().map(compiled).collect(),
+            given => given
+                .iter()
+                .map(|program| self.packages(program, &downloads))
+                .collect(),
+        };
+        let (debs, rpms): (Vec<PathBuf>, Vec<PathBuf>) = packages?;
         let time = Timestamp::from_second(self.time)?;
         step::timed("make the repositories", || {
             apt::repository(&repository.join("apt"), &debs, self.key, time)?;
@@ -51,46 +59,42 @@ impl Contents<'_> {
         step::timed("sign the checksums", || self.checksums(&downloads))
     }
 
+    fn compile(&self, architecture: Architecture) -> Result<Program> {
+        step::timed(&format!("compile for {}", architecture.debian()), || {
+            Program::at(&compile::program(self.root, architecture, self.time)?)
+        })
+    }
+
     /// Makes the downloads of one architecture. Returns the paths of the Debian package and of the rpm package.
-    fn packages(&self, architecture: &Architecture, downloads: &Path) -> Result<(PathBuf, PathBuf)> {
-        let program = match self.program {
-            Some(program) => std::path::absolute(program)?,
-            None => step::timed(&format!("compile for {}", architecture.debian), || {
-                compile::program(self.root, architecture, self.time)
-            })?,
-        };
+    fn packages(&self, program: &Program, downloads: &Path) -> Result<(PathBuf, PathBuf)> {
+        let architecture = program.architecture;
         let version = self.version.to_string();
-        let said = tool::run(Command::new(&program).arg("--version"))?;
+        let said = tool::run(program.command().arg("--version"))?;
         ensure!(
             said == format!("skep {version}"),
             "{} is {said}, not skep {version}",
-            program.display()
+            program.path.display()
         );
 
-        let parts = tool::run(Command::new(&program).args(["licences", "--output", "json"]))?;
+        let parts = tool::run(program.command().args(["licences", "--output", "json"]))?;
         let lock = tool::read(&self.root.join("Cargo.lock"))?;
         let sbom = sbom::make(&parts, &lock, self.version, Timestamp::from_second(self.time)?)?;
         write(
-            &downloads.join(format!("skep-{version}-{}.cdx.json", architecture.debian)),
+            &downloads.join(format!("skep-{version}-{}.cdx.json", architecture.debian())),
             &sbom,
         )?;
 
         let source = Source {
             root: self.root,
             version: &version,
+            label: None,
             output: downloads.to_path_buf(),
             time: Some(self.time),
         };
-        let is_quick = self.program.is_some();
+        let is_quick = !self.programs.is_empty();
         let deb = step::timed("make the Debian package", || {
-            package::debian(&source, &program, is_quick)
+            package::debian(&source, program, is_quick)
         })?;
-        ensure!(
-            deb.ends_with(format!("skep_{version}_{}.deb", architecture.debian)),
-            "{} is not for {}: make the release on a machine of that architecture",
-            deb.display(),
-            architecture.debian
-        );
         step::timed("make the archive", || package::archive(&source, &deb))?;
         let rpm = step::timed("make the rpm package", || {
             rpm::package(&source, &deb, architecture, self.key, is_quick)

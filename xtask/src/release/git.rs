@@ -15,11 +15,6 @@ pub struct Git {
     root: PathBuf,
 }
 
-/// A temporary working tree without a branch (git-worktree(1)). Dropping the value removes the tree.
-pub struct Checkout {
-    pub git: Git,
-}
-
 impl Git {
     pub fn new(root: &Path) -> Self {
         Self {
@@ -66,8 +61,25 @@ impl Git {
             .map(Some)
     }
 
-    /// Checks the current commit out into `folder`. Replaces whatever an interrupted release has left there.
-    pub fn checkout(&self, folder: &Path) -> Result<Checkout> {
+    /// The highest released version among the ancestors of the checked-out commit, without that commit itself.
+    pub fn previous_release(&self) -> Result<Option<Version>> {
+        let tags = self.run(&["tag", "--list", "--merged", "HEAD", "--no-contains", "HEAD"])?;
+        let versions = tags.lines().filter_map(|tag| tag.strip_prefix('v')?.parse().ok());
+        Ok(versions.max())
+    }
+
+    /// Checks `commit` out into `folder`, as a temporary working tree without a branch (git-worktree(1)). Of a tree that a failed
+    /// run has left there, only `target` and the unchanged files remain, so that cargo continues its work.
+    pub fn checkout(&self, folder: &Path, commit: &str) -> Result<Git> {
+        let checkout = Git::new(folder);
+        let repository = |git: &Git| git.run(&["rev-parse", "--path-format=absolute", "--git-common-dir"]);
+        let own = repository(self)?;
+        // Without its own `.git`, git would take the folder for a part of the main working tree.
+        if folder.join(".git").is_file() && repository(&checkout).is_ok_and(|found| found == own) {
+            checkout.run(&["checkout", "--force", "--detach", commit])?;
+            checkout.run(&["clean", "--force", "-dx", "--exclude=/target"])?;
+            return Ok(checkout);
+        }
         if folder.exists() {
             fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
         }
@@ -77,11 +89,14 @@ impl Git {
             "--force",
             "--detach",
             &folder.to_string_lossy(),
-            "HEAD",
+            commit,
         ])?;
-        Ok(Checkout {
-            git: Git::new(folder),
-        })
+        Ok(checkout)
+    }
+
+    /// Removes a working tree that [`Self::checkout`] has made.
+    pub fn remove(self) -> Result<()> {
+        self.run(&["worktree", "remove", "--force", "."]).map(drop)
     }
 
     /// Commits the changes of all tracked files.
@@ -116,13 +131,5 @@ impl Git {
             return Err(error);
         }
         Ok(())
-    }
-}
-
-impl Drop for Checkout {
-    fn drop(&mut self) {
-        if let Err(error) = self.git.run(&["worktree", "remove", "--force", "."]) {
-            eprintln!("remove {} by hand: {error:#}", self.git.root.display());
-        }
     }
 }

@@ -9,20 +9,20 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 
-use super::architecture::Architecture;
 use super::key::Key;
 use super::tool;
+use crate::architecture::Architecture;
 use crate::package::{MAINTAINER, Source};
 
 /// Makes the package in `source.output`, and returns its path. `is_quick` compresses little.
 pub fn package(
     source: &Source,
     debian: &Path,
-    architecture: &Architecture,
+    architecture: Architecture,
     key: &Key,
     is_quick: bool,
 ) -> Result<PathBuf> {
-    let name = format!("skep-{}-1.{}.rpm", source.version, architecture.rpm);
+    let name = format!("skep-{}-1.{}.rpm", source.version, architecture.machine());
     let path = |path: &Path| path.display().to_string();
     let mut build = Command::new("rpmbuild");
     for (name, value) in [
@@ -41,7 +41,7 @@ pub fn package(
     if let Some(time) = source.time {
         build.env("SOURCE_DATE_EPOCH", time.to_string());
     }
-    build.args(["-bb", "--target", &format!("{}-linux", architecture.rpm)]);
+    build.args(["-bb", "--target", &format!("{}-linux", architecture.machine())]);
     tool::run(build.arg(source.root.join("packaging/skep.spec")))?;
 
     let package = source.output.join(name);

@@ -10,10 +10,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use skep_tests::command;
 
+use super::tree;
+use crate::architecture::Architecture;
 use crate::step;
 
-/// Depends on the newest one.
-const NEWEST: &str = "linux-image-cloud-amd64";
 /// What the guest needs before it has a root folder.
 const FIRST_MODULES: [&str; 3] = ["virtiofs", "virtio_pci", "overlay"];
 const INIT: &str = include_str!("init.sh");
@@ -22,28 +22,46 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub struct Kernel {
     /// Such as `6.1.0-59-cloud-amd64`.
     pub release: String,
-    /// Where the package lies unpacked.
+    pub architecture: Architecture,
+    /// The folder with the unpacked package.
     root: PathBuf,
 }
 
 impl Kernel {
-    /// The newest one that apt knows; downloaded once.
-    pub fn get() -> Result<Self> {
-        let depends = output(Command::new("apt-cache").args(["depends", NEWEST]))?;
-        let mut packages = depends
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix("Depends: "));
-        let package = packages
-            .next_back()
-            .with_context(|| format!("apt knows no {NEWEST}: {depends}"))?;
-        let release = package.trim_start_matches("linux-image-").to_string();
-        let root = skep_tests::target_dir().join("vm").join(&release);
-        let kernel = Self { release, root };
-        if !kernel.initial_files().exists() {
-            kernel.unpack(package)?;
-            kernel.pack_initial_files()?;
+    /// The newest kernel that apt knows. It is downloaded only once, into `folder`.
+    pub fn get(folder: &Path, architecture: Architecture) -> Result<Self> {
+        // This package depends on the newest kernel.
+        let newest = format!("linux-image-cloud-{}", architecture.debian());
+        let root = match architecture.is_native() {
+            true => download(folder, &newest)?,
+            false => tree::get(folder, architecture, &newest)?,
+        };
+        let release = output(Command::new("ls").arg(root.join("lib/modules")))?;
+        let kernel = Self {
+            release,
+            architecture,
+            root,
+        };
+        if !kernel
+            .modules()
+            .join(&kernel.release)
+            .join("modules.dep")
+            .exists()
+        {
+            output(
+                Command::new("depmod")
+                    .arg("--basedir")
+                    .arg(&kernel.root)
+                    .arg(&kernel.release),
+            )?;
         }
+        kernel.pack_initial_files()?;
         Ok(kernel)
+    }
+
+    /// The guest's root folder. `None`: the guest uses this machine's root folder.
+    pub fn tree(&self) -> Option<&Path> {
+        (!self.architecture.is_native()).then_some(&self.root)
     }
 
     pub fn image(&self) -> PathBuf {
@@ -59,32 +77,12 @@ impl Kernel {
         self.root.join("lib/modules")
     }
 
-    fn unpack(&self, package: &str) -> Result<()> {
-        fs::create_dir_all(&self.root).with_context(|| self.root.display().to_string())?;
-        let download = [
-            "-c",
-            "apt-get download \"$0\" && dpkg-deb --extract \"$0\"_*.deb . && rm \"$0\"_*.deb",
-            package,
-        ];
-        let mut shell = Command::new("sh");
-        step::quiet(
-            "download the kernel",
-            shell.args(download).current_dir(&self.root),
-        )?;
-        output(
-            Command::new("depmod")
-                .arg("--basedir")
-                .arg(&self.root)
-                .arg(&self.release),
-        )?;
-        Ok(())
-    }
-
     /// busybox, a script, and modules in the order in which they have to be loaded.
     fn pack_initial_files(&self) -> Result<()> {
         let folder = self.root.join("initial");
         fs::create_dir_all(folder.join("modules"))?;
-        fs::copy("/bin/busybox", folder.join("busybox")).context("copy /bin/busybox")?;
+        let busybox = self.tree().unwrap_or(Path::new("/")).join("bin/busybox");
+        fs::copy(&busybox, folder.join("busybox")).with_context(|| format!("copy {}", busybox.display()))?;
         fs::write(folder.join("init"), INIT)?;
         fs::set_permissions(folder.join("init"), fs::Permissions::from_mode(0o755))?;
         for (place, file) in self.first_modules()?.iter().enumerate() {
@@ -113,6 +111,27 @@ impl Kernel {
         }
         Ok(files)
     }
+}
+
+/// Unpacks the package that `newest` depends on into a folder below `folder`, and returns that folder.
+fn download(folder: &Path, newest: &str) -> Result<PathBuf> {
+    let depends = output(Command::new("apt-cache").args(["depends", newest]))?;
+    let mut packages = depends
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("Depends: "));
+    let package = packages
+        .next_back()
+        .with_context(|| format!("apt knows no {newest}: {depends}"))?;
+    let root = folder.join(package);
+    if !root.exists() {
+        let script = r#"apt-get download "$0" && dpkg-deb --extract "$0"_*.deb "$0.new" && rm "$0"_*.deb && mv "$0.new" "$0""#;
+        let mut shell = Command::new("sh");
+        step::quiet(
+            "download the kernel",
+            shell.args(["-c", script, package]).current_dir(folder),
+        )?;
+    }
+    Ok(root)
 }
 
 fn output(command: &mut Command) -> Result<String> {

@@ -1,4 +1,4 @@
-//! Starts qemu for `cargo xtask vm`, and sets the guest's memory and CPU count. Runs the tests in the guest and shows their output.
+//! Starts qemu for `cargo xtask vm`. Runs the tests in the guest and shows their output.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -10,21 +10,31 @@ use anyhow::{Context, Result, bail, ensure};
 use skep_tests::until;
 
 use super::kernel::Kernel;
+use crate::architecture::Architecture;
 use crate::step;
 
 const GUEST: &str = include_str!("guest.sh");
-const MEMORY: &str = "6G";
 const CPUS: &str = "2";
 const BEGIN: &str = "skep-vm: begin";
 const END: &str = "skep-vm: end ";
 
-/// Runs commands in the guest, one after the other, and shows what they say; fails if one did.
-pub fn run(kernel: &Kernel, commands: &[String], kvm: bool) -> Result<()> {
-    let folder = skep_tests::target_dir().join("vm");
-    let script = folder.join("guest.sh");
-    fs::write(&script, text(kernel, commands)).with_context(|| script.display().to_string())?;
-    let _files = Files::share(&folder)?;
-    let mut machine = Process::start(qemu(kernel, &folder, &script, kvm).stdout(Stdio::piped()))?;
+/// A virtual machine that can be booted.
+pub struct Machine {
+    pub kernel: Kernel,
+    /// For the files of a run. The guest's tests use the folder as their target folder if the guest has another architecture.
+    pub folder: PathBuf,
+    pub kvm: bool,
+}
+
+/// Boots the guest, runs the commands in order, and shows their output. `memory` is a size for qemu, such as `512M`.
+///
+/// # Errors
+/// When the guest does not boot, or a command fails.
+pub fn run(machine: &Machine, memory: &str, commands: &[String]) -> Result<()> {
+    let script = machine.folder.join("guest.sh");
+    fs::write(&script, text(machine, commands)?).with_context(|| script.display().to_string())?;
+    let _files = Files::share(&machine.folder)?;
+    let mut machine = Process::start(qemu(machine, memory, &script).stdout(Stdio::piped()))?;
     let console = machine.0.stdout.take().context("the guest's console")?;
     let result = follow(BufReader::new(console))?;
     machine.0.wait()?;
@@ -35,22 +45,41 @@ pub fn run(kernel: &Kernel, commands: &[String], kvm: bool) -> Result<()> {
     }
 }
 
-fn text(kernel: &Kernel, commands: &[String]) -> String {
+fn text(machine: &Machine, commands: &[String]) -> Result<String> {
     let workspace = skep_tests::workspace().display();
     let lines: Vec<String> = commands
         .iter()
         .map(|command| format!("cd {workspace} && {command} || result=$((result + 1))"))
         .collect();
-    // Tests look whether their helpers are built: another cargo, or another rustc, would build them anew.
-    let environment = ["PATH", "HOME", "CARGO_HOME", "RUSTUP_HOME", "CARGO_TARGET_DIR"]
-        .into_iter()
-        .filter_map(|name| Some(format!("export {name}='{}'\n", std::env::var(name).ok()?)));
-    format!(
-        "WORKSPACE='{workspace}'\nMODULES='{}'\nCOMMANDS='{}'\n{}{GUEST}",
-        kernel.modules().display(),
-        lines.join("\n"),
-        environment.collect::<String>()
-    )
+    let beginning = match machine.kernel.tree() {
+        None => same_environment(),
+        Some(_) => foreign_environment(&machine.folder)?,
+    };
+    Ok(format!(
+        "WORKSPACE='{workspace}'\nMODULES='{}'\nCOMMANDS={}\n{beginning}{GUEST}",
+        machine.kernel.modules().display(),
+        skep_tests::command::quote(&lines.join("\n")),
+    ))
+}
+
+/// Tests check whether their helpers are built. Another cargo or another rustc would build the helpers again.
+fn same_environment() -> String {
+    let names = ["PATH", "HOME", "CARGO_HOME", "RUSTUP_HOME", "CARGO_TARGET_DIR"].into_iter();
+    names
+        .filter_map(|name| Some(format!("export {name}='{}'\n", std::env::var(name).ok()?)))
+        .collect()
+}
+
+/// The sources and the compiled programs get the same paths as on this machine.
+fn foreign_environment(folder: &Path) -> Result<String> {
+    let target = std::path::absolute(skep_tests::target_dir())?;
+    Ok(format!(
+        r#"export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root CARGO_TARGET_DIR='{}'
+for folder in "$WORKSPACE" '{}'; do mkdir -p "$folder" && mount -n --bind "/host$folder" "$folder"; done
+"#,
+        folder.display(),
+        target.display()
+    ))
 }
 
 /// Prints the console from where the guest's own start is over; answers how many commands failed.
@@ -70,14 +99,24 @@ fn follow(console: impl BufRead) -> Result<Option<u32>> {
     Ok(result)
 }
 
-fn qemu(kernel: &Kernel, folder: &Path, script: &Path, kvm: bool) -> Command {
-    let memory = format!("memory-backend-memfd,id=memory,size={MEMORY},share=on");
-    let files = format!("socket,id=files,path={}", socket(folder).display());
-    let mut command = step::bound(&Command::new("qemu-system-x86_64"));
+fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
+    let kernel = &machine.kernel;
+    let (board, cpu, console) = match kernel.architecture {
+        Architecture::Amd64 => ("q35", "max", "ttyS0"),
+        Architecture::Arm64 if machine.kvm => ("virt,gic-version=max", "max", "ttyAMA0"),
+        // The processor of a Raspberry Pi 4. It has only the oldest instructions of arm64.
+        Architecture::Arm64 => ("virt", "cortex-a72", "ttyAMA0"),
+    };
+    let memory = format!("memory-backend-memfd,id=memory,size={size},share=on");
+    let files = format!("socket,id=files,path={}", socket(&machine.folder).display());
+    let mut command = step::bound(&Command::new(format!(
+        "qemu-system-{}",
+        kernel.architecture.machine()
+    )));
     command.args(["-nodefaults", "-no-reboot", "-nographic", "-serial", "stdio"]);
-    command.args(["-machine", "q35,memory-backend=memory", "-cpu", "max"]);
-    command.args(["-accel", if kvm { "kvm" } else { "tcg,thread=multi" }]);
-    command.args(["-smp", CPUS, "-m", MEMORY, "-object", &memory]);
+    command.args(["-machine", &format!("{board},memory-backend=memory"), "-cpu", cpu]);
+    command.args(["-accel", if machine.kvm { "kvm" } else { "tcg,thread=multi" }]);
+    command.args(["-smp", CPUS, "-m", size, "-object", &memory]);
     command.args([
         "-chardev",
         &files,
@@ -86,7 +125,10 @@ fn qemu(kernel: &Kernel, folder: &Path, script: &Path, kvm: bool) -> Command {
     ]);
     command.arg("-kernel").arg(kernel.image());
     command.arg("-initrd").arg(kernel.initial_files());
-    let line = format!("console=ttyS0 quiet panic=-1 skep-vm={}", script.display());
+    let mut line = format!("console={console} quiet panic=-1 skep-vm={}", script.display());
+    if let Some(tree) = kernel.tree() {
+        line += &format!(" skep-root={}", tree.display());
+    }
     command.args(["-append", &line]).stdin(Stdio::null());
     command
 }

@@ -1,0 +1,56 @@
+//! Unpacks Debian's packages of a foreign architecture into a folder, which becomes the root of the guest of `cargo xtask vm`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::architecture::Architecture;
+use crate::package::write;
+use crate::step;
+
+const RELEASE: &str = "bookworm";
+/// A shell, Docker, and the programs that the tests run.
+const PACKAGES: &str = "base-files,base-passwd,netbase,dash,coreutils,findutils,grep,sed,tar,hostname,mount,util-linux,procps,kmod,\
+                        busybox-static,docker.io,iproute2,iptables,nftables,bpftool,curl";
+/// The packages are not set up, because their scripts cannot run on this machine. These lines do the necessary part.
+const SET_UP: &str = r#"
+mkdir -p dev mnt proc root run sys tmp var/lib
+ln -sfn /run var/run
+for file in passwd group; do cp usr/share/base-passwd/$file.master etc/$file; done
+echo '127.0.0.1 localhost skep-vm' >etc/hosts
+echo 'nameserver 127.0.0.1' >etc/resolv.conf
+for name in iptables ip6tables; do
+  for end in '' -save -restore; do ln -sf xtables-nft-multi usr/sbin/$name$end; done
+done
+"#;
+
+/// Returns the path of the tree, which also contains the package `kernel`. The tree is made only once.
+pub fn get(folder: &Path, architecture: Architecture, kernel: &str) -> Result<PathBuf> {
+    let (tree, note) = (folder.join("tree"), folder.join("packages"));
+    let wanted = format!("{PACKAGES},{kernel}");
+    if fs::read_to_string(&note).is_ok_and(|made| made == wanted) && tree.exists() {
+        return Ok(tree);
+    }
+    // An empty note marks an unfinished tree.
+    write(&note, "")?;
+    if tree.exists() {
+        fs::remove_dir_all(&tree).with_context(|| format!("remove {}", tree.display()))?;
+    }
+    let mut mmdebstrap = Command::new("mmdebstrap");
+    mmdebstrap.args([
+        "--variant=extract",
+        "--architectures",
+        architecture.debian(),
+        "--include",
+        &wanted,
+    ]);
+    step::quiet("unpack Debian", mmdebstrap.arg(RELEASE).arg(&tree))?;
+    step::quiet(
+        "set Debian up",
+        Command::new("sh").args(["-ec", SET_UP]).current_dir(&tree),
+    )?;
+    write(&note, &wanted)?;
+    Ok(tree)
+}
