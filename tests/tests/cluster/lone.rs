@@ -208,6 +208,8 @@ fn goes_back_to_what_it_had(one: &Node, two: &Node) -> Result<()> {
     let address = format!("{}:2377", one.address());
     two.docker_ok(&["swarm", "join", "--token", token.trim(), &address])?;
     swarm::wait_for_nodes(one, 2, PATIENCE)?;
+    // The task may still be moving from the node that was removed.
+    swarm::wait_for_replicas(one, "web", "1/1", PATIENCE)?;
     let force = ["swarm", "init", "--force-new-cluster"];
     one.kill()?;
     two.docker_ok(&force)?;
