@@ -2,6 +2,7 @@
 //! works. `core/own_addresses.rs` chooses the node's addresses, and `control/src/run/alone.rs` changes the stored swarm.
 
 use skep_control::{AddressOptions, ApiError, InitRequest, UnlockKey, state_dir};
+use skep_swarm::core::trust;
 
 use super::errors::{error, not_in_a_swarm};
 use super::reconnect::move_in_ledger;
@@ -64,7 +65,10 @@ impl Daemon {
                 .map_err(failed)?;
         let stored = in_place(|| state_dir::stored(state_dir, lock.as_ref())).map_err(failed)?;
         let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
+        let roster = trust::roster(&running.manager.state().borrow());
         let mut start = restart::start(facts, identity, Some(running), lock, desired);
+        // The ledger may come from a swarm that went on without this manager. The node would then distrust its own manager.
+        start.managers.roster = roster;
         // A ledger that was lost does not have the address.
         start.data_path_address = own.data_path.to_string();
         Ok(start)

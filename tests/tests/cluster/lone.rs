@@ -235,6 +235,12 @@ fn goes_back_to_what_it_had(one: &Node, two: &Node) -> Result<()> {
             .any(|[name, _, role]| name == one.name() && role == "Leader"),
         "{rows:?}"
     );
+    until("a session with the node's own manager", PATIENCE, || {
+        let status: serde_json::Value = serde_json::from_str(&one.skep(&["status", "--output", "json"])?)?;
+        let session = &status["swarm"]["session"];
+        ensure!(session["manager"] == address, "{session}");
+        Ok(Some(()))
+    })?;
     swarm::wait_for_replicas(one, "web", "1/1", PATIENCE)?;
     Ok(())
 }
