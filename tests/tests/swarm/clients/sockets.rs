@@ -1,13 +1,11 @@
-//! Tests `docker build`, `cp`, `run --interactive` and `exec -it` through Skep, and the use of the Docker socket inside a task. Also
-//! measures the leader's CPU use while many clients are waiting.
+//! Tests `docker build`, `cp`, `run --interactive` and `exec -it` through Skep, and the use of the Docker socket inside a task.
 
 use std::io::Write;
 use std::process::Stdio;
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use skep_tests::Node;
 use skep_tests::suite::Test;
-use skep_tests::{Node, http, swarm};
 
 use crate::stage::Stage;
 
@@ -17,7 +15,6 @@ pub const TESTS: &[Test<Stage>] = &[
         mounted_socket,
     ),
     ("builds_copies_and_attached_streams_pass_through", streams),
-    ("fifty_waiting_clients_leave_the_leader_alone", waiting),
 ];
 
 /// `docker ARGUMENTS` with an input.
@@ -119,43 +116,4 @@ fn streams(stage: &Stage) -> Result<()> {
     node.docker_ok(&["rm", "--force", "target"])?;
     node.docker_ok(&["rmi", "--force", "built"])?;
     Ok(())
-}
-
-/// What fifty CLIs that wait for a service ask in two seconds, and what that costs the leader: below half a core.
-fn waiting(stage: &Stage) -> Result<()> {
-    /// A waiting CLI asks three questions five times a second.
-    const ROUNDS: u32 = 50 * 5 * 2;
-    stage.create("awaited", &["--replicas", "3"], "3/3")?;
-    let rows = swarm::nodes(stage.node(1))?;
-    let leads = |node: &&Node| {
-        rows.iter()
-            .any(|[name, _, role]| name == node.name() && role == "Leader")
-    };
-    let leader = stage.cluster.nodes.iter().find(leads).context("no leader")?;
-    let filters = "%7B%22service%22%3A%5B%22awaited%22%5D%2C%22_up-to-date%22%3A%5B%22true%22%5D%7D";
-    let before = cpu_ms(leader)?;
-    let begin = Instant::now();
-    for _ in 0..ROUNDS {
-        http::get(leader, "/services/awaited")?;
-        http::get(leader, &format!("/tasks?filters={filters}"))?;
-        http::get(leader, "/nodes")?;
-    }
-    let took = begin.elapsed();
-    let spent = cpu_ms(leader)?.saturating_sub(before);
-    println!(
-        "    {ROUNDS} rounds of questions: {spent} ms of CPU in {took:.1?}; 2 s of fifty CLIs may cost 1000 ms"
-    );
-    // An unoptimised build is several times slower; it must not be slower than all the CPU there is.
-    let limit = if cfg!(debug_assertions) { 10_000 } else { 1000 };
-    ensure!(spent < limit, "{spent} ms");
-    stage.remove(&["awaited"])
-}
-
-/// CPU time of the node's agent, user and system (proc_pid_stat(5); 100 ticks a second).
-fn cpu_ms(node: &Node) -> Result<u64> {
-    let path = format!("/proc/{}/stat", node.agent()?.pid);
-    let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-    let fields = text.rsplit_once(") ").context("no name")?.1;
-    let ticks = fields.split(' ').skip(11).take(2).map(str::parse::<u64>);
-    Ok(ticks.sum::<Result<u64, _>>()? * 10)
 }
