@@ -17,7 +17,8 @@ const PACKAGES: &str = "base-files,base-passwd,netbase,dash,coreutils,findutils,
 /// The packages are not set up, because their scripts cannot run on this machine. These lines do the necessary part.
 const SET_UP: &str = r#"
 mkdir -p dev mnt proc root run sys tmp var/lib
-ln -sfn /run var/run
+rm -rf var/run
+ln -s /run var/run
 for file in passwd group; do cp usr/share/base-passwd/$file.master etc/$file; done
 echo '127.0.0.1 localhost skep-vm' >etc/hosts
 echo 'nameserver 127.0.0.1' >etc/resolv.conf
