@@ -30,7 +30,7 @@ pub fn install() -> Result<()> {
     install_in(&target_dir(), &architecture)
 }
 
-/// As [`install`], for another target folder and for an architecture of Debian, such as `arm64`.
+/// Installs the newest `nft` into the folder `target`. `architecture` is Debian's name for the processor, such as `arm64`.
 pub fn install_in(target: &Path, architecture: &str) -> Result<()> {
     let (tree, folder) = (target.join("nft/tree"), target.join(FOLDER));
     if tree.exists() {

@@ -22,7 +22,7 @@ pub fn build() -> Result<PathBuf> {
     }
 }
 
-/// As [`build`], for any target of rustc. A foreign target needs its own `linker`.
+/// Builds the test program for a target of rustc, and returns its path. A foreign target needs its own `linker`.
 pub fn build_for(triple: &str, linker: Option<&str>) -> Result<PathBuf> {
     let linker = linker
         .map(|linker| format!(" -Clinker={linker}"))

@@ -110,7 +110,7 @@ const UNIT_THREADS: &str = "8";
 
 const LINES_OF_A_FAILURE: usize = 12;
 
-/// What the tests with nodes and machines get.
+/// The agent and the packages that are tested on nodes and machines.
 struct Subject {
     /// The agent is a release build.
     release: bool,

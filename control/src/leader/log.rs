@@ -1,4 +1,4 @@
-//! What the leader's loops need of the Raft log. Tests implement this trait with scripted answers.
+//! The Raft log as the leader's loops use it. Tests implement this trait with scripted answers.
 
 use std::sync::Arc;
 

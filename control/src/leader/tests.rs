@@ -29,7 +29,7 @@ const SECOND: Nanos = 1_000_000_000;
 /// The swarm's time when a test begins.
 const EPOCH: Timestamp = 1_700_000_000 * SECOND;
 
-/// What the log does with a proposal.
+/// The scripted log's answer to a proposal.
 enum Answer {
     Fails(ControlError),
     /// The proposal is committed, but changes nothing.

@@ -27,7 +27,7 @@ pub const TESTS: &[Test<Stage>] = &[
     ("containers_of_a_crash_loop_stay_at_the_limit", crash_loop),
 ];
 
-/// As the first process of a container, `sleep` ignores SIGTERM. Its removal would take the whole grace period of 10 s.
+/// `sleep` ignores SIGTERM when it is a container's first process. Without this option, stopping its task takes 10 s.
 const NO_GRACE: &str = "--stop-grace-period=0s";
 
 /// Creates a service of shells; not with the stage's own, which are test servers.
