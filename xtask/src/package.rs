@@ -29,6 +29,9 @@ pub struct Options {
     /// The architecture of the package
     #[arg(long, value_enum, default_value_t = Architecture::NATIVE)]
     pub arch: Architecture,
+    /// Compiles nothing, and packs this program twice: as the two versions that the tests on machines install
+    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["debug", "arch"])]
+    pub upgrade_test: Option<PathBuf>,
 }
 
 /// The checkout that a package is made from.
@@ -66,6 +69,11 @@ impl Source<'_> {
 /// When a tool cannot be installed, or the build fails.
 pub fn run(options: &Options) -> Result<()> {
     setup::run(Purpose::PACKAGE, false)?;
+    if let Some(program) = &options.upgrade_test {
+        make_two_versions(program)?;
+        println!("{}\n{}", now().display(), before().display());
+        return Ok(());
+    }
     setup::compiler_for(options.arch)?;
     build_ebpf::run()?;
     let program = Program::at(&build_agent::for_architecture(options.arch, !options.debug)?)?;
