@@ -10,47 +10,17 @@ use anyhow::{Result, bail};
 use crate::setup::Purpose;
 use crate::{build_ebpf, files, setup, step};
 
-/// Runs every check, the later ones also when an earlier one failed, and fails if one did.
-pub fn run() -> Result<()> {
-    setup::run(Purpose::LINT, false)?;
-    // The agent embeds the object, so clippy needs it to be there.
-    build_ebpf::run()?;
-    let clippy = [
-        "clippy",
-        "--quiet",
-        "--locked",
-        "--workspace",
-        "--all-targets",
-        "--",
-        "-D",
-        "warnings",
-    ];
-    let deny = [
-        "deny",
-        "--offline",
-        "--log-level",
-        "error",
-        "check",
-        "bans",
-        "licenses",
-        "sources",
-    ];
-    let results = [
-        step::timed("tidy", tidy::run),
-        step::timed("arrows", arrows::run),
-        step::timed("circles", || {
-            circles::run(skep_tests::workspace(), &files::tracked()?)
-        }),
-        step::timed("format", || {
-            step::loud("cargo fmt", &mut step::cargo(&["fmt", "--all", "--check"]))
-        }),
-        step::timed("clippy", || step::loud("cargo clippy", &mut step::cargo(&clippy))),
-        // `deny` reads the crates of every target; building fetched those of this one.
-        step::timed("fetch", || {
-            step::loud("cargo fetch", &mut step::cargo(&["fetch", "--locked"]))
-        }),
-        step::timed("deny", || step::loud("cargo deny", &mut step::cargo(&deny))),
-    ];
+/// Runs every check, the later ones also when an earlier one failed, and fails if one did. With `is_quick`, runs only the checks that
+/// compile nothing.
+pub fn run(is_quick: bool) -> Result<()> {
+    let mut results = check_sources();
+    if !is_quick {
+        setup::run(Purpose::LINT, false)?;
+        // The agent embeds the object, so clippy needs it to be there.
+        build_ebpf::run()?;
+        results.push(step::timed("clippy", clippy));
+        results.extend(check_dependencies());
+    }
     let errors: Vec<String> = results
         .into_iter()
         .filter_map(Result::err)
@@ -60,4 +30,34 @@ pub fn run() -> Result<()> {
         bail!("lint: {}", errors.join("; "));
     }
     Ok(())
+}
+
+fn check_sources() -> Vec<Result<()>> {
+    vec![
+        step::timed("tidy", tidy::run),
+        step::timed("arrows", arrows::run),
+        step::timed("circles", || {
+            circles::run(skep_tests::workspace(), &files::tracked()?)
+        }),
+        step::timed("format", || {
+            step::loud("cargo fmt", &mut step::cargo(&["fmt", "--all", "--check"]))
+        }),
+    ]
+}
+
+fn clippy() -> Result<()> {
+    let mut cargo = step::cargo(&["clippy", "--quiet", "--locked", "--workspace", "--all-targets"]);
+    step::loud("cargo clippy", cargo.args(["--", "-D", "warnings"]))
+}
+
+fn check_dependencies() -> Vec<Result<()>> {
+    let mut deny = step::cargo(&["deny", "--offline", "--log-level", "error", "check"]);
+    deny.args(["bans", "licenses", "sources"]);
+    vec![
+        // `deny` reads the crates of every target; building fetched those of this one.
+        step::timed("fetch", || {
+            step::loud("cargo fetch", &mut step::cargo(&["fetch", "--locked"]))
+        }),
+        step::timed("deny", || step::loud("cargo deny", &mut deny)),
+    ]
 }

@@ -45,7 +45,11 @@ enum Command {
         words: Vec<String>,
     },
     /// Format, clippy, the house's own rules, and what dependencies may be.
-    Lint,
+    Lint {
+        /// Only the checks that compile nothing. They take seconds.
+        #[arg(long)]
+        quick: bool,
+    },
     /// Makes the Debian package, and an archive for other distributions.
     Package(package::Options),
     /// Makes a release: commit, tag, packages, and signed repositories for apt and dnf.
@@ -102,7 +106,7 @@ fn main() -> ExitCode {
         Command::Setup { dry_run } => setup::run(Purpose::WORK, dry_run),
         Command::BuildEbpf => build_ebpf::run(),
         Command::Files { words } => files::run(&words),
-        Command::Lint => lint::run(),
+        Command::Lint { quick } => lint::run(quick),
         Command::Package(options) => package::run(&options),
         Command::Release(options) => release::run(&options),
         Command::Test(options) => test::run(&options),
