@@ -13,7 +13,7 @@ use super::{address, affinity, allow, cron, gateway};
 use crate::model::*;
 
 /// The newest level that this version supports. A new swarm starts at this level.
-pub const NEWEST: u32 = 4;
+pub const NEWEST: u32 = 5;
 /// The level rises automatically once all nodes have supported the next level for this long.
 pub const PATIENCE: Nanos = 7 * 24 * 3600 * 1_000_000_000;
 

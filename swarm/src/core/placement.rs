@@ -9,6 +9,8 @@ pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
 pub const REBALANCE_LABEL: &str = "skep.rebalance";
 /// If this label is `true`, a task stays on the node that holds the data of the task's local volumes.
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
+/// Services that are created from this swarm level on stay with their data, unless [`AFFINITY_LABEL`] is `false`.
+pub const AFFINITY_LEVEL: u32 = 5;
 
 /// Whether the service's tasks fill up one node after another.
 pub fn is_packed(spec: &ServiceSpec) -> bool {

@@ -303,8 +303,8 @@ pub struct Service {
     /// Set while the service has a schedule. Such a service has a `job` in every mode. Since level 3.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
-    /// The value of `skep.volume.affinity` while the spec has no such label. True for services that came from Docker Swarm. Since
-    /// level 4.
+    /// The value of `skep.volume.affinity` while the spec has no such label. True for services that came from Docker Swarm (since
+    /// level 4), and for all services that were created at level 5 or later.
     #[prost(bool, tag = "14")]
     pub has_volume_affinity: bool,
 }

@@ -278,9 +278,9 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Stage) -> Result<()> {
     let mount = |name: &str| format!("type=volume,source={name},target=/data");
     let (kept, left) = (mount("placement-kept"), mount("placement-left"));
     let options = ["--constraint", &node, "--mount"];
-    let affinity = ["--label", "skep.volume.affinity=true"];
-    stage.create("kept", &[&options[..], &[&kept], &affinity].concat(), "1/1")?;
-    stage.create("left", &[&options[..], &[&left]].concat(), "1/1")?;
+    let free = ["--label", "skep.volume.affinity=false"];
+    stage.create("kept", &[&options[..], &[&kept]].concat(), "1/1")?;
+    stage.create("left", &[&options[..], &[&left], &free].concat(), "1/1")?;
     for service in ["kept", "left"] {
         stage.docker(&[
             "service",

@@ -10,12 +10,12 @@ use super::entry::{Answer, At, in_sequence};
 use super::{cron, ingress, retire};
 use crate::core::address::{self, AddressBook, Family};
 use crate::core::cron::{asked, swarm_labels};
-use crate::core::gateway;
 use crate::core::ingress::{address_of, scope_of};
 use crate::core::payload::check_references;
 use crate::core::ports::check_room;
 use crate::core::refusal::{blocked, exists, invalid, not_found, refuse};
 use crate::core::state::*;
+use crate::core::{gateway, placement};
 use crate::model::*;
 
 /// The load-balancing table of a published service always has 2^12 rows. A node stores the table only if the node has room for it.
@@ -63,7 +63,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
             last_execution: at.now,
         }),
         cron: None,
-        has_volume_affinity: false,
+        has_volume_affinity: state.level() >= placement::AFFINITY_LEVEL,
     };
     cron::settle(state, at, None, &mut service);
     service.ports = ports(state, &service)?;

@@ -88,3 +88,15 @@ fn a_low_vni_can_be_chosen_from_its_level_on() {
     assert_eq!(world.apply(create).refused, None);
     assert_eq!(world.state.networks["old"].vni, 257);
 }
+
+#[test]
+fn only_services_that_are_created_from_level_5_on_stay_with_their_data() {
+    let mut world = World::new();
+    for (level, name) in [(4, "old"), (5, "new")] {
+        Arc::make_mut(world.state.cluster.as_mut().unwrap()).level = level;
+        let (id, spec) = (name.to_string(), service_spec(name, 1));
+        world.apply(Change::CreateService(CreateService { id, spec }));
+    }
+    assert!(!world.state.services["old"].has_volume_affinity);
+    assert!(world.state.services["new"].has_volume_affinity);
+}
