@@ -17,8 +17,8 @@ const RELEASES: [(&str, &str, Option<&str>); 3] = [
     // Needs Debian's package ubuntu-keyring.
     ("noble", "", Some("http://archive.ubuntu.com/ubuntu")),
 ];
-/// A host with Docker, as users have it before they install Skep. One of them switches firewalld on.
-const PACKAGES: &str = "apt,systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,curl,docker.io,iptables,nftables,util-linux,firewalld";
+/// A host with Docker, as users have it before they install Skep. Tests that need firewalld or sshd switch them on.
+const PACKAGES: &str = "apt,systemd,systemd-sysv,dbus,iproute2,procps,ca-certificates,curl,docker.io,iptables,nftables,util-linux,firewalld,openssh-server";
 const DEADLINE: Duration = Duration::from_secs(900);
 
 /// Path of the tree, made if there is none with these packages.
@@ -41,7 +41,7 @@ pub fn make() -> Result<PathBuf> {
     let mut mmdebstrap = Command::new("mmdebstrap");
     mmdebstrap.args(["--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io"]);
     mmdebstrap.arg(format!("--include={PACKAGES}{more}"));
-    mmdebstrap.arg("--customize-hook=chroot \"$1\" systemctl --quiet disable firewalld");
+    mmdebstrap.arg("--customize-hook=chroot \"$1\" systemctl --quiet disable firewalld ssh");
     if mirror.is_some() {
         mmdebstrap.arg("--components=main,universe");
     }
