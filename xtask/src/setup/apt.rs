@@ -1,0 +1,95 @@
+//! Installs Debian packages, and keeps their daemons from starting.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, bail};
+
+use super::needs::Need;
+use super::programs::in_path;
+use crate::step;
+
+const POLICY: &str = "/usr/sbin/policy-rc.d";
+/// Packages that would start a daemon at each boot: the program by which one sees that it is there already, and its units.
+const DAEMONS: [(&str, &str, &[&str]); 4] = [
+    (
+        "docker.io",
+        "dockerd",
+        &["docker.service", "docker.socket", "containerd.service"],
+    ),
+    ("haproxy", "haproxy", &["haproxy.service"]),
+    ("nginx", "nginx", &["nginx.service"]),
+    ("caddy", "caddy", &["caddy.service"]),
+];
+
+pub fn refresh_package_lists() -> Result<()> {
+    if !in_path("apt-get") {
+        bail!("this machine has no apt-get: install what is missing by hand (see above)");
+    }
+    step::quiet("refresh the package lists", apt().arg("update"))
+}
+
+pub fn install_packages(missing: &[&Need]) -> Result<()> {
+    let packages: Vec<&str> = missing
+        .iter()
+        .flat_map(|need| need.packages().iter().copied())
+        .collect();
+    if packages.is_empty() {
+        return Ok(());
+    }
+    let _no_start = NoStart::begin()?;
+    let new = DAEMONS
+        .iter()
+        .filter(|(package, program, _)| packages.contains(package) && !in_path(program));
+    let units: Vec<&str> = new.flat_map(|(_, _, units)| units.iter().copied()).collect();
+    step::quiet(
+        "install packages",
+        apt()
+            .args(["install", "--yes", "--no-install-recommends"])
+            .args(&packages),
+    )?;
+    if !units.is_empty() && Path::new("/run/systemd/system").exists() {
+        // Tests start their own; a daemon at the next boot is not what was asked for.
+        step::quiet(
+            "leave the machine's daemons off",
+            Command::new("systemctl").args(["disable", "--now"]).args(units),
+        )?;
+    }
+    Ok(())
+}
+
+fn apt() -> Command {
+    let mut command = Command::new("apt-get");
+    command
+        .args(["--quiet", "-o", "DPkg::Lock::Timeout=300"])
+        .env("DEBIAN_FRONTEND", "noninteractive");
+    command
+}
+
+/// While it lives, packages that are installed start no daemon (invoke-rc.d(8)).
+struct NoStart {
+    made: bool,
+}
+
+impl NoStart {
+    fn begin() -> Result<Self> {
+        use std::os::unix::fs::PermissionsExt;
+        if Path::new(POLICY).exists() {
+            return Ok(Self { made: false });
+        }
+        fs::write(POLICY, "#!/bin/sh\nexit 101\n").with_context(|| format!("write {POLICY}"))?;
+        fs::set_permissions(POLICY, fs::Permissions::from_mode(0o755))?;
+        Ok(Self { made: true })
+    }
+}
+
+impl Drop for NoStart {
+    fn drop(&mut self) {
+        if self.made
+            && let Err(error) = fs::remove_file(POLICY)
+        {
+            eprintln!("remove {POLICY} by hand: {error}");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Looks for programs on this machine, and installs those that come from crates.io or rustup.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Result;
+use skep_tests::command;
+
+use crate::architecture::Architecture;
+use crate::step;
+
+const BPF_LINKER: &str = "0.12.0";
+pub const CARGO_DEB: &str = "3.8.0";
+pub const CARGO_DENY: &str = "0.20.2";
+const LLVM: &str = "/usr/lib/llvm-22";
+
+/// Not optimised: nearly all of its work is done by LLVM, and this takes a third of the time.
+pub fn install_linker() -> Result<()> {
+    let arguments = ["install", "bpf-linker", "--version", BPF_LINKER, "--force"];
+    let mut command = step::cargo(&arguments);
+    command.args(["--no-default-features", "--features", "llvm-22"]);
+    // Without these its build script takes the first llvm-config in PATH.
+    command.env("LLVM_PREFIX", LLVM).env("LLVM_SYS_221_PREFIX", LLVM);
+    command
+        .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0")
+        .env("CARGO_PROFILE_RELEASE_LTO", "off");
+    step::quiet("build bpf-linker", &mut command)
+}
+
+/// A debug build, without what a debugger needs: such a tool runs for seconds, and optimising it would take minutes.
+pub fn install_crate(name: &str, version: &str) -> Result<()> {
+    let arguments = [
+        "install",
+        name,
+        "--version",
+        version,
+        "--locked",
+        "--debug",
+        "--force",
+    ];
+    let mut command = step::cargo(&arguments);
+    command
+        .env("CARGO_PROFILE_DEV_DEBUG", "0")
+        .env("CARGO_INCREMENTAL", "0");
+    step::quiet(&format!("build {name}"), &mut command)
+}
+
+pub fn install_arm64_library() -> Result<()> {
+    let mut rustup = Command::new("rustup");
+    rustup.args(["target", "add", &Architecture::Arm64.rust()]);
+    step::quiet("download the standard library", &mut rustup)
+}
+
+pub fn arm64_library() -> bool {
+    let mut rustc = Command::new("rustc");
+    rustc.args([
+        "--print",
+        "target-libdir",
+        "--target",
+        &Architecture::Arm64.rust(),
+    ]);
+    output(&mut rustc).is_some_and(|folder| Path::new(&folder).is_dir())
+}
+
+pub fn bpf_compiler() -> bool {
+    let debian =
+        Path::new("/usr/lib/rustlib/bpfel-unknown-none/lib").is_dir() && Path::new("/usr/bin/rustc").exists();
+    let sources = || {
+        let sysroot = output(Command::new("rustc").args(["--print", "sysroot"]))?;
+        Some(
+            Path::new(&sysroot)
+                .join("lib/rustlib/src/rust/library/core")
+                .is_dir(),
+        )
+    };
+    debian || sources() == Some(true)
+}
+
+pub fn bpf_linker() -> bool {
+    output(Command::new("bpf-linker").arg("--version")).is_some_and(|version| version.contains(BPF_LINKER))
+}
+
+pub fn cargo_deb() -> bool {
+    output(Command::new("cargo-deb").arg("--version")).is_some_and(|version| version.contains(CARGO_DEB))
+}
+
+pub fn cargo_deny() -> bool {
+    output(Command::new("cargo-deny").arg("--version")).is_some_and(|version| version.contains(CARGO_DENY))
+}
+
+pub fn static_busybox() -> bool {
+    // Of a dynamic program `ldd` prints libraries; of a static one it says so and fails.
+    Path::new("/bin/busybox").exists() && output(Command::new("ldd").arg("/bin/busybox")).is_none()
+}
+
+pub fn has_venv(python: &str) -> bool {
+    output(Command::new(python).args(["-c", "import venv, ensurepip"])).is_some()
+}
+
+pub fn installed(package: &str) -> bool {
+    let status =
+        output(Command::new("dpkg-query").args(["--show", "--showformat", "${db:Status-Status}", package]));
+    status.as_deref() == Some("installed")
+}
+
+/// Looks where root's daemons lie as well, whatever PATH says.
+pub fn in_path(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let extra = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"].map(PathBuf::from);
+    std::env::split_paths(&path)
+        .chain(extra)
+        .any(|directory| directory.join(program).is_file())
+}
+
+/// Standard output of a command that succeeded.
+fn output(command: &mut Command) -> Option<String> {
+    command::run(command, Duration::from_secs(30)).ok()?.ok().ok()
+}

@@ -1,0 +1,68 @@
+//! The purposes for which `setup` installs tools, and which command has which purposes.
+
+/// What a command does, and so needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// Compile the agent.
+    Agent,
+    /// Compile the eBPF programs that it carries.
+    Programs,
+    /// Run nodes on this machine: the demo, tests and benches.
+    Nodes,
+    /// Order certificates from a local ACME server.
+    Certificates,
+    Tests,
+    Lint,
+    Benches,
+    /// Make the Debian package.
+    Package,
+    /// Make and sign an apt repository. A release and a unit test do that.
+    AptRepository,
+    /// Make the rpm package and its repository.
+    Rpm,
+    /// Run the tests in a virtual machine.
+    VirtualMachine,
+    /// Compile for arm64 on an amd64 machine, and run the result.
+    Arm64,
+    /// Run an arm64 virtual machine.
+    Arm64Machine,
+    /// Boot Debian machines with systemd, and install the package there.
+    Machines,
+    /// Unpack Debian's packages into a folder.
+    Trees,
+}
+
+impl Purpose {
+    /// Every command builds.
+    pub const ALWAYS: [Purpose; 2] = [Purpose::Agent, Purpose::Programs];
+    /// What somebody who works on Skep does every day.
+    pub const WORK: &[Purpose] = &[
+        Purpose::Nodes,
+        Purpose::Certificates,
+        Purpose::Tests,
+        Purpose::AptRepository,
+        Purpose::Lint,
+        Purpose::Package,
+        Purpose::Machines,
+        Purpose::Trees,
+    ];
+    pub const DEMO: &[Purpose] = &[Purpose::Nodes];
+    pub const DEMO_GATEWAY: &[Purpose] = &[Purpose::Nodes, Purpose::Certificates];
+    pub const TEST: &[Purpose] = &[
+        Purpose::Nodes,
+        Purpose::Certificates,
+        Purpose::Tests,
+        Purpose::AptRepository,
+        Purpose::Trees,
+    ];
+    pub const TEST_MACHINES: &[Purpose] = &[
+        Purpose::Nodes,
+        Purpose::Package,
+        Purpose::Machines,
+        Purpose::Trees,
+    ];
+    pub const LINT: &[Purpose] = &[Purpose::Lint];
+    pub const PACKAGE: &[Purpose] = &[Purpose::Package];
+    pub const RELEASE: &[Purpose] = &[Purpose::Package, Purpose::AptRepository, Purpose::Rpm];
+    pub const BENCH: &[Purpose] = &[Purpose::Nodes, Purpose::Benches];
+}
