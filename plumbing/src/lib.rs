@@ -1,9 +1,10 @@
 //! Small helpers that several crates share. They accept connections ([`accept`]), send HTTP requests over an open connection
-//! ([`http`]), format an error with its causes ([`chain`]), and name the file that an operation failed on ([`FileError`]).
-//! This crate knows nothing about swarms.
+//! ([`http`]), format an error with its causes ([`chain`]), name the file that an operation failed on ([`FileError`]), and
+//! change files so that the change survives a power cut ([`disk`]). This crate knows nothing about swarms.
 
 mod accept;
 mod causes;
+pub mod disk;
 mod file;
 pub mod http;
 
