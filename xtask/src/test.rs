@@ -1,12 +1,14 @@
 //! `cargo xtask test`: assigns the tests to layers (unit, pages, ebpf, node, cluster, swarm, web, oracle, ingress, machines), runs
-//! them in order, and summarizes the failures.
+//! them in order, and summarizes the failures. The searches with seeds are in `test/search.rs`.
+
+mod search;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use skep_tests::machines::tree;
 use skep_tests::suite;
@@ -28,6 +30,8 @@ pub struct Options {
     /// The layers that measure interruptions wait until no other program has locked this file (flock(1)).
     #[arg(long, value_name = "FILE")]
     measure_after: Option<PathBuf>,
+    #[command(flatten)]
+    search: search::Options,
 }
 
 /// What a test needs.
@@ -53,6 +57,8 @@ pub enum Layer {
     Ingress,
     /// Three Debian machines with systemd, on which the package is installed.
     Machines,
+    /// A search: crashes and write errors on simulated disks. The layer `unit` runs its first seeds.
+    Disks,
 }
 
 /// The order of the layers. Each stage has two lanes that run side by side, because their tests mostly wait. `Unit` needs much CPU, so
@@ -70,10 +76,24 @@ const STAGES: [[&[Layer]; 2]; 3] = [
 const MEASURING: [&[Layer]; 2] = [&[Layer::Ingress, Layer::Machines], &[]];
 
 impl Layer {
+    /// The topic of a search. A search runs only if it is named.
+    fn topic(self) -> Option<&'static str> {
+        match self {
+            Layer::Disks => Some("disks"),
+            _ => None,
+        }
+    }
+
+    /// The layers that run if none is named.
+    fn usual() -> Vec<Layer> {
+        let all = Layer::value_variants().iter().copied();
+        all.filter(|layer| layer.topic().is_none()).collect()
+    }
+
     /// Which tests cargo builds and runs for it.
     fn targets(self) -> &'static [&'static str] {
         match self {
-            Layer::Unit => &["--lib", "--bins", "--test", "loopback", "--test", "gateway"],
+            Layer::Unit | Layer::Disks => &["--lib", "--bins", "--test", "loopback", "--test", "gateway"],
             Layer::Pages => &["--test", "pages", "--test", "browser"],
             Layer::Ebpf => &["--test", "ebpf"],
             Layer::Node => &[
@@ -124,8 +144,18 @@ type Outcome = (Layer, Duration, Result<()>);
 /// Runs the chosen layers, or all layers. Prints the time of each layer, and fails if a layer failed.
 pub fn run(options: &Options) -> Result<()> {
     let (layers, release) = (&options.layers[..], options.release);
-    let all = Layer::value_variants();
-    let layers = if layers.is_empty() { all } else { layers };
+    if let Some(topic) = layers.iter().find_map(|layer| layer.topic()) {
+        ensure!(layers.len() == 1, "`{topic}` is a search and runs alone");
+        setup::run(Purpose::TEST, false)?;
+        build_ebpf::run()?;
+        return search::run(topic, &options.search, || test_command(layers[0].targets()));
+    }
+    ensure!(
+        !options.search.are_given(),
+        "--part, --seed and --minutes are only for a search, such as `disks`"
+    );
+    let usual = Layer::usual();
+    let layers = if layers.is_empty() { &usual[..] } else { layers };
     if layers.iter().any(|layer| *layer != Layer::Unit) {
         need_root("testing")?;
     }
@@ -290,13 +320,11 @@ fn test_command(arguments: &[&str]) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum;
-
     use super::{Layer, STAGES, lanes};
 
     #[test]
     fn each_layer_runs_once_and_is_shown_if_it_runs_alone() {
-        for layer in Layer::value_variants() {
+        for layer in &Layer::usual() {
             let stages = STAGES.map(|stage| lanes(stage, &[*layer]));
             let shown: Vec<&Layer> = stages.iter().flat_map(|[shown, _]| shown).collect();
             assert_eq!(shown, [layer]);

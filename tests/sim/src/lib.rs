@@ -1,0 +1,13 @@
+//! Tools for tests that one seed drives: random numbers ([`Chance`]), a runner for seeds that keeps totals ([`search`]), and a
+//! simulated disk ([`SimDisk`]). Only tests depend on this crate. `docs/testing.md` describes the tests.
+
+mod bug;
+mod chance;
+mod disk;
+mod search;
+
+pub use bug::Bug;
+pub use chance::Chance;
+pub use disk::image::{Crash, Image};
+pub use disk::{Failure, Fault, SimDisk, SimFile, is_planted};
+pub use search::search;

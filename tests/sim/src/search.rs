@@ -1,0 +1,138 @@
+//! Runs a test for many seeds. `cargo xtask test TOPIC` (`xtask/src/test/search.rs`) sets the variables that choose the seeds.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// The first seed. Without [`SECONDS`], the only seed.
+const SEED: &str = "SKEP_SEARCH_SEED";
+/// How long the search goes on.
+const SECONDS: &str = "SKEP_SEARCH_SECONDS";
+/// The folder with the totals of earlier runs.
+const TOTALS: &str = "SKEP_SEARCH_TOTALS";
+
+/// Calls `run` for each seed. `run` returns the number of cases that it checked, and panics if it finds a fault. The command that
+/// repeats the seed is then printed.
+///
+/// The test that calls this function must be named `search_<topic>_<part>`. In an ordinary test run, the seeds are `usual`. A run for
+/// a given time continues at the seed where the last such run stopped, and adds to its totals.
+pub fn search(topic: &str, part: &str, usual: Range<u64>, mut run: impl FnMut(u64) -> u64) {
+    let (chosen, limit) = (number(SEED), number(SECONDS).map(Duration::from_secs));
+    let folder = std::env::var_os(TOTALS).filter(|_| chosen.is_none() && limit.is_some());
+    let file = folder.map(|folder| PathBuf::from(folder).join(format!("{topic}-{part}")));
+    let before = file.as_deref().map_or_else(Totals::default, Totals::read);
+    let seeds = match (chosen, limit) {
+        (None, None) => usual,
+        (Some(seed), None) => seed..seed.saturating_add(1),
+        (_, Some(_)) => chosen.unwrap_or(before.seeds)..u64::MAX,
+    };
+    let (first, begin) = (seeds.start, Instant::now());
+    let mut now = Totals::default();
+    for seed in seeds {
+        let _running = Running { topic, part, seed };
+        now.cases += run(seed);
+        now.seeds += 1;
+        now.seconds = begin.elapsed().as_secs();
+        if let Some(file) = &file {
+            before.plus(now).write(file);
+        }
+        if limit.is_some_and(|limit| begin.elapsed() >= limit) {
+            break;
+        }
+    }
+    println!("{topic} {part}: {now}, from seed {first} on");
+    if file.is_some() {
+        println!("{topic} {part}, all runs: {}", before.plus(now));
+    }
+}
+
+fn number(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{variable} is no number: {text}")),
+    )
+}
+
+/// Prints how to repeat a seed if the seed panics.
+struct Running<'a> {
+    topic: &'a str,
+    part: &'a str,
+    seed: u64,
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let Running { topic, part, seed } = self;
+        if std::thread::panicking() {
+            eprintln!(
+                "Seed {seed} failed. To repeat it: cargo xtask test {topic} --part {part} --seed {seed}"
+            );
+        }
+    }
+}
+
+/// Counts only seeds that passed, so the number of seeds is also the next seed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Totals {
+    seeds: u64,
+    cases: u64,
+    seconds: u64,
+}
+
+impl Totals {
+    fn plus(self, more: Totals) -> Totals {
+        Totals {
+            seeds: self.seeds + more.seeds,
+            cases: self.cases + more.cases,
+            seconds: self.seconds + more.seconds,
+        }
+    }
+
+    fn read(file: &Path) -> Totals {
+        let text = skep_plumbing::if_found(std::fs::read_to_string(file)).expect("read the totals");
+        text.map_or_else(Totals::default, |text| {
+            Totals::parse(&text).unwrap_or_else(|| panic!("{} is damaged: remove it", file.display()))
+        })
+    }
+
+    fn parse(text: &str) -> Option<Totals> {
+        let mut numbers = text.split_whitespace().filter_map(|word| word.parse().ok());
+        Some(Totals {
+            seeds: numbers.next()?,
+            cases: numbers.next()?,
+            seconds: numbers.next()?,
+        })
+    }
+
+    fn write(self, file: &Path) {
+        skep_plumbing::disk::replace_unsynced(file, format!("{self}\n").as_bytes())
+            .expect("write the totals");
+    }
+}
+
+impl std::fmt::Display for Totals {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "{} seeds, {} cases, {} s",
+            self.seeds, self.cases, self.seconds
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn totals_are_read_as_they_were_written() {
+        let totals = Totals {
+            seeds: 3,
+            cases: 1200,
+            seconds: 7,
+        };
+        assert_eq!(Totals::parse(&totals.to_string()), Some(totals));
+        assert_eq!(Totals::parse("3 seeds"), None);
+    }
+}
