@@ -5,6 +5,7 @@ pub mod export;
 pub mod firewall;
 pub mod notes;
 pub mod old;
+pub mod passing;
 pub mod plan;
 pub mod seal;
 pub mod store;

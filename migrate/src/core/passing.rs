@@ -1,0 +1,173 @@
+//! Says which hosts pass which published ports on while some hosts are in Docker Swarm and others in Skep. Every host gets the same
+//! table. `agent/src/passing.rs` stores the table and turns it into firewall rules.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use skep_swarm::core::allow::Limits;
+use skep_swarm::core::gateway::is_gateway;
+use skep_swarm::core::ingress::ADDRESS_LABEL;
+use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::{PortConfig, Protocol, PublishMode, Service, Word};
+
+/// The table for all hosts of a move.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Passing {
+    /// The node addresses of all hosts, on both sides. Hosts know each other by their position in this set, so the set must stay the
+    /// same during a move.
+    pub hosts: BTreeSet<Ipv4Addr>,
+    pub ports: Vec<PassedPort>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Transport {
+    Tcp,
+    Udp,
+}
+
+impl Transport {
+    pub const fn word(self) -> &'static str {
+        match self {
+            Transport::Tcp => "tcp",
+            Transport::Udp => "udp",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PassedPort {
+    pub protocol: Transport,
+    pub number: u16,
+    /// The hosts that pass new connections on. A host that is also in `to` serves the port itself.
+    pub from: BTreeSet<Ipv4Addr>,
+    /// The hosts that serve the port.
+    pub to: BTreeSet<Ipv4Addr>,
+    /// The clients that may connect. An empty list means everybody. The host that passes a connection on checks this list.
+    #[serde(with = "networks")]
+    pub allowed: Vec<IpNet>,
+    /// Whether the task must see the client's address. Such a port is not passed on where the address would be lost.
+    pub needs_address: bool,
+}
+
+impl PassedPort {
+    /// Whether `host` sends new connections to other hosts.
+    pub fn leaves(&self, host: Ipv4Addr) -> bool {
+        self.from.contains(&host) && !self.to.contains(&host) && !self.to.is_empty()
+    }
+}
+
+impl fmt::Display for PassedPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, self.protocol.word())
+    }
+}
+
+impl Passing {
+    /// Checks that the host with the address `own` can use this table.
+    ///
+    /// # Errors
+    /// When `own` or an address of a port is not one of `hosts`, or a host would pass one port on in two ways.
+    pub fn check(&self, own: Ipv4Addr) -> Result<(), String> {
+        let named = self
+            .ports
+            .iter()
+            .flat_map(|port| port.from.iter().chain(&port.to));
+        if let Some(other) = named.chain([&own]).find(|host| !self.hosts.contains(host)) {
+            return Err(format!("{other} is not one of the hosts of the move"));
+        }
+        if let Some(wrong) = self
+            .hosts
+            .iter()
+            .find(|host| host.is_unspecified() || host.is_loopback())
+        {
+            return Err(format!("other hosts cannot reach a host at the address {wrong}"));
+        }
+        let mut seen = BTreeSet::new();
+        let mut leaving = self.ports.iter().filter(|port| port.leaves(own));
+        match leaving.find(|port| !seen.insert((port.protocol, port.number))) {
+            Some(port) => Err(format!("{own} would pass port {port} on to two services")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The ports of `service` that can be passed on, with empty `from` and `to`. [`remarks`] names the other ports.
+pub fn ports_of(state: &ClusterState, service: &Service) -> Vec<PassedPort> {
+    let allowed = Limits::read(state).of(&service.spec.labels);
+    let passed = |port: &PortConfig| {
+        Some(PassedPort {
+            protocol: transport(service, port).ok()?,
+            number: u16::try_from(port.published_port).ok()?,
+            from: BTreeSet::new(),
+            to: BTreeSet::new(),
+            allowed: allowed.iter().map(|network| network.net()).collect(),
+            // Docker Swarm's routing mesh hides the client's address, so only services with ports in host mode can depend on it.
+            needs_address: port.publish_mode() == PublishMode::Host,
+        })
+    };
+    service.ports.iter().filter_map(passed).collect()
+}
+
+/// The error says why the port cannot be passed on.
+fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static str> {
+    if is_gateway(&service.spec) {
+        return Err("routes of the gateway may look at the client's address");
+    }
+    if service.spec.labels.contains_key(ADDRESS_LABEL) {
+        return Err("it answers only on its ingress address");
+    }
+    match port.protocol() {
+        _ if port.published_port == 0 => Err("each task gets another port"),
+        Protocol::Tcp => Ok(Transport::Tcp),
+        Protocol::Udp => Ok(Transport::Udp),
+        Protocol::Sctp => Err("only TCP and UDP can be passed on"),
+    }
+}
+
+/// Lines for the plan: the ports that are not passed on, or only in some networks.
+pub fn remarks(state: &ClusterState) -> Vec<String> {
+    let mut lines = Vec::new();
+    for service in state.services.values() {
+        for port in &service.ports {
+            let remark = match transport(service, port) {
+                Err(reason) => format!("is not passed on, because {reason}"),
+                Ok(_) if port.publish_mode() == PublishMode::Host => {
+                    "sees clients' addresses, so it is passed on only between hosts in one layer-2 network"
+                        .to_string()
+                }
+                Ok(_) => continue,
+            };
+            let number = match port.published_port {
+                0 => port.target_port,
+                number => number,
+            };
+            let (name, protocol) = (&service.spec.name, port.protocol().word());
+            lines.push(format!("{name}: port {number}/{protocol} {remark}"));
+        }
+    }
+    lines.sort();
+    lines
+}
+
+/// Writes networks as text, such as `10.0.0.0/8`.
+mod networks {
+    use ipnet::IpNet;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(networks: &[IpNet], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(networks.iter().map(ToString::to_string))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
+        let texts = Vec::<String>::deserialize(deserializer)?;
+        texts
+            .iter()
+            .map(|text| text.parse().map_err(D::Error::custom))
+            .collect()
+    }
+}
