@@ -15,6 +15,7 @@ mod explain;
 mod flows;
 mod forward;
 mod gateway;
+mod import;
 mod ingress;
 mod io;
 mod join_tokens;

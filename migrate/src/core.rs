@@ -3,11 +3,15 @@
 
 pub mod export;
 pub mod firewall;
+pub mod groups;
+pub mod import;
+pub mod needs;
 pub mod notes;
 pub mod old;
 pub mod passing;
 pub mod plan;
 pub mod seal;
+pub mod steps;
 pub mod store;
 pub mod translate;
 mod wal;

@@ -13,7 +13,7 @@ use super::core::version;
 use super::pass::{Call, pass};
 use super::visits::{Caller, uid_of};
 use super::{
-    Api, containers, cron, dns, events, explain, flows, forward, gateway, ingress, join_tokens, logs,
+    Api, containers, cron, dns, events, explain, flows, forward, gateway, import, ingress, join_tokens, logs,
     measures, metrics, networks, nodes, payloads, recovery, services, swarm, system, tasks, ui, upgrade,
     visits, volumes, watch,
 };
@@ -87,6 +87,7 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
         ("POST", ["skep", "backup" | "restore" | "reconnect", ..]) => {
             recovery::answer(api, &segments[1..], call.request.into_body()).await
         }
+        ("POST", ["skep", "import"]) => import::propose(api, call.request.into_body()).await,
         ("GET", ["skep", ..]) => page(api, &segments[1..].join("/")).await,
         ("POST", ["skep", ..]) => order(api, &segments[1..].join("/")).await,
         (_, ["networks", ..]) => networks::answer(api, method.as_str(), &segments, call, &query).await,

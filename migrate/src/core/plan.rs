@@ -4,14 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_swarm::core::placement::{is_local_volume, stays_with_data};
-use skep_swarm::core::state::{ClusterState, networks_of, node_name};
+use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::model::*;
 
 use super::firewall;
+use super::groups::{Group, groups};
 use super::old::OldSwarm;
 use super::translate::Translated;
-
-const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// What differs after every move.
 const ALWAYS: [&str; 3] = [
@@ -29,7 +28,7 @@ pub fn text(old: &OldSwarm, translated: &Translated, rules: &[String]) -> String
         ("Nodes", nodes(old, &translated.backup.node_id)),
         (
             "Stacks and services; those in one line share networks",
-            groups(state),
+            groups(state).iter().map(Group::to_string).collect(),
         ),
         ("Data, which stays on its host", data(old, state)),
         ("Published ports", ports(state)),
@@ -90,47 +89,6 @@ fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
     if !old.nodes.iter().any(|node| node.id == own_id) {
         lines.push("this host is none of them, and would be a new manager".to_string());
     }
-    lines
-}
-
-/// Stacks, and services outside of stacks, that are connected through overlay networks.
-#[derive(Default)]
-struct Group<'a> {
-    members: BTreeSet<String>,
-    networks: BTreeSet<&'a str>,
-}
-
-fn groups(state: &ClusterState) -> Vec<String> {
-    let mut groups: Vec<Group> = Vec::new();
-    for service in state.services.values() {
-        let member = match service.spec.labels.get(STACK_LABEL) {
-            Some(stack) => format!("stack {stack}"),
-            None => format!("service {}", service.spec.name),
-        };
-        let networks = networks_of(&service.spec)
-            .iter()
-            .filter_map(|asked| state.networks.get(&asked.target));
-        let overlays = networks.filter(|network| !network.spec.is_node_local());
-        let mut own = Group {
-            members: BTreeSet::from([member]),
-            networks: overlays.map(|network| network.spec.name.as_str()).collect(),
-        };
-        let touches = |other: &mut Group| {
-            !other.members.is_disjoint(&own.members) || !other.networks.is_disjoint(&own.networks)
-        };
-        let touched: Vec<Group> = groups.extract_if(.., touches).collect();
-        for other in touched {
-            own.members.extend(other.members);
-            own.networks.extend(other.networks);
-        }
-        groups.push(own);
-    }
-    let line = |group: Group| match Vec::from_iter(group.networks).join(", ") {
-        networks if networks.is_empty() => Vec::from_iter(group.members).join(", "),
-        networks => format!("{} (on {networks})", Vec::from_iter(group.members).join(", ")),
-    };
-    let mut lines: Vec<String> = groups.into_iter().map(line).collect();
-    lines.sort();
     lines
 }
 

@@ -7,6 +7,7 @@ mod attachment;
 mod cluster;
 mod cron;
 mod entry;
+mod import;
 mod ingress;
 mod join_token;
 mod level;
@@ -74,6 +75,7 @@ impl ClusterState {
             Change::ReportNode(c) => node::report(self, at, c),
             Change::RemoveNode(c) => node::remove(self, at, c),
             Change::CreateService(c) => service::create(self, at, c),
+            Change::ImportService(c) => import::service(self, at, c),
             Change::UpdateService(c) => service::update(self, at, c),
             Change::RemoveService(c) => service::remove(self, at, c),
             Change::CreateNetwork(c) => network::create(self, at, c),

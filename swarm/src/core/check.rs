@@ -19,6 +19,10 @@ pub fn change(change: &Change) -> Result<(), Refused> {
         Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), cluster),
         Change::CreateNode(c) if c.node.id.is_empty() => Err(invalid("node id must be provided")),
         Change::CreateService(c) => service(&c.spec),
+        Change::ImportService(c) => {
+            let mut specs = c.service.previous_spec.iter().chain([&c.service.spec]);
+            specs.try_for_each(service)
+        }
         // A rollback needs no check, because the previous spec was already accepted.
         Change::UpdateService(c) if !c.rollback => service(&c.spec),
         Change::CreateNetwork(c) => network::spec(&c.spec),

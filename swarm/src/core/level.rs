@@ -51,6 +51,7 @@ pub fn needed(change: &Change) -> u32 {
         | Change::RemoveJoinToken(_)
         | Change::TurnProbeKey(_) => 1,
         Change::RunService(_) => cron::LEVEL,
+        Change::ImportService(_) => 5,
     }
 }
 

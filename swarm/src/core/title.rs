@@ -10,6 +10,7 @@ pub fn title(change: &Change) -> Option<String> {
         Ok(PayloadKind::Config) | Err(_) => "config",
     };
     let text = match change {
+        Change::ImportService(c) => format!("import service {}", c.service.spec.name),
         Change::CreateService(c) => format!("create service {}", c.spec.name),
         Change::UpdateService(c) => format!("update service {}", c.spec.name),
         Change::RemoveService(c) => format!("remove service {}", c.id),

@@ -24,7 +24,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50"
     )]
     pub change: Option<Change>,
     /// Distinguishes a repeated command from a new command with the same content.
@@ -107,6 +107,9 @@ pub enum Change {
     /// Needs level 3, like [`TaskAction::Run`].
     #[prost(message, tag = "31")]
     RunService(RunService),
+    /// Needs level 5.
+    #[prost(message, tag = "50")]
+    ImportService(Box<ImportService>),
 }
 
 /// The first command of a swarm. Creates the swarm's record, the first node and the ingress network.
@@ -261,6 +264,18 @@ pub struct CreateService {
     pub id: String,
     #[prost(message, required, tag = "2")]
     pub spec: ServiceSpec,
+}
+
+/// Creates a service of a Docker swarm together with the history of its tasks. This is a single command, because the planners must
+/// never see the service without its history: they would start a database on an empty volume, or run a finished job again.
+#[derive(Clone, PartialEq, Message)]
+pub struct ImportService {
+    /// `apply` takes the id, both specs, the published ports and the time of creation.
+    #[prost(message, required, tag = "1")]
+    pub service: Service,
+    /// Tasks that have ended, and the successors that wait for the nodes with their data.
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: Vec<Task>,
 }
 
 #[derive(Clone, PartialEq, Message)]

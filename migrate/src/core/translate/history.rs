@@ -10,6 +10,7 @@ use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 
 use super::builder::Builder;
+use crate::core::needs::is_global;
 use crate::core::old::{OldService, OldTask};
 
 impl Builder<'_> {
@@ -121,13 +122,6 @@ impl Builder<'_> {
             reports: vec![TaskReport { task_id, status }],
         }))
     }
-}
-
-fn is_global(spec: &ServiceSpec) -> bool {
-    matches!(
-        spec.mode,
-        Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
-    )
 }
 
 /// The tasks of each slot of the service, or of each node if the service is global, from the oldest to the newest. Of a job, only the
