@@ -1,0 +1,8 @@
+//! The pure parts: paths, messages, what the sender knows of the target, and which changes make the target equal to the source.
+
+pub mod arrange;
+pub mod blocks;
+pub mod entry;
+pub mod path;
+pub mod replica;
+pub mod wire;

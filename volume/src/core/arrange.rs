@@ -1,0 +1,133 @@
+//! Plans the changes that give the target the same names as the source.
+//!
+//! A file that was renamed on the source keeps its copy on the target, so its data does not travel again. While the old names are
+//! removed, such a copy has a hard link in a temporary directory. That works for any set of renames, even for names that were swapped.
+
+use std::collections::{BTreeMap, HashMap};
+use std::mem;
+
+use super::entry::{Entry, Kind, Tree, number_files};
+use super::path;
+use super::replica::{File, Replica};
+use super::wire::Body;
+
+pub struct Arrangement<'a> {
+    /// The changes for the target, in order.
+    pub changes: Vec<(Vec<u8>, Body)>,
+    /// For each file of the replica, the first name and the entry of its source.
+    pub sources: Vec<(&'a [u8], &'a Entry)>,
+}
+
+/// Changes the replica so that it has the names, kinds and hard links of `tree`. New files are empty.
+pub fn arrange<'a>(replica: &mut Replica, tree: &'a Tree) -> Arrangement<'a> {
+    let mut sources = Vec::new();
+    let mut names = BTreeMap::new();
+    for ((path, entry), number) in tree.iter().zip(number_files(tree)) {
+        if number == sources.len() {
+            sources.push((path.as_slice(), entry));
+        }
+        names.insert(path.clone(), number);
+    }
+    let successors = match_files(replica, &names, &sources);
+    let kinds: Vec<&Kind> = sources.iter().map(|(_, entry)| &entry.kind).collect();
+    let changes = plan(&replica.names, &names, &successors, &kinds);
+
+    let mut files: Vec<File> = sources.iter().map(|_| File::default()).collect();
+    for (old, successor) in mem::take(&mut replica.files).into_iter().zip(successors) {
+        if let Some(number) = successor {
+            files[number] = old;
+        }
+    }
+    for (file, (_, entry)) in files.iter_mut().zip(&sources) {
+        file.kind = entry.kind.clone();
+        file.source = Some(entry.stamp.inode);
+    }
+    // A new or removed name changes the time stamps of its directory.
+    for (changed, _) in &changes {
+        if let Some(parent) = names.get(path::split(changed).0) {
+            files[*parent].attributes = None;
+        }
+    }
+    (replica.names, replica.files) = (names, files);
+    Arrangement { changes, sources }
+}
+
+type Names = BTreeMap<Vec<u8>, usize>;
+
+/// Chooses for each file of the replica the source file that it becomes a copy of: the file that it was copied from, or else a file
+/// with one of its names. Directories have no hard links, so they match by name only.
+fn match_files(replica: &Replica, names: &Names, sources: &[(&[u8], &Entry)]) -> Vec<Option<usize>> {
+    let movable = replica
+        .files
+        .iter()
+        .enumerate()
+        .filter(|(_, file)| !file.kind.is_directory());
+    let copies: HashMap<_, _> = movable
+        .filter_map(|(old, file)| Some((file.source?, old)))
+        .collect();
+    let by_inode = sources
+        .iter()
+        .enumerate()
+        .filter_map(|(new, (_, entry))| Some((*copies.get(&entry.stamp.inode)?, new)));
+    let by_name = names
+        .iter()
+        .filter_map(|(path, new)| Some((*replica.names.get(path)?, *new)));
+
+    let mut successors = vec![None; replica.files.len()];
+    let mut has_copy = vec![false; sources.len()];
+    for (old, new) in by_inode.chain(by_name) {
+        if successors[old].is_none() && !has_copy[new] && replica.files[old].kind == sources[new].1.kind {
+            successors[old] = Some(new);
+            has_copy[new] = true;
+        }
+    }
+    successors
+}
+
+fn plan(old: &Names, new: &Names, successors: &[Option<usize>], kinds: &[&Kind]) -> Vec<(Vec<u8>, Body)> {
+    let stays = |path: &[u8]| {
+        old.get(path)
+            .is_some_and(|file| successors[*file].is_some_and(|next| new.get(path) == Some(&next)))
+    };
+    // For each new file, a name under which the target has it.
+    let mut known: Vec<Option<Vec<u8>>> = vec![None; kinds.len()];
+    for (path, file) in new.iter().filter(|(path, _)| stays(path)) {
+        known[*file] = Some(path.clone());
+    }
+
+    let mut changes = Vec::new();
+    let mut parking = b".skep-renamed".to_vec();
+    for attempt in 0.. {
+        if !old.contains_key(&parking) && !new.contains_key(&parking) {
+            break;
+        }
+        parking = format!(".skep-renamed-{attempt}").into_bytes();
+    }
+    let mut parked = Vec::new();
+    for (path, file) in old {
+        let Some(next) = successors[*file].filter(|next| known[*next].is_none()) else {
+            continue;
+        };
+        if parked.is_empty() {
+            changes.push((parking.clone(), Body::Make(Kind::of(Kind::DIRECTORY))));
+            parked.push(parking.clone());
+        }
+        let place = path::join(&parking, next.to_string().as_bytes());
+        changes.push((place.clone(), Body::Link(path.clone())));
+        known[next] = Some(place.clone());
+        parked.push(place);
+    }
+
+    let gone = old.keys().rev().filter(|path| !stays(path));
+    changes.extend(gone.map(|path| (path.clone(), Body::Remove(()))));
+    for (path, file) in new.iter().filter(|(path, _)| !stays(path)) {
+        let change = match &known[*file] {
+            Some(existing) => Body::Link(existing.clone()),
+            None => Body::Make(kinds[*file].clone()),
+        };
+        changes.push((path.clone(), change));
+        known[*file].get_or_insert_with(|| path.clone());
+    }
+    changes.extend(parked.into_iter().rev().map(|path| (path, Body::Remove(()))));
+    changes
+}

@@ -1,0 +1,130 @@
+//! The hashes of a file's blocks, and which blocks differ.
+//!
+//! Databases write pages in place, so blocks have fixed borders. With blocks of 16 KiB, a change of 1 % of the 8 KiB pages sends 2 % of
+//! the file. Files are read in spans of 64 blocks.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::LazyLock;
+
+/// The size of a block in bytes.
+pub const BLOCK: usize = 16 << 10;
+pub const BLOCKS_IN_SPAN: usize = 64;
+/// The size of a span in bytes.
+pub const SPAN: u64 = (BLOCK * BLOCKS_IN_SPAN) as u64;
+
+/// The first 128 bits of BLAKE3.
+pub type Hash = u128;
+/// Stands for a block that lies wholly in a hole of a sparse file.
+pub const HOLE: Hash = 0;
+/// Stands for a block with unknown contents. It differs from every real hash.
+const UNKNOWN: Hash = 1;
+static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK]));
+
+pub fn hash(data: &[u8]) -> Hash {
+    let mut first = [0; 16];
+    first.copy_from_slice(&blake3::hash(data).as_bytes()[..16]);
+    Hash::from_le_bytes(first)
+}
+
+/// The hashes of one file, by the number of the span. Holes at the end of a span, and spans that are only a hole, take no memory.
+#[derive(Debug, Default)]
+pub struct Blocks(BTreeMap<u64, Vec<Hash>>);
+
+impl Blocks {
+    /// Stores the hashes of a span, and returns the earlier ones.
+    pub fn replace(&mut self, span: u64, hashes: &[Hash]) -> Vec<Hash> {
+        let old = match hashes.iter().rposition(|hash| *hash != HOLE) {
+            Some(last) => self.0.insert(span, hashes[..=last].to_vec()),
+            None => self.0.remove(&span),
+        };
+        old.unwrap_or_default()
+    }
+
+    /// Turns spans into holes. Returns whether any of them had data.
+    pub fn clear(&mut self, spans: Range<u64>) -> bool {
+        self.0.extract_if(spans, |_, _| true).count() > 0
+    }
+
+    /// Follows `ftruncate` from one size in bytes to another.
+    pub fn resize(&mut self, from: u64, to: u64) {
+        let kept = from.min(to);
+        self.clear(kept.div_ceil(SPAN)..u64::MAX);
+        let Some(hashes) = self.0.get_mut(&(kept / SPAN)) else {
+            return;
+        };
+        let rest = (kept % SPAN) as usize;
+        hashes.truncate(rest.div_ceil(BLOCK));
+        // The block on the border was cut, or has grown by zeros.
+        if let Some(border) = hashes.get_mut(rest / BLOCK).filter(|hash| **hash != HOLE) {
+            *border = UNKNOWN;
+        }
+    }
+
+    /// The bytes of memory that the hashes take.
+    pub fn memory(&self) -> u64 {
+        self.0.values().map(|hashes| memory_of_span(hashes)).sum()
+    }
+}
+
+pub fn memory_of_span(hashes: &[Hash]) -> u64 {
+    match hashes.len() {
+        0 => 0,
+        count => 80 + 16 * count as u64,
+    }
+}
+
+/// What a run of blocks must become.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fill {
+    Data,
+    /// Zeros that take room on the disk. PostgreSQL reserves room for its log in this way.
+    Zeros,
+    Hole,
+}
+
+/// The runs of blocks in a span whose hashes differ. A missing old hash counts as a hole.
+pub fn differences(old: &[Hash], new: &[Hash]) -> Vec<(Range<usize>, Fill)> {
+    let mut runs: Vec<(Range<usize>, Fill)> = Vec::new();
+    for (block, &hash) in new.iter().enumerate() {
+        let fill = match hash {
+            _ if hash == old.get(block).copied().unwrap_or(HOLE) => continue,
+            HOLE => Fill::Hole,
+            _ if hash == *ZEROS => Fill::Zeros,
+            _ => Fill::Data,
+        };
+        match runs.last_mut() {
+            Some((run, last)) if run.end == block && *last == fill => run.end += 1,
+            _ => runs.push((block..block + 1, fill)),
+        }
+    }
+    runs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbours_of_one_kind_form_a_run() {
+        let runs = differences(&[5, 6, 7, 8, 9], &[5, 2, 3, HOLE, *ZEROS, HOLE, 4]);
+        let expected = [
+            (1..3, Fill::Data),
+            (3..4, Fill::Hole),
+            (4..5, Fill::Zeros),
+            (6..7, Fill::Data),
+        ];
+        assert_eq!(runs, expected);
+    }
+
+    #[test]
+    fn a_block_that_was_cut_and_has_grown_again_is_unknown() {
+        let mut blocks = Blocks::default();
+        blocks.replace(0, &[5, 6, 7]);
+        blocks.replace(1, &[8]);
+        blocks.resize(2 * SPAN, BLOCK as u64 + 1);
+        blocks.resize(BLOCK as u64 + 1, 2 * SPAN);
+        assert_eq!(blocks.replace(0, &[]), [5, UNKNOWN]);
+        assert_eq!(blocks.memory(), 0);
+    }
+}

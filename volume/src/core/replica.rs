@@ -1,0 +1,103 @@
+//! What the sender knows of the target's folder: its names, its files, and the hashes of their blocks.
+//!
+//! The sender updates the replica with each change that it sends. A change that the target cannot apply ends the session, so the replica
+//! is never wrong in a session that goes on.
+
+use std::collections::BTreeMap;
+
+use super::blocks::{self, BLOCKS_IN_SPAN, Blocks, Hash, SPAN};
+use super::entry::{Entry, Inode, Kind, Stamp, Time, memory_of_name};
+use super::wire::{Hashes, Have};
+use crate::error::Error;
+
+/// A file of any kind on the target.
+#[derive(Debug, Default)]
+pub struct File {
+    pub kind: Kind,
+    pub size: u64,
+    pub blocks: Blocks,
+    /// The file on the source that this file is a copy of.
+    pub source: Option<Inode>,
+    /// Set if the contents equal those of the source for as long as the source has this stamp.
+    pub settled: Option<Stamp>,
+    /// The hash of the attributes and the access time that were sent last. A change of the contents resets it, because such a change
+    /// also sets the target's time stamps and can remove setuid bits.
+    pub attributes: Option<(Hash, Time)>,
+}
+
+impl File {
+    pub fn is_current(&self, source: &Entry) -> bool {
+        self.settled == Some(source.stamp)
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Replica {
+    /// For each path, an index into `files`.
+    pub names: BTreeMap<Vec<u8>, usize>,
+    pub files: Vec<File>,
+    /// The estimated bytes of memory in use, and their limit.
+    memory: u64,
+    limit: u64,
+}
+
+impl Replica {
+    pub fn new(memory_limit: u64) -> Self {
+        Self {
+            limit: memory_limit,
+            ..Self::default()
+        }
+    }
+
+    /// Adds a name from the target's list.
+    pub fn add_name(&mut self, path: Vec<u8>, have: Have) -> Result<(), Error> {
+        self.use_memory(memory_of_name(&path) + have.kind.target.len() as u64, 0)?;
+        if have.file > self.files.len() as u64 || i64::try_from(have.size).is_err() {
+            return Err(Error::Protocol("the number or size of a file is out of range"));
+        }
+        if have.file == self.files.len() as u64 {
+            self.files.push(File {
+                kind: have.kind,
+                size: have.size,
+                ..File::default()
+            });
+        }
+        self.names.insert(path, have.file as usize);
+        Ok(())
+    }
+
+    /// Adds hashes from the target's list.
+    pub fn add_hashes(&mut self, listed: &Hashes) -> Result<(), Error> {
+        let (hashes, rest) = listed.hashes.as_chunks::<16>();
+        let file = self.files.get(listed.file as usize);
+        let is_inside = file.is_some_and(|file| listed.span < file.size.div_ceil(SPAN));
+        if !is_inside || !rest.is_empty() || hashes.len() > BLOCKS_IN_SPAN {
+            return Err(Error::Protocol("its hashes do not fit a file"));
+        }
+        let hashes: Vec<Hash> = hashes.iter().copied().map(Hash::from_le_bytes).collect();
+        self.replace_span(listed.file as usize, listed.span, &hashes)
+            .map(drop)
+    }
+
+    /// Stores the hashes of a span, and returns the earlier ones.
+    pub fn replace_span(&mut self, file: usize, span: u64, hashes: &[Hash]) -> Result<Vec<Hash>, Error> {
+        let old = self.files[file].blocks.replace(span, hashes);
+        self.use_memory(blocks::memory_of_span(hashes), blocks::memory_of_span(&old))?;
+        Ok(old)
+    }
+
+    /// Counts the memory anew, after names and files have changed.
+    pub fn count_memory(&mut self) -> Result<(), Error> {
+        let names: u64 = self.names.keys().map(|path| memory_of_name(path)).sum();
+        let hashes: u64 = self.files.iter().map(|file| file.blocks.memory()).sum();
+        self.use_memory(names + hashes, self.memory)
+    }
+
+    fn use_memory(&mut self, more: u64, less: u64) -> Result<(), Error> {
+        self.memory = (self.memory + more).saturating_sub(less);
+        if self.memory > self.limit {
+            return Err(Error::TooLarge { limit: self.limit });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,235 @@
+//! The wire format. Never reuse a tag.
+//!
+//! Each side first sends a greeting: `skep-vol`, then the oldest and the newest version that it speaks (16 bits each). Frames follow: a
+//! length of 32 bits, then a [`Message`] of that length. Numbers are big-endian. An empty frame only shows that its sender is alive.
+//!
+//! ```text
+//! target:  Have... Hashes... Listed
+//! source:  changes... Sync                  once for each pass
+//! target:  Synced
+//! source:  Finish                           after the last pass
+//! target:  Finished
+//! ```
+//!
+//! Either side may send `Failed` at any time, which ends the session.
+
+use prost::Message as _;
+
+use super::entry::{Kind, Time};
+use super::path;
+use crate::error::Error;
+
+const MAGIC: &[u8; 8] = b"skep-vol";
+const OLDEST: u16 = 1;
+const NEWEST: u16 = 1;
+/// The longest frame in bytes.
+pub const LONGEST_FRAME: usize = 2 << 20;
+/// The most extended attributes of one file, and the most bytes in them.
+pub const MOST_XATTRS: usize = 4096;
+pub const MOST_XATTR_BYTES: usize = 1 << 20;
+
+pub type Greeting = [u8; 12];
+
+pub fn greeting() -> Greeting {
+    let mut greeting = [0; 12];
+    greeting[..8].copy_from_slice(MAGIC);
+    greeting[8..10].copy_from_slice(&OLDEST.to_be_bytes());
+    greeting[10..].copy_from_slice(&NEWEST.to_be_bytes());
+    greeting
+}
+
+pub fn check_greeting(theirs: &Greeting) -> Result<(), Error> {
+    if !theirs.starts_with(MAGIC) {
+        return Err(Error::Protocol("its greeting belongs to another protocol"));
+    }
+    let oldest = u16::from_be_bytes([theirs[8], theirs[9]]);
+    let newest = u16::from_be_bytes([theirs[10], theirs[11]]);
+    if oldest > NEWEST || newest < OLDEST {
+        return Err(Error::Version {
+            ours: NEWEST,
+            theirs: newest,
+        });
+    }
+    Ok(())
+}
+
+/// Reads the contents of a frame. The path of the result is valid.
+pub fn decode(frame: &[u8]) -> Result<(Vec<u8>, Body), Error> {
+    let message = Message::decode(frame).map_err(|_| Error::Protocol("it cannot be decoded"))?;
+    match message.body {
+        None => Err(Error::Protocol("its type is unknown")),
+        _ if !path::is_valid(&message.path) => Err(Error::Protocol("its path is not inside the folder")),
+        Some(Body::Link(existing)) if !path::is_valid(&existing) => {
+            Err(Error::Protocol("its link does not point inside the folder"))
+        }
+        Some(Body::Attributes(attributes)) if !attributes.is_valid() => {
+            Err(Error::Protocol("its attributes are out of range"))
+        }
+        Some(Body::Failed(Failure { text, transient })) => Err(Error::Peer {
+            text: text.chars().filter(|c| !c.is_control()).take(2000).collect(),
+            transient,
+        }),
+        Some(body) => Ok((message.path, body)),
+    }
+}
+
+pub fn encode(path: &[u8], body: Body) -> Vec<u8> {
+    Message {
+        path: path.to_vec(),
+        body: Some(body),
+    }
+    .encode_to_vec()
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct Message {
+    /// The file that the message is about, if any.
+    #[prost(bytes = "vec", tag = "1")]
+    path: Vec<u8>,
+    #[prost(
+        oneof = "Body",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+    )]
+    body: Option<Body>,
+}
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Body {
+    #[prost(message, tag = "2")]
+    Have(Have),
+    #[prost(message, tag = "3")]
+    Hashes(Hashes),
+    #[prost(message, tag = "4")]
+    Listed(()),
+    /// Makes an empty file, a directory, a symbolic link or a special file. The path must be free.
+    #[prost(message, tag = "5")]
+    Make(Kind),
+    /// Makes a hard link to the file with this path.
+    #[prost(bytes = "vec", tag = "6")]
+    Link(Vec<u8>),
+    /// Removes a name. A directory must be empty.
+    #[prost(message, tag = "7")]
+    Remove(()),
+    /// Sets the size in bytes.
+    #[prost(uint64, tag = "8")]
+    Resize(u64),
+    #[prost(message, tag = "9")]
+    Write(Write),
+    #[prost(message, tag = "10")]
+    Zeros(Extent),
+    #[prost(message, tag = "11")]
+    Hole(Extent),
+    #[prost(message, tag = "12")]
+    Attributes(Attributes),
+    /// Ends a pass. The target answers when all changes are on its disk.
+    #[prost(message, tag = "13")]
+    Sync(()),
+    #[prost(message, tag = "14")]
+    Synced(()),
+    #[prost(message, tag = "15")]
+    Finish(()),
+    #[prost(message, tag = "16")]
+    Finished(()),
+    #[prost(message, tag = "17")]
+    Failed(Failure),
+}
+
+/// A name that the target has.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Have {
+    /// Files are numbered from 0 in the order of their first names. Hard links repeat a number.
+    #[prost(uint64, tag = "1")]
+    pub file: u64,
+    #[prost(message, required, tag = "2")]
+    pub kind: Kind,
+    #[prost(uint64, tag = "3")]
+    pub size: u64,
+}
+
+/// The hashes of one span of a file that the target has. Spans without this message are holes.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Hashes {
+    #[prost(uint64, tag = "1")]
+    pub file: u64,
+    #[prost(uint64, tag = "2")]
+    pub span: u64,
+    /// 16 bytes for each block.
+    #[prost(bytes = "vec", tag = "3")]
+    pub hashes: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Write {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    pub data: Vec<u8>,
+}
+
+/// A part of a file, in bytes.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct Extent {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub length: u64,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Attributes {
+    #[prost(uint32, tag = "1")]
+    pub mode: u32,
+    #[prost(uint32, tag = "2")]
+    pub owner: u32,
+    #[prost(uint32, tag = "3")]
+    pub group: u32,
+    #[prost(message, required, tag = "4")]
+    pub modified: Time,
+    #[prost(message, required, tag = "5")]
+    pub accessed: Time,
+    /// All extended attributes, sorted by name. ACLs and file capabilities are among them.
+    #[prost(message, repeated, tag = "6")]
+    pub xattrs: Vec<Xattr>,
+}
+
+impl Attributes {
+    /// The kernel takes the largest id, and some larger values of nanoseconds, to mean "leave as it is".
+    fn is_valid(&self) -> bool {
+        self.mode <= 0o7777
+            && self.owner.max(self.group) < u32::MAX
+            && self.modified.nanos.max(self.accessed.nanos) < 1_000_000_000
+            && self.xattrs.len() <= MOST_XATTRS
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Xattr {
+    #[prost(bytes = "vec", tag = "1")]
+    pub name: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub value: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Failure {
+    #[prost(string, tag = "1")]
+    pub text: String,
+    #[prost(bool, tag = "2")]
+    pub transient: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newer_node_is_accepted_while_it_speaks_our_version() {
+        assert_eq!(&greeting(), b"skep-vol\0\x01\0\x01");
+        assert_eq!(check_greeting(b"skep-vol\0\x01\0\x07"), Ok(()));
+        assert_eq!(
+            check_greeting(b"skep-vol\0\x02\0\x07"),
+            Err(Error::Version { ours: 1, theirs: 7 })
+        );
+        assert!(matches!(check_greeting(b"HTTP/1.1 200"), Err(Error::Protocol(_))));
+    }
+}

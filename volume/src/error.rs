@@ -1,0 +1,49 @@
+//! Why a copy failed.
+
+use rustix::io::Errno;
+
+/// Why a copy failed. Each text is a whole clause for users. A side that fails sends its text to the other side.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("cannot {action} {path} on the {side}: {errno}")]
+    File {
+        action: &'static str,
+        path: String,
+        side: &'static str,
+        errno: Errno,
+    },
+    #[error("the target's disk is full: there is no room for {path}")]
+    Full { path: String },
+    #[error("{path} changed during the last pass: a program still writes to the folder")]
+    StillWritten { path: String },
+    #[error("the folder has too many files or too much data: their list needs more than {} MB of memory", .limit >> 20)]
+    TooLarge { limit: u64 },
+    #[error("{path} cannot be copied: {reason}")]
+    Unsupported { path: String, reason: &'static str },
+    #[error("another copy still writes to the target's folder")]
+    Busy,
+    #[error("the connection between source and target broke: {0}")]
+    Connection(String),
+    #[error("the other node sent an invalid message: {0}")]
+    Protocol(&'static str),
+    #[error(
+        "the nodes have no version of the copy protocol in common ({ours} and {theirs}): upgrade the older node"
+    )]
+    Version { ours: u16, theirs: u16 },
+    /// The error of the other side.
+    #[error("{text}")]
+    Peer { text: String, transient: bool },
+    #[error("the copy was cancelled")]
+    Cancelled,
+}
+
+impl Error {
+    /// Whether a new session may succeed although nobody has repaired anything.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Busy | Self::Connection(_) | Self::Cancelled => true,
+            Self::Peer { transient, .. } => *transient,
+            _ => false,
+        }
+    }
+}

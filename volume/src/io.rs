@@ -1,0 +1,8 @@
+//! Everything that touches files or the connection. All functions block, except those that say `async`.
+
+pub mod attributes;
+pub mod content;
+pub mod folder;
+pub mod link;
+pub mod scan;
+pub mod size;

@@ -1,0 +1,99 @@
+//! Reads and sets owners, modes, time stamps and extended attributes. Linux stores ACLs and file capabilities as extended attributes.
+
+use rustix::fs::{self, AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
+use rustix::io::{Errno, Result};
+
+use super::folder::Handle;
+use crate::core::entry::{Entry, Kind, Time};
+use crate::core::wire::{Attributes, MOST_XATTR_BYTES, MOST_XATTRS, Xattr};
+
+/// The kernel's limit for the list of names, and for one value, in bytes.
+const XATTR_MAX: usize = 64 << 10;
+/// The security modules of each host set these attributes by that host's own policy and keys.
+const OF_THE_HOST: [&[u8]; 3] = [b"security.selinux", b"security.ima", b"security.evm"];
+
+/// Combines what a scan has seen with the extended attributes. Fails with `E2BIG` if those do not fit into a message.
+pub fn read(handle: &Handle, entry: &Entry) -> Result<Attributes> {
+    let alias = handle.alias();
+    let (mut xattrs, mut bytes) = (Vec::new(), 0);
+    for name in xattr_names(&alias)? {
+        let mut buffer = vec![0; XATTR_MAX];
+        let length = match fs::getxattr(&alias, &name, &mut buffer[..]) {
+            // The attribute was removed after it was listed.
+            Err(Errno::NODATA) => continue,
+            result => result?,
+        };
+        bytes += name.len() + length;
+        if bytes > MOST_XATTR_BYTES || xattrs.len() == MOST_XATTRS {
+            return Err(Errno::TOOBIG);
+        }
+        xattrs.push(Xattr {
+            name,
+            value: buffer[..length].to_vec(),
+        });
+    }
+    Ok(Attributes {
+        mode: entry.mode,
+        owner: entry.owner,
+        group: entry.group,
+        modified: entry.stamp.modified,
+        accessed: entry.accessed,
+        xattrs,
+    })
+}
+
+/// Sets all attributes, and removes other extended attributes, such as an inherited ACL. An error names the action that failed.
+///
+/// The order matters: `chown` removes setuid bits and capabilities, and setting an ACL changes the mode.
+pub fn write(handle: &Handle, attributes: &Attributes) -> std::result::Result<(), (&'static str, Errno)> {
+    let alias = handle.alias();
+    let during = |action| move |errno| (action, errno);
+    let (owner, group) = (Uid::from_raw(attributes.owner), Gid::from_raw(attributes.group));
+    fs::chownat(handle, "", Some(owner), Some(group), AtFlags::EMPTY_PATH)
+        .map_err(during("set the owner of"))?;
+    write_xattrs(&alias, &attributes.xattrs).map_err(during("set the extended attributes of"))?;
+    if handle.stat().map_err(during("read"))?.kind.format != Kind::SYMLINK {
+        fs::chmod(&alias, Mode::from_raw_mode(attributes.mode)).map_err(during("set the mode of"))?;
+    }
+    let time = |time: Time| Timespec {
+        tv_sec: time.seconds,
+        tv_nsec: time.nanos.into(),
+    };
+    let times = Timestamps {
+        last_access: time(attributes.accessed),
+        last_modification: time(attributes.modified),
+    };
+    fs::utimensat(fs::CWD, &alias, &times, AtFlags::empty()).map_err(during("set the time stamps of"))
+}
+
+fn write_xattrs(alias: &str, wanted: &[Xattr]) -> Result<()> {
+    for name in xattr_names(alias)? {
+        if !wanted.iter().any(|xattr| xattr.name == name) {
+            fs::removexattr(alias, &name)?;
+        }
+    }
+    for xattr in wanted
+        .iter()
+        .filter(|xattr| !OF_THE_HOST.contains(&xattr.name.as_slice()))
+    {
+        fs::setxattr(alias, &xattr.name, &xattr.value, XattrFlags::empty())?;
+    }
+    Ok(())
+}
+
+/// Sorted, and without those of the host.
+fn xattr_names(alias: &str) -> Result<Vec<Vec<u8>>> {
+    // Most files have no attributes, and need no buffer.
+    if let Ok(0) | Err(Errno::OPNOTSUPP) = fs::listxattr_query(alias) {
+        return Ok(Vec::new());
+    }
+    let mut list = vec![0; XATTR_MAX];
+    let length = fs::listxattr(alias, &mut list[..])?;
+    let names = list[..length].split(|byte| *byte == 0);
+    let mut names: Vec<_> = names
+        .filter(|name| !name.is_empty() && !OF_THE_HOST.contains(name))
+        .map(<[u8]>::to_vec)
+        .collect();
+    names.sort();
+    Ok(names)
+}

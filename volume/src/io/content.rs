@@ -1,0 +1,171 @@
+//! Reads and hashes the contents of files, on several threads, and skips holes.
+
+use std::fs::File;
+use std::num::NonZero;
+use std::ops::Range;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+use rustix::fs::{self, OFlags, SeekFrom};
+use rustix::io::Errno;
+
+use super::folder::{Folder, unless_changed};
+use crate::core::blocks::{self, BLOCK, HOLE, Hash, SPAN};
+use crate::core::entry::Entry;
+use crate::error::Error;
+
+/// A part of a file that one thread reads.
+pub struct Job<'a> {
+    /// The caller's number for the file.
+    pub file: usize,
+    pub path: &'a [u8],
+    pub entry: &'a Entry,
+    spans: Range<u64>,
+}
+
+/// Divides a file into jobs of at least 64 MiB. There are 64 jobs at most, because a sparse file can have almost any size.
+pub fn jobs<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<Item = Job<'a>> {
+    let count = entry.stamp.size.div_ceil(SPAN);
+    let step = count.div_ceil(64).max(64);
+    let starts = (0..count).step_by(step as usize);
+    starts.map(move |start| Job {
+        file,
+        path,
+        entry,
+        spans: start..count.min(start + step),
+    })
+}
+
+/// The threads that may hash at a time. More than eight are limited by memory or the disk.
+pub fn most_threads() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get).min(8)
+}
+
+pub enum Piece<'a> {
+    /// Spans without any data.
+    Holes(Range<u64>),
+    Span {
+        number: u64,
+        data: &'a [u8],
+        hashes: &'a [Hash],
+    },
+    /// The file has vanished or was replaced since the scan.
+    Gone,
+}
+
+/// Reads the jobs and calls `visit` for their pieces, in any order. Stops at the first error.
+///
+/// The size from the scan counts. A file that has shrunk since then reads as if zeros followed its end.
+pub fn read(
+    folder: &Folder,
+    jobs: &[Job],
+    threads: usize,
+    visit: impl Fn(&Job, Piece) -> Result<(), Error> + Sync,
+) -> Result<(), Error> {
+    let (next, failure) = (AtomicUsize::new(0), OnceLock::new());
+    let work = || {
+        let mut buffer = vec![0; SPAN as usize];
+        while let Some(job) = jobs
+            .get(next.fetch_add(1, Ordering::Relaxed))
+            .filter(|_| failure.get().is_none())
+        {
+            if let Err(error) = read_job(folder, job, &mut buffer, |piece| visit(job, piece)) {
+                failure.get_or_init(|| error);
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 1..threads.min(jobs.len()) {
+            // If the host has no more threads, those that run do all jobs.
+            if thread::Builder::new()
+                .name("volume-read".into())
+                .spawn_scoped(scope, work)
+                .is_err()
+            {
+                break;
+            }
+        }
+        work();
+    });
+    failure.into_inner().map_or(Ok(()), Err)
+}
+
+fn read_job(
+    folder: &Folder,
+    job: &Job,
+    buffer: &mut [u8],
+    visit: impl Fn(Piece) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let failed = folder.error("read", job.path);
+    let opened = folder
+        .find(job.path)
+        .and_then(|handle| handle.expect(job.entry)?.open(OFlags::RDONLY));
+    let Some(file) = unless_changed(opened).map_err(&failed)? else {
+        return visit(Piece::Gone);
+    };
+    let mut extents = Extents {
+        file: &file,
+        current: 0..0,
+    };
+    let mut number = job.spans.start;
+    while number < job.spans.end {
+        let start = number * SPAN;
+        let first_with_data = (extents.next_data(start).map_err(&failed)? / SPAN).min(job.spans.end);
+        if first_with_data > number {
+            visit(Piece::Holes(number..first_with_data))?;
+            number = first_with_data;
+            continue;
+        }
+        let data = &mut buffer[..(job.entry.stamp.size - start).min(SPAN) as usize];
+        let hashes = read_span(&mut extents, start, data).map_err(&failed)?;
+        visit(Piece::Span {
+            number,
+            data,
+            hashes: &hashes,
+        })?;
+        number += 1;
+    }
+    Ok(())
+}
+
+fn read_span(extents: &mut Extents, start: u64, data: &mut [u8]) -> Result<Vec<Hash>, Errno> {
+    let mut filled = 0;
+    while filled < data.len() {
+        match rustix::io::pread(extents.file, &mut data[filled..], start + filled as u64) {
+            Ok(0) => break,
+            Ok(count) => filled += count,
+            Err(Errno::INTR) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+    data[filled..].fill(0);
+    let hashes = data.chunks(BLOCK).enumerate().map(|(index, block)| {
+        let offset = start + (index * BLOCK) as u64;
+        let has_data = extents.next_data(offset)? < offset + block.len() as u64;
+        Ok(if has_data { blocks::hash(block) } else { HOLE })
+    });
+    hashes.collect()
+}
+
+/// Finds the data in a sparse file.
+struct Extents<'a> {
+    file: &'a File,
+    /// The run of data that was found last. Finding its end can take as long as the run is.
+    current: Range<u64>,
+}
+
+impl Extents<'_> {
+    /// The first offset with data from `offset` on, or `u64::MAX`. The offsets of the calls must not decrease.
+    fn next_data(&mut self, offset: u64) -> Result<u64, Errno> {
+        if self.current.end <= offset {
+            let run = fs::seek(self.file, SeekFrom::Data(offset))
+                .and_then(|start| Ok(start..fs::seek(self.file, SeekFrom::Hole(start))?));
+            self.current = match run {
+                Err(Errno::NXIO) => u64::MAX..u64::MAX,
+                run => run?,
+            };
+        }
+        Ok(self.current.start.max(offset))
+    }
+}

@@ -1,0 +1,167 @@
+//! Opens files inside a folder, and nothing outside it, whatever another program does to the folder meanwhile.
+//!
+//! Every path goes through `openat2`, which refuses symbolic links and mounts on the way. The result is an `O_PATH` handle, which does
+//! not open a device or block on a FIFO. Only a handle that is known to be a regular file or a directory is opened for real.
+
+use std::fs::File;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rustix::fs::{self, AtFlags, Mode, OFlags, ResolveFlags, StatxFlags, StatxTimestamp};
+use rustix::io::Errno;
+
+use crate::core::entry::{Entry, Inode, Kind, Stamp, Time};
+use crate::core::path;
+use crate::error::Error;
+
+type Result<T, E = Errno> = std::result::Result<T, E>;
+
+/// The longest path that one system call takes, in bytes.
+const PATH_MAX: usize = 4095;
+
+pub struct Folder {
+    root: OwnedFd,
+    /// "source" or "target", for errors.
+    side: &'static str,
+}
+
+impl Folder {
+    /// The caller vouches for `location`, which may contain symbolic links.
+    pub fn open(location: &Path, side: &'static str) -> Result<Self, Error> {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let root = fs::open(location, flags, Mode::empty()).map_err(|errno| Error::File {
+            action: "open",
+            path: path::show(location.as_os_str().as_bytes()),
+            side,
+            errno,
+        })?;
+        Ok(Self { root, side })
+    }
+
+    pub fn root(&self) -> BorrowedFd<'_> {
+        self.root.as_fd()
+    }
+
+    /// Finds a valid path. Fails with `EXDEV` at a mount point.
+    pub fn find(&self, path: &[u8]) -> Result<Handle> {
+        find_below(self.root(), path)
+    }
+
+    /// Returns a function that describes a failed action on a path.
+    pub fn error<'a>(&'a self, action: &'static str, path: &'a [u8]) -> impl Fn(Errno) -> Error + 'a {
+        move |errno| Error::File {
+            action,
+            path: path::show(path),
+            side: self.side,
+            errno,
+        }
+    }
+
+    /// Whether each write to a page that is on disk changes the file's ctime, even a write through `mmap`. These file systems do that
+    /// in `page_mkwrite`. tmpfs does not, and ZFS, NFS and FUSE change the ctime later or never.
+    pub fn has_reliable_stamps(&self) -> bool {
+        const EXT4: u32 = 0xEF53;
+        const XFS: u32 = 0x5846_5342;
+        const BTRFS: u32 = 0x9123_683E;
+        fs::fstatfs(&self.root).is_ok_and(|system| matches!(system.f_type as u32, EXT4 | XFS | BTRFS))
+    }
+}
+
+/// Finds a valid path below a directory.
+pub fn find_below(directory: BorrowedFd<'_>, path: &[u8]) -> Result<Handle> {
+    if path.len() > PATH_MAX {
+        let (first, _) = path::split(&path[..=PATH_MAX]);
+        if first.is_empty() {
+            return Err(Errno::NAMETOOLONG);
+        }
+        return find_below(find_below(directory, first)?.as_fd(), &path[first.len() + 1..]);
+    }
+    let path = if path.is_empty() { b"." } else { path };
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+    fs::openat2(directory, path, flags, Mode::empty(), resolve).map(Handle)
+}
+
+/// Turns the errors that a program causes when it changes the folder during a pass into `None`. `EAGAIN` means that the program holds a
+/// lease on the file.
+pub fn unless_changed<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV | Errno::STALE | Errno::AGAIN) => {
+            Ok(None)
+        }
+        Err(errno) => Err(errno),
+    }
+}
+
+/// A file of any kind. The handle of a symbolic link stands for the link itself.
+pub struct Handle(OwnedFd);
+
+impl AsFd for Handle {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+impl Handle {
+    /// A path for the system calls that take no `O_PATH` handle. It leads to this very file, and no further if that is a symbolic link.
+    pub fn alias(&self) -> String {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd())
+    }
+
+    /// Describes the file. The target of a symbolic link stays empty.
+    pub fn stat(&self) -> Result<Entry> {
+        let stat = fs::statx(
+            self,
+            "",
+            AtFlags::EMPTY_PATH,
+            StatxFlags::BASIC_STATS | StatxFlags::BTIME,
+        )?;
+        let time = |stamp: StatxTimestamp| Time {
+            seconds: stamp.tv_sec,
+            nanos: stamp.tv_nsec,
+        };
+        let kind = Kind {
+            device: fs::makedev(stat.stx_rdev_major, stat.stx_rdev_minor),
+            ..Kind::of(u32::from(stat.stx_mode) & Kind::FORMAT)
+        };
+        let inode = Inode {
+            device: fs::makedev(stat.stx_dev_major, stat.stx_dev_minor),
+            number: stat.stx_ino,
+            born: time(stat.stx_btime),
+        };
+        Ok(Entry {
+            stamp: Stamp {
+                inode,
+                size: if kind.is_file() { stat.stx_size } else { 0 },
+                modified: time(stat.stx_mtime),
+                changed: time(stat.stx_ctime),
+            },
+            kind,
+            accessed: time(stat.stx_atime),
+            mode: u32::from(stat.stx_mode) & !Kind::FORMAT,
+            owner: stat.stx_uid,
+            group: stat.stx_gid,
+            links: stat.stx_nlink,
+            bytes_on_disk: stat.stx_blocks.saturating_mul(512),
+        })
+    }
+
+    /// Fails with `ESTALE` unless this is the file that a scan has seen.
+    pub fn expect(self, seen: &Entry) -> Result<Self> {
+        let now = self.stat()?;
+        let is_same = now.stamp.inode == seen.stamp.inode && now.kind.format == seen.kind.format;
+        if is_same { Ok(self) } else { Err(Errno::STALE) }
+    }
+
+    /// Opens a regular file or a directory. Fails with `EINVAL` for other kinds. Reading leaves the access time as it is.
+    pub fn open(&self, access: OFlags) -> Result<File> {
+        let kind = self.stat()?.kind;
+        if !kind.is_file() && !kind.is_directory() {
+            return Err(Errno::INVAL);
+        }
+        let flags = access | OFlags::NOATIME | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        fs::open(self.alias(), flags, Mode::empty()).map(File::from)
+    }
+}

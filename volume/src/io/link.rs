@@ -1,0 +1,254 @@
+//! Connects the threads that work on files with the asynchronous stream. A task, the pump, moves frames between the stream and two
+//! bounded queues. A full queue makes its writer wait. The pump also sends signs of life, and notices a peer that is silent.
+
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
+use tokio::sync::{mpsc, watch};
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+use crate::core::wire::{self, Body, Failure};
+use crate::error::Error;
+
+const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
+const SILENCE: Duration = Duration::from_secs(30);
+/// How long a side that has ended waits for its last message to arrive, or for that of the peer.
+const FAREWELL: Duration = Duration::from_secs(5);
+/// The frames in each queue.
+const QUEUE: usize = 16;
+const BUFFER: usize = 64 << 10;
+
+type Received = (Vec<u8>, Body);
+
+/// Runs work that blocks on a thread of its own.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => Error::Cancelled,
+        })
+}
+
+/// Starts the pump for a stream.
+pub fn connect(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> (Link, Pump) {
+    let (outgoing, mut to_write) = mpsc::channel(QUEUE);
+    let (was_read, incoming) = mpsc::channel(QUEUE);
+    let (report, fault) = watch::channel(None);
+    let task = tokio::spawn(async move {
+        let (reader, writer) = tokio::io::split(stream);
+        let mut reading = pin!(async {
+            let Err(error) = read_frames(BufReader::with_capacity(BUFFER, reader), &was_read).await;
+            error
+        });
+        let error = tokio::select! {
+            error = &mut reading => error,
+            written = write_frames(BufWriter::with_capacity(BUFFER, writer), &mut to_write) => match written {
+                Ok(()) => reading.await,
+                // The peer may have said why it closed the connection.
+                Err(error) => timeout(FAREWELL, reading).await.unwrap_or_else(|_| broken(&error)),
+            },
+        };
+        // The queues close after this, so whoever finds them closed also finds the cause.
+        report.send_replace(Some(error));
+    });
+    let link = Link {
+        outgoing,
+        incoming: Mutex::new(incoming),
+        fault: fault.clone(),
+        sent: AtomicU64::new(0),
+    };
+    (
+        link,
+        Pump {
+            task: task.abort_handle(),
+            fault,
+        },
+    )
+}
+
+/// The owner of the pump. Dropping it closes the stream, and makes all calls of the [`Link`] fail.
+pub struct Pump {
+    task: AbortHandle,
+    fault: watch::Receiver<Option<Error>>,
+}
+
+impl Pump {
+    /// Waits until the connection has ended, and returns the cause.
+    pub async fn ended(&mut self) -> Error {
+        let fault = self.fault.wait_for(Option::is_some).await;
+        fault
+            .ok()
+            .and_then(|fault| fault.clone())
+            .unwrap_or(Error::Cancelled)
+    }
+
+    /// Gives the last messages time to arrive, after the [`Link`] was dropped. Closing a socket with unread data could discard them.
+    pub async fn close(&mut self) {
+        if timeout(FAREWELL, self.ended()).await.is_err() {
+            self.task.abort();
+        }
+    }
+}
+
+impl Drop for Pump {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The end of the connection for threads that may block.
+pub struct Link {
+    outgoing: mpsc::Sender<Vec<u8>>,
+    incoming: Mutex<mpsc::Receiver<Received>>,
+    fault: watch::Receiver<Option<Error>>,
+    sent: AtomicU64,
+}
+
+impl Link {
+    pub fn send(&self, path: &[u8], body: Body) -> Result<(), Error> {
+        let frame = wire::encode(path, body);
+        self.sent.fetch_add(4 + frame.len() as u64, Ordering::Relaxed);
+        self.outgoing.blocking_send(frame).map_err(|_| self.fault())
+    }
+
+    /// The next message. Its path is valid.
+    pub fn receive(&self) -> Result<Received, Error> {
+        self.incoming.lock().blocking_recv().ok_or_else(|| self.fault())
+    }
+
+    /// Fails if the connection has ended. Long work calls this often, so that it can be cancelled.
+    pub fn check(&self) -> Result<(), Error> {
+        if self.outgoing.is_closed() {
+            Err(self.fault())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The bytes of all messages that were sent.
+    pub fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
+    /// Tells the peer why this side gives up, if the connection still works.
+    pub fn report(&self, error: &Error) {
+        let failure = Failure {
+            text: error.to_string(),
+            transient: error.is_transient(),
+        };
+        // Without a connection, the peer has an error of its own.
+        self.send(b"", Body::Failed(failure)).unwrap_or_default();
+    }
+
+    fn fault(&self) -> Error {
+        self.fault.borrow().clone().unwrap_or(Error::Cancelled)
+    }
+}
+
+async fn write_frames(
+    mut writer: impl AsyncWrite + Unpin,
+    frames: &mut mpsc::Receiver<Vec<u8>>,
+) -> io::Result<()> {
+    writer.write_all(&wire::greeting()).await?;
+    loop {
+        if frames.is_empty() {
+            writer.flush().await?;
+        }
+        let frame = match timeout(SIGN_OF_LIFE, frames.recv()).await {
+            Ok(Some(frame)) => frame,
+            Ok(None) => return writer.shutdown().await,
+            Err(_) => Vec::new(),
+        };
+        writer.write_u32(frame.len() as u32).await?;
+        writer.write_all(&frame).await?;
+    }
+}
+
+async fn read_frames(
+    mut reader: impl AsyncRead + Unpin,
+    messages: &mpsc::Sender<Received>,
+) -> Result<std::convert::Infallible, Error> {
+    let mut greeting = wire::Greeting::default();
+    fill(&mut reader, &mut greeting).await?;
+    wire::check_greeting(&greeting)?;
+    loop {
+        let mut length = [0; 4];
+        fill(&mut reader, &mut length).await?;
+        let length = u32::from_be_bytes(length) as usize;
+        if length > wire::LONGEST_FRAME {
+            return Err(Error::Protocol("it is too long"));
+        }
+        if length > 0 {
+            let mut frame = vec![0; length];
+            fill(&mut reader, &mut frame).await?;
+            // After the link was dropped, messages are discarded until the peer closes the connection.
+            messages.send(wire::decode(&frame)?).await.unwrap_or_default();
+        }
+    }
+}
+
+/// Like `read_exact`. The time limit counts from the last byte, so a slow connection is no error.
+async fn fill(reader: &mut (impl AsyncRead + Unpin), mut buffer: &mut [u8]) -> Result<(), Error> {
+    while !buffer.is_empty() {
+        match timeout(SILENCE, reader.read(buffer)).await {
+            Ok(Ok(0)) => return Err(Error::Connection("the other node closed it".into())),
+            Ok(Ok(count)) => buffer = &mut buffer[count..],
+            Ok(Err(error)) => return Err(broken(&error)),
+            Err(_) => {
+                return Err(Error::Connection(format!(
+                    "the other node was silent for {SILENCE:?}"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn broken(error: &io::Error) -> Error {
+    Error::Connection(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::duplex;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_stays_open() {
+        let (left, right) = duplex(1024);
+        let ((_link, mut pump), _other) = (connect(left), connect(right));
+        assert!(timeout(100 * SILENCE, pump.ended()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_peer_ends_the_connection() {
+        let (left, mut right) = duplex(16);
+        let (link, mut pump) = connect(left);
+        right.write_all(&wire::greeting()).await.unwrap();
+        let start = Instant::now();
+        let error = pump.ended().await;
+        assert_eq!(start.elapsed(), SILENCE);
+        assert!(
+            error.is_transient() && error.to_string().contains("silent for 30s"),
+            "{error}"
+        );
+        assert_eq!(link.check(), Err(error));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_frame_is_refused_before_it_is_read() {
+        let (left, mut right) = duplex(1024);
+        let (_link, mut pump) = connect(left);
+        right.write_all(&wire::greeting()).await.unwrap();
+        right.write_u32(u32::MAX).await.unwrap();
+        assert_eq!(pump.ended().await, Error::Protocol("it is too long"));
+    }
+}

@@ -1,0 +1,70 @@
+//! Measures a folder, and the free room on its disk.
+
+use std::collections::HashSet;
+use std::path::Path;
+
+use tokio::sync::oneshot;
+
+use super::folder::Folder;
+use super::link::blocking;
+use super::scan::walk;
+use crate::error::Error;
+use crate::options::Options;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// The bytes on disk. Holes do not count, and a file with hard links counts once.
+    pub bytes: u64,
+    /// The number of names, without the folder itself.
+    pub entries: u64,
+    /// The mount points inside the folder. A copy leaves them out.
+    pub mounts: Vec<String>,
+}
+
+/// The bytes of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// Without the reserve for root.
+    pub free: u64,
+    pub total: u64,
+}
+
+/// Measures a folder on the source. It reads no contents. Fails if the folder has too many files for a copy. Dropping the future stops
+/// the work.
+pub async fn measure(folder: &Path) -> Result<Size, Error> {
+    let location = folder.to_path_buf();
+    let (caller, _is_waiting) = oneshot::channel::<()>();
+    blocking(move || {
+        let folder = Folder::open(&location, "source")?;
+        let (mut bytes, mut entries, mut linked) = (0u64, 0, HashSet::new());
+        let mounts = walk(&folder, Options::default().memory, |path, entry| {
+            if caller.is_closed() {
+                return Err(Error::Cancelled);
+            }
+            entries += u64::from(!path.is_empty());
+            if !entry.has_other_names() || linked.insert(entry.stamp.inode) {
+                bytes = bytes.saturating_add(entry.bytes_on_disk);
+            }
+            Ok(())
+        })?;
+        Ok(Size {
+            bytes,
+            entries,
+            mounts,
+        })
+    })
+    .await?
+}
+
+/// The room on the file system of a folder on the target. The folder must exist.
+pub fn room(folder: &Path) -> Result<Room, Error> {
+    room_of(&Folder::open(folder, "target")?)
+}
+
+pub fn room_of(folder: &Folder) -> Result<Room, Error> {
+    let system = rustix::fs::fstatvfs(folder.root()).map_err(folder.error("measure", b""))?;
+    Ok(Room {
+        free: system.f_bavail.saturating_mul(system.f_frsize),
+        total: system.f_blocks.saturating_mul(system.f_frsize),
+    })
+}

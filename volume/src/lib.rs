@@ -1,0 +1,23 @@
+//! Copies a folder to another node in repeated passes, over any stream. This crate knows nothing about swarms.
+//!
+//! A [`Sender`] on the source talks to [`receive`] on the target. The target first lists what it has, with a hash for each block of
+//! 16 KiB. The sender keeps that list up to date (`core/replica.rs`), and each pass sends only the differences. Passes may run while a
+//! program writes. After the last pass, which runs when the program has stopped, the target is identical and on disk.
+//!
+//! Neither side stores anything beside the folder. After a crash, a new session continues with what the target has.
+//!
+//! The receiver does not trust the sender, and the sender does not trust the program that writes the folder. `io/folder.rs` opens all
+//! files, and never follows a symbolic link or enters a mount.
+
+mod core;
+mod error;
+mod io;
+mod options;
+mod receiver;
+mod sender;
+
+pub use error::Error;
+pub use io::size::{Room, Size, measure, room};
+pub use options::Options;
+pub use receiver::receive;
+pub use sender::{Pass, Progress, Sender};

@@ -1,0 +1,26 @@
+//! The limits of a copy.
+
+use std::time::Duration;
+
+/// The limits of one side of a copy.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The receiver fails when fewer bytes than this are free on its disk, so that other programs can still write.
+    pub keep_free: u64,
+    /// The bytes of memory that the lists of files and hashes may take, roughly. A file takes 1 KB, and 1 GB of data takes 1 MB.
+    /// The default is a quarter of the host's memory.
+    pub memory: u64,
+    /// A file that changed less than this time before a pass is read again by the next pass, whatever its time stamps say. The time
+    /// must exceed the resolution of time stamps (1 s at most), plus the time that a write takes to reach the file.
+    pub settle: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            keep_free: 256 << 20,
+            memory: nix::sys::sysinfo::sysinfo().map_or(256 << 20, |host| host.ram_total() / 4),
+            settle: Duration::from_secs(3),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The target's side of a copy: lists what the folder has, then applies the sender's changes.
+
+mod apply;
+
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::fs::{self, FlockOperation};
+use rustix::io::Errno;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use self::apply::Target;
+use crate::core::entry::{Tree, number_files};
+use crate::core::path;
+use crate::core::wire::{Body, Hashes, Have};
+use crate::error::Error;
+use crate::io::content::{self, Piece};
+use crate::io::folder::Folder;
+use crate::io::link::{self, Link, blocking};
+use crate::io::scan::scan;
+use crate::options::Options;
+
+/// How long and how often a session tries to lock the folder. A cancelled session holds the lock until its system call returns.
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_ATTEMPTS: u32 = 500;
+
+/// Makes `folder` a copy of the folder that a [`Sender`](crate::Sender) sends. The folder must exist, and no other program may write to it.
+///
+/// **Everything in the folder is replaced.** Blocks that are equal already do not travel.
+///
+/// Returns `Ok` after the sender's last pass, when the copy is identical and on disk. After an error, or if the future is dropped, the
+/// folder holds a mix of old and new data, which a later session can complete.
+pub async fn receive(
+    stream: impl AsyncRead + AsyncWrite + Send + 'static,
+    folder: &Path,
+    options: Options,
+) -> Result<(), Error> {
+    let (link, mut pump) = link::connect(stream);
+    let location = folder.to_path_buf();
+    let result =
+        blocking(move || serve(&link, &location, options).inspect_err(|error| link.report(error))).await?;
+    pump.close().await;
+    result
+}
+
+fn serve(link: &Link, location: &Path, options: Options) -> Result<(), Error> {
+    let folder = Folder::open(location, "target")?;
+    lock(&folder, link)?;
+    let mut target = Target::new(&folder, link, options.keep_free);
+    let (mut tree, mounts) = scan(&folder, options.memory, || link.check())?;
+    if let Some(path) = mounts.into_iter().next() {
+        return Err(Error::Unsupported {
+            path,
+            reason: "it is a mount point on the target",
+        });
+    }
+    for path in linked_to_outside(&tree) {
+        target.apply(&path, Body::Remove(()))?;
+        tree.remove(&path);
+    }
+    list(&folder, tree, link)?;
+    loop {
+        let (path, body) = link.receive()?;
+        link.check()?;
+        match body {
+            Body::Sync(()) => {
+                target.sync()?;
+                link.send(b"", Body::Synced(()))?;
+            }
+            Body::Finish(()) => {
+                target.sync()?;
+                return link.send(b"", Body::Finished(()));
+            }
+            change => target.apply(&path, change)?,
+        }
+    }
+}
+
+fn lock(folder: &Folder, link: &Link) -> Result<(), Error> {
+    for _ in 0..LOCK_ATTEMPTS {
+        match fs::flock(folder.root(), FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => std::thread::sleep(LOCK_PAUSE),
+            result => return result.map_err(folder.error("lock", b"")),
+        }
+        link.check()?;
+    }
+    Err(Error::Busy)
+}
+
+/// The names of files that also have a hard link outside the folder. A write to such a file would change data outside.
+fn linked_to_outside(tree: &Tree) -> Vec<Vec<u8>> {
+    let numbers = number_files(tree);
+    let mut names_inside = vec![0; tree.len()];
+    for number in &numbers {
+        names_inside[*number] += 1;
+    }
+    let shared = tree
+        .iter()
+        .zip(numbers)
+        .filter(|((_, entry), number)| entry.has_other_names() && entry.links > names_inside[*number]);
+    shared.map(|((path, _), _)| path.clone()).collect()
+}
+
+/// Tells the sender all names and hashes. The hashes come from the files themselves, so they are right after any crash.
+fn list(folder: &Folder, tree: Tree, link: &Link) -> Result<(), Error> {
+    let (mut jobs, mut files) = (Vec::new(), 0);
+    for ((path, entry), number) in tree.iter().zip(number_files(&tree)) {
+        let have = Have {
+            file: number as u64,
+            kind: entry.kind.clone(),
+            size: entry.stamp.size,
+        };
+        link.send(path, Body::Have(have))?;
+        if number == files {
+            jobs.extend(content::jobs(number, path, entry));
+            files += 1;
+        }
+    }
+    content::read(folder, &jobs, content::most_threads(), |job, piece| match piece {
+        Piece::Holes(_) => link.check(),
+        Piece::Span { number, hashes, .. } => {
+            let hashes = hashes.iter().flat_map(|hash| hash.to_le_bytes()).collect();
+            link.send(
+                b"",
+                Body::Hashes(Hashes {
+                    file: job.file as u64,
+                    span: number,
+                    hashes,
+                }),
+            )
+        }
+        Piece::Gone => Err(Error::Unsupported {
+            path: path::show(job.path),
+            reason: "another program changes it on the target",
+        }),
+    })?;
+    link.send(b"", Body::Listed(()))
+}

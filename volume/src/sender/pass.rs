@@ -1,0 +1,163 @@
+//! One pass: scans the source, and sends names, then contents, then attributes.
+//!
+//! A pass skips a file only if the file is *settled*: an earlier pass has read it, and any later write would have changed its ctime.
+//! Two kinds of writes leave the ctime as it is:
+//!
+//! - A write in the same tick of the clock as the previous write. So a file settles only if its ctime is older than
+//!   [`Options::settle`] when the pass begins.
+//! - A write through `mmap` to a page that is dirty already. So a pass begins with `syncfs`. That write-protects all dirty pages, and the
+//!   next write to any of them faults and sets the ctime. On file systems without this behaviour, no file ever settles.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::transfer::{Progress, Transfer};
+use crate::core::arrange::arrange;
+use crate::core::entry::{Time, Tree};
+use crate::core::path;
+use crate::core::replica::Replica;
+use crate::core::wire::Body;
+use crate::error::Error;
+use crate::io::folder::Folder;
+use crate::io::link::Link;
+use crate::io::scan;
+use crate::options::Options;
+
+/// What a pass has done. Sizes are in bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pass {
+    /// The size of the files that may have changed, and were read.
+    pub read: u64,
+    pub sent: u64,
+    pub took: Duration,
+    /// The mount points inside the folder. They were left out.
+    pub mounts: Vec<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// Programs may write.
+    Live,
+    /// A change is an error.
+    Still,
+}
+
+/// What the sender keeps between passes.
+pub struct Session {
+    location: PathBuf,
+    options: Options,
+    replica: Replica,
+    progress: watch::Sender<Progress>,
+}
+
+impl Session {
+    pub fn new(location: PathBuf, options: Options, progress: watch::Sender<Progress>) -> Self {
+        progress.send_replace(Progress::default());
+        Self {
+            location,
+            options,
+            replica: Replica::new(options.memory),
+            progress,
+        }
+    }
+
+    pub fn learn_target(&mut self, link: &Link) -> Result<(), Error> {
+        // A missing folder is an error before the target does any work.
+        Folder::open(&self.location, "source")?;
+        loop {
+            match link.receive()? {
+                (path, Body::Have(have)) => self.replica.add_name(path, have)?,
+                (_, Body::Hashes(hashes)) => self.replica.add_hashes(&hashes)?,
+                (_, Body::Listed(())) => return Ok(()),
+                _ => return Err(Error::Protocol("it is no part of a list of files")),
+            }
+        }
+    }
+
+    pub fn live_pass(&mut self, link: &Link) -> Result<Pass, Error> {
+        self.pass(link, Mode::Live)
+    }
+
+    pub fn last_pass(&mut self, link: &Link) -> Result<Pass, Error> {
+        let pass = self.pass(link, Mode::Still)?;
+        link.send(b"", Body::Finish(()))?;
+        expect(link, &Body::Finished(()))?;
+        Ok(pass)
+    }
+
+    fn pass(&mut self, link: &Link, mode: Mode) -> Result<Pass, Error> {
+        let (start, sent_before) = (Instant::now(), link.sent());
+        self.progress.send_modify(|progress| {
+            *progress = Progress {
+                pass: progress.pass + 1,
+                read: 0,
+                to_read: 0,
+                ..*progress
+            };
+        });
+        let folder = Folder::open(&self.location, "source")?;
+        let mut settled_before = None;
+        if mode == Mode::Live && folder.has_reliable_stamps() {
+            settled_before = ago(self.options.settle);
+            rustix::fs::syncfs(folder.root()).map_err(folder.error("sync", b""))?;
+        }
+        let (tree, mounts) = scan::scan(&folder, self.options.memory, || link.check())?;
+        let arrangement = arrange(&mut self.replica, &tree);
+        self.replica.count_memory()?;
+        for (path, change) in arrangement.changes {
+            link.send(&path, change)?;
+        }
+        let transfer = Transfer {
+            folder: &folder,
+            link,
+            progress: &self.progress,
+            is_last: mode == Mode::Still,
+            sources: &arrangement.sources,
+        };
+        let read = transfer.send(&mut self.replica, settled_before)?;
+        link.send(b"", Body::Sync(()))?;
+        if mode == Mode::Still {
+            check_unchanged(&folder, &tree, self.options.memory)?;
+        }
+        expect(link, &Body::Synced(()))?;
+        self.progress.send_modify(|progress| progress.sent = link.sent());
+        Ok(Pass {
+            read,
+            sent: link.sent() - sent_before,
+            took: start.elapsed(),
+            mounts,
+        })
+    }
+}
+
+fn expect(link: &Link, answer: &Body) -> Result<(), Error> {
+    if link.receive()?.1 != *answer {
+        return Err(Error::Protocol("it is not the expected answer"));
+    }
+    Ok(())
+}
+
+fn ago(duration: Duration) -> Option<Time> {
+    let time = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .ok()?
+        .checked_sub(duration)?;
+    Some(Time {
+        seconds: time.as_secs().try_into().ok()?,
+        nanos: time.subsec_nanos(),
+    })
+}
+
+/// Scans the folder again. A removed name shows in the stamp of its directory.
+fn check_unchanged(folder: &Folder, tree: &Tree, memory: u64) -> Result<(), Error> {
+    let compared = scan::walk(folder, memory, |path, now| match tree.get(&path) {
+        Some(before) if before.stamp == now.stamp => Ok(()),
+        _ => Err(Error::StillWritten {
+            path: path::show(&path),
+        }),
+    });
+    compared.map(drop)
+}

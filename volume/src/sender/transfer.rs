@@ -1,0 +1,166 @@
+//! Sends the contents and attributes that differ, after the target has got its names.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::sync::watch;
+
+use crate::core::blocks::{self, BLOCK, Fill, Hash, SPAN};
+use crate::core::entry::{Entry, Time};
+use crate::core::path;
+use crate::core::replica::{File, Replica};
+use crate::core::wire::{Body, Extent, Write};
+use crate::error::Error;
+use crate::io::attributes;
+use crate::io::content::{self, Job, Piece};
+use crate::io::folder::{Folder, unless_changed};
+use crate::io::link::Link;
+
+/// How far a copy is. Sizes are in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The number of the pass, from 1. It is 0 while the target lists what it has.
+    pub pass: u32,
+    /// How much this pass has read, and how much it must read. Holes count, too.
+    pub read: u64,
+    pub to_read: u64,
+    /// What all passes have sent.
+    pub sent: u64,
+}
+
+pub struct Transfer<'a> {
+    pub folder: &'a Folder,
+    pub link: &'a Link,
+    pub progress: &'a watch::Sender<Progress>,
+    pub is_last: bool,
+    /// The source of each file of the replica.
+    pub sources: &'a [(&'a [u8], &'a Entry)],
+}
+
+impl Transfer<'_> {
+    /// Returns the bytes that were read. Files that were read completely, and whose ctime is before `settled_before`, become settled.
+    pub fn send(&self, replica: &mut Replica, settled_before: Option<Time>) -> Result<u64, Error> {
+        let (mut jobs, mut to_read) = (Vec::new(), 0u64);
+        for (number, (file, (path, entry))) in replica.files.iter_mut().zip(self.sources).enumerate() {
+            if !file.is_current(entry) {
+                file.settled = None;
+                self.send_size(file, path, entry.stamp.size)?;
+                jobs.extend(content::jobs(number, path, entry));
+                to_read = to_read.saturating_add(entry.stamp.size);
+            }
+        }
+        self.progress.send_modify(|progress| progress.to_read = to_read);
+        let missed = self.send_contents(replica, &jobs)?;
+        for (number, (file, (path, entry))) in replica.files.iter_mut().zip(self.sources).enumerate() {
+            let has_attributes = file
+                .attributes
+                .is_some_and(|(_, accessed)| accessed == entry.accessed);
+            if file.is_current(entry) && has_attributes {
+                continue;
+            }
+            let is_complete = self.send_attributes(file, path, entry)? && !missed.contains(&number);
+            if !is_complete && self.is_last {
+                return Err(Error::StillWritten {
+                    path: path::show(path),
+                });
+            }
+            if is_complete && settled_before.is_some_and(|limit| entry.stamp.changed < limit) {
+                file.settled = Some(entry.stamp);
+            }
+        }
+        Ok(to_read)
+    }
+
+    fn send_size(&self, file: &mut File, path: &[u8], size: u64) -> Result<(), Error> {
+        if file.size == size {
+            return Ok(());
+        }
+        file.blocks.resize(file.size, size);
+        (file.size, file.attributes) = (size, None);
+        self.link.send(path, Body::Resize(size))
+    }
+
+    /// Returns the numbers of the files that could not be opened any more.
+    fn send_contents(&self, replica: &mut Replica, jobs: &[Job]) -> Result<HashSet<usize>, Error> {
+        let (replica, missed) = (Mutex::new(replica), Mutex::new(HashSet::new()));
+        // While the program runs, it keeps half of the processors.
+        let threads = content::most_threads().div_ceil(if self.is_last { 1 } else { 2 });
+        content::read(self.folder, jobs, threads, |job, piece| {
+            self.link.check()?;
+            let (read, changes) = match piece {
+                Piece::Gone => {
+                    missed.lock().insert(job.file);
+                    return Ok(());
+                }
+                Piece::Holes(spans) => {
+                    let hole = extent(spans.start * SPAN..job.entry.stamp.size.min(spans.end * SPAN));
+                    let had_data = replica.lock().files[job.file].blocks.clear(spans);
+                    (hole.length, Vec::from_iter(had_data.then_some(Body::Hole(hole))))
+                }
+                Piece::Span { number, data, hashes } => {
+                    let old = replica.lock().replace_span(job.file, number, hashes)?;
+                    (
+                        data.len() as u64,
+                        changes_of_span(number * SPAN, data, &old, hashes),
+                    )
+                }
+            };
+            if !changes.is_empty() {
+                replica.lock().files[job.file].attributes = None;
+            }
+            for change in changes {
+                self.link.send(job.path, change)?;
+            }
+            self.progress.send_modify(|progress| {
+                progress.read = progress.read.saturating_add(read);
+                progress.sent = self.link.sent();
+            });
+            Ok(())
+        })?;
+        Ok(missed.into_inner())
+    }
+
+    /// Returns whether the file was still there.
+    fn send_attributes(&self, file: &mut File, path: &[u8], entry: &Entry) -> Result<bool, Error> {
+        self.link.check()?;
+        let found = self
+            .folder
+            .find(path)
+            .and_then(|handle| attributes::read(&handle.expect(entry)?, entry));
+        let found =
+            unless_changed(found).map_err(self.folder.error("read the extended attributes of", path))?;
+        let Some(attributes) = found else { return Ok(false) };
+        let summary = Some((blocks::hash(&attributes.encode_to_vec()), entry.accessed));
+        if file.attributes != summary {
+            file.attributes = summary;
+            self.link.send(path, Body::Attributes(attributes))?;
+        }
+        Ok(true)
+    }
+}
+
+/// The changes for the span that begins at the offset `start`.
+fn changes_of_span(start: u64, data: &[u8], old: &[Hash], new: &[Hash]) -> Vec<Body> {
+    let changes = blocks::differences(old, new).into_iter().map(|(run, fill)| {
+        let bytes = run.start * BLOCK..data.len().min(run.end * BLOCK);
+        let place = extent(start + bytes.start as u64..start + bytes.end as u64);
+        match fill {
+            Fill::Data => Body::Write(Write {
+                offset: place.offset,
+                data: data[bytes].to_vec(),
+            }),
+            Fill::Zeros => Body::Zeros(place),
+            Fill::Hole => Body::Hole(place),
+        }
+    });
+    changes.collect()
+}
+
+fn extent(bytes: Range<u64>) -> Extent {
+    Extent {
+        offset: bytes.start,
+        length: bytes.end - bytes.start,
+    }
+}
