@@ -1,12 +1,11 @@
 //! Reads and writes files that must survive a crash, such as the node's stored assignments. Each file is replaced as a whole and ends
 //! with a checksum. A damaged file is kept with the suffix `.damaged`, and `skep status` lists it.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+use skep_plumbing::disk;
 
 use crate::io::blocking::in_place;
 
@@ -24,7 +23,7 @@ pub enum Content {
 
 /// Reads a file that [`write`] made. Whatever is wrong with it is damage: there is nothing else to do about it.
 pub fn read(path: &Path) -> Content {
-    let mut bytes = match in_place(|| fs::read(path)) {
+    let mut bytes = match in_place(|| disk::read(path)) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => return Content::Missing,
         Err(error) => return Content::Damaged(error.to_string()),
@@ -39,33 +38,19 @@ pub fn read(path: &Path) -> Content {
     Content::Whole(bytes)
 }
 
-/// Replaces a file: a crash leaves the old or the new content. `durable`: the new one is on the disk when this returns.
+/// Replaces a file. With `durable`, the new content is on the disk when this returns, and a power cut leaves the old or the new content.
+/// Without `durable`, a power cut may damage the file.
 ///
 /// # Errors
 /// The old content stays.
 pub fn write(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
-    in_place(|| replace(path, content, durable))
-}
-
-fn replace(path: &Path, content: &[u8], durable: bool) -> io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let written = options.open(&temporary).and_then(|mut file| {
-        file.write_all(content)?;
-        file.write_all(digest(&SHA256, content).as_ref())?;
-        if durable { file.sync_all() } else { Ok(()) }
-    });
-    if let Err(error) = written {
-        // It may hold the last free bytes of a full disk.
-        drop(fs::remove_file(&temporary));
-        return Err(error);
-    }
-    fs::rename(&temporary, path)?;
-    match path.parent().filter(|_| durable) {
-        Some(folder) => File::open(folder)?.sync_all(),
-        None => Ok(()),
-    }
+    let bytes = [content, digest(&SHA256, content).as_ref()].concat();
+    let replace = if durable {
+        disk::replace
+    } else {
+        disk::replace_unsynced
+    };
+    in_place(|| replace(path, &bytes))
 }
 
 /// Keeps a damaged file for whoever wants to look at it, in place of an earlier one. Answers its new name.
@@ -77,14 +62,13 @@ pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
     name.push(".");
     name.push(ASIDE);
     let aside = PathBuf::from(name);
-    fs::rename(path, &aside)?;
+    disk::rename(path, &aside)?;
     Ok(aside)
 }
 
 /// The damaged files that are kept in a folder.
 pub fn kept_aside(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    let mut files = disk::list(folder).unwrap_or_default();
     files.retain(|path| path.extension().is_some_and(|extension| extension == ASIDE));
     files.sort();
     files
@@ -92,6 +76,8 @@ pub fn kept_aside(folder: &Path) -> Vec<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -131,7 +117,7 @@ mod tests {
         let path = dir.path().join("ledger.pb");
         write(&path, b"old", false).unwrap();
         // Where the new content would be written first.
-        fs::create_dir(dir.path().join("ledger.new")).unwrap();
+        fs::create_dir(dir.path().join("ledger.pb.new")).unwrap();
         assert!(write(&path, b"new", false).is_err());
         assert_eq!(read(&path), Content::Whole(b"old".to_vec()));
     }

@@ -118,6 +118,7 @@ impl Ledger {
 mod tests {
     use std::fs;
 
+    use skep_sim::{Bug, Chance, Crash, Failure, Fault, Image, SimDisk};
     use skep_swarm::model::{CertificateItem, PayloadItem, PeerItem};
 
     use super::*;
@@ -151,6 +152,58 @@ mod tests {
         assert!(ledger.load("n3").items.is_empty());
     }
 
+    /// Stores several sets on a disk that sometimes fails, and crashes at every step. Returns the number of crash points.
+    fn crashes(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
+        let (sim, mut chance) = (SimDisk::new(Image::with_bug(bug)), Chance::new(seed));
+        let (mut acknowledged, mut points) = (0, 0);
+        for index in 1..=8 {
+            if chance.one_in(3) {
+                let failure = *chance.pick(&[Failure::Full, Failure::Broken]);
+                sim.fail(Fault {
+                    failure,
+                    after: chance.below(5),
+                    path: "",
+                });
+            }
+            let begin = sim.steps();
+            let is_stored = Ledger::new(sim.root())
+                .store(&Desired { index, ..desired() })
+                .is_ok();
+            sim.heal();
+            for steps in begin..=sim.steps() {
+                if is_stored && steps == sim.steps() {
+                    acknowledged = index;
+                }
+                let crash = Crash::random(&mut chance);
+                let left = SimDisk::new(sim.image_after(steps).after(crash, &mut chance));
+                let found = Ledger::new(left.root()).load("n1").index;
+                if !checked::kept_aside(left.root()).is_empty() {
+                    return Err(format!("{crash:?} after step {steps}: the ledger is damaged"));
+                }
+                if !(acknowledged..=index).contains(&found) {
+                    return Err(format!(
+                        "{crash:?} after step {steps}: set {acknowledged} was stored, set {found} is there"
+                    ));
+                }
+                points += 1;
+            }
+        }
+        Ok(points)
+    }
+
+    #[test]
+    fn search_disks_ledger() {
+        skep_sim::search("disks", "ledger", 0..50, |seed| crashes(seed, None).unwrap());
+    }
+
+    #[test]
+    fn the_search_finds_a_skipped_fsync() {
+        for bug in [Bug::FileNotSynced, Bug::FolderNotSynced] {
+            let seed = (0..10).find(|seed| crashes(*seed, Some(bug)).is_err());
+            println!("{bug:?}: found by seed {}", seed.unwrap());
+        }
+    }
+
     #[test]
     fn secrets_never_touch_the_disk() {
         let dir = tempfile::tempdir().unwrap();
@@ -180,7 +233,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let ledger = Ledger::new(dir.path());
         ledger.store(&desired()).unwrap();
-        fs::write(dir.path().join("ledger.new"), b"torn").unwrap();
+        fs::write(dir.path().join("ledger.pb.new"), b"torn").unwrap();
         assert_eq!(ledger.load("n1").index, 7);
         fs::write(dir.path().join("ledger.pb"), b"\xff\xff").unwrap();
         let nothing = ledger.load("n1");

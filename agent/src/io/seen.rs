@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use prost::Message;
+use skep_plumbing::disk;
 use skep_swarm::model::Seen;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -30,7 +31,7 @@ impl SeenFile {
 
     /// `None` when there is none that can be read: managers ask several nodes.
     pub fn load(&self) -> Option<Seen> {
-        let bytes = std::fs::read(&self.path).ok()?;
+        let bytes = disk::read(&self.path).ok()?;
         Seen::decode(bytes.as_slice()).ok()
     }
 
@@ -44,11 +45,9 @@ impl SeenFile {
         }
         self.written = Some(Instant::now());
         let (path, bytes) = (self.path.clone(), seen.encode_to_vec());
-        let write = self.writes.spawn_blocking(move || {
-            let temporary = path.with_extension("new");
-            std::fs::write(&temporary, bytes)?;
-            std::fs::rename(&temporary, path)
-        });
+        let write = self
+            .writes
+            .spawn_blocking(move || disk::replace_unsynced(&path, &bytes));
         write.await?
     }
 }

@@ -1,12 +1,9 @@
 //! The file `tunnel.json` with this node's WireGuard keys. Because the keys are stored, other nodes recognise this node even if it
 //! starts while no manager can be reached. `network/core/tunnel.rs` decides when the keys are replaced.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use skep_plumbing::{FileContext, FileError, or_empty};
+use skep_plumbing::{FileContext, FileError, disk, or_empty};
 
 use crate::io::blocking::in_place;
 use crate::network::core::tunnel::Keys;
@@ -29,7 +26,7 @@ impl KeyFile {
     /// # Errors
     /// When the file is there and cannot be read.
     pub fn load(&self) -> Result<Option<Keys>, FileError> {
-        let bytes = or_empty(in_place(|| fs::read(&self.path)));
+        let bytes = or_empty(in_place(|| disk::read(&self.path)));
         let bytes = bytes.on_file("read the node's WireGuard keys", &self.path)?;
         let keys: Option<Keys> = serde_json::from_slice(&bytes).ok();
         Ok(keys.filter(|keys| !keys.pairs.is_empty()))
@@ -40,20 +37,9 @@ impl KeyFile {
     /// # Errors
     /// When the keys cannot be written. The old keys then stay.
     pub fn save(&self, keys: &Keys) -> Result<(), FileError> {
-        let temporary = self.path.with_extension("json.new");
         let write = || {
-            let folder = self.path.parent().unwrap_or(Path::new("/"));
-            fs::create_dir_all(folder)?;
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&temporary)?;
-            file.write_all(&serde_json::to_vec(keys)?)?;
-            file.sync_all()?;
-            fs::rename(&temporary, &self.path)?;
-            File::open(folder)?.sync_all()
+            disk::make_folder(self.path.parent().unwrap_or(Path::new("/")))?;
+            disk::replace(&self.path, &serde_json::to_vec(keys)?)
         };
         in_place(write).on_file("write the node's WireGuard keys", &self.path)
     }
@@ -63,6 +49,6 @@ impl KeyFile {
     /// # Errors
     /// When the file cannot be removed.
     pub fn remove(&self) -> Result<(), FileError> {
-        or_empty(fs::remove_file(&self.path)).on_file("remove the node's WireGuard keys", &self.path)
+        in_place(|| disk::remove(&self.path)).on_file("remove the node's WireGuard keys", &self.path)
     }
 }
