@@ -1,8 +1,6 @@
 //! Stores a node's certificate, its key and the root certificate in `node.crt` and `root.crt`. Detects damaged files, and keys that
 //! need the unlock key. `agent/src/core/role.rs` decides when to renew the certificate.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -10,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use skep_plumbing::{FileContext, FileError, if_found, or_empty};
+use skep_plumbing::{FileContext, FileError, disk, if_found};
 use skep_swarm::model::CertNames;
 use skep_swarm::model::Role;
 
@@ -179,7 +177,7 @@ fn write(path: &Path, text: String) -> Result<(), IdentityError> {
 
 /// `None`: there is no such file.
 fn read(path: &Path) -> Result<Option<String>, IdentityError> {
-    let Some(bytes) = if_found(std::fs::read(path)).on_file("read", path)? else {
+    let Some(bytes) = if_found(disk::read(path)).on_file("read", path)? else {
         return Ok(None);
     };
     let whole = String::from_utf8(bytes).ok().and_then(|text| {
@@ -193,26 +191,9 @@ fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     whole.map(Some).ok_or_else(damaged)
 }
 
-/// Writes a file so that a crash leaves the old or the new content: a temporary file (mode 0600), fsync, rename,
-/// fsync of the directory.
+/// Replaces a file with mode 0600. After a crash, the file has the old or the new content.
 pub(crate) fn write_private(path: &Path, content: &[u8]) -> Result<(), IdentityError> {
-    let write = || -> std::io::Result<()> {
-        let temporary = path.with_extension("new");
-        or_empty(std::fs::remove_file(&temporary))?;
-        let mut file = std::fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        if let Some(directory) = path.parent() {
-            std::fs::File::open(directory)?.sync_all()?;
-        }
-        Ok(())
-    };
-    write().map_err(|source| IdentityError::Write {
+    disk::replace(path, content).map_err(|source| IdentityError::Write {
         path: path.to_path_buf(),
         source,
     })

@@ -1,9 +1,10 @@
-//! Stores the Raft log and the vote for openraft. Both are fully checked at each start. `log/disk.rs` defines the file.
+//! Stores the Raft log and the vote for openraft. Both are fully checked at each start. `log/disk.rs` defines the tables.
 //!
 //! One thread (`log/writer.rs`) writes all pending changes in one two-phase commit, and then acknowledges them. A failed commit stops
 //! the manager, because the contents of the disk are then unknown.
 
 mod disk;
+mod file;
 mod offline;
 mod peek;
 mod sizes;
@@ -19,8 +20,8 @@ use std::time::Duration;
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, RwLock};
-use redb::{Database, DatabaseError};
-use tokio::sync::oneshot;
+use redb::DatabaseError;
+use tokio::sync::{oneshot, watch};
 
 use super::halt::Halt;
 use super::record::*;
@@ -43,28 +44,25 @@ const APPEND: u64 = 1 << 20;
 pub struct LogStore {
     shared: Arc<Shared>,
     writer: Arc<Writer>,
+    /// See [`LogStore::purge_behind`].
+    snapshot_end: Option<watch::Receiver<Option<LogId>>>,
 }
 
 impl LogStore {
     /// Opens the log and checks all of it: every page, every seal, no hole. With `must_exist` an absent file is an error
     /// instead of a new log. Blocking.
     pub fn open(path: &Path, sealer: Arc<Sealer>, must_exist: bool) -> Result<LogStore, LogError> {
-        let empty = std::fs::metadata(path)
-            .map(|meta| meta.len() == 0)
-            .unwrap_or(true);
-        if must_exist && empty {
+        let is_new = file::is_missing_or_empty(path)?;
+        if must_exist && is_new {
             return Err(LogError::Missing {
                 path: path.to_path_buf(),
             });
         }
-        let database = Database::builder()
-            .set_cache_size(16 << 20)
-            .set_check_integrity_on_open(true)
-            .create(path)
-            .map_err(|source| LogError::Open {
-                path: path.to_path_buf(),
-                source,
-            })?;
+        let database = if is_new {
+            file::create(path)?
+        } else {
+            file::open(path)?
+        };
         let shared = Shared {
             database,
             sealer,
@@ -75,15 +73,36 @@ impl LogStore {
             halt: Halt::default(),
             #[cfg(test)]
             delay: disk::Delay::default(),
+            #[cfg(test)]
+            path: path.to_path_buf(),
         };
         shared.prepare(path, must_exist)?;
+        if is_new {
+            file::put_in_place(path)?;
+        }
         shared.check()?;
         let committed = shared.meta::<LogIdRecord>(COMMITTED)?.map(LogId::from);
         *shared.committed.lock() = committed;
         *shared.tip.lock() = shared.last()?;
         let shared = Arc::new(shared);
         let writer = Arc::new(Writer::spawn(shared.clone()));
-        Ok(LogStore { shared, writer })
+        Ok(LogStore {
+            shared,
+            writer,
+            snapshot_end: None,
+        })
+    }
+
+    /// From now on, a purge waits until the snapshot on the disk holds the purged entries.
+    ///
+    /// openraft 0.9 purges the log while it still installs a snapshot from the leader. If a crash or a full disk then kept the snapshot
+    /// from being stored, this manager would have neither the entries nor the snapshot.
+    pub fn purge_behind(&mut self, snapshot_end: watch::Receiver<Option<LogId>>) {
+        #[cfg(test)]
+        if self.shared.has(skep_sim::Bug::PurgeDoesNotWait) {
+            return;
+        }
+        self.snapshot_end = Some(snapshot_end);
     }
 
     /// As [`Self::open`] of a log that must exist, once the member that was just stopped has let go of it: a request that is
@@ -292,11 +311,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        {
-            let mut tip = self.shared.tip.lock();
-            *tip = (*tip).max(Some(log_id));
+        if let Some(snapshot_end) = &mut self.snapshot_end {
+            let holds = |end: &Option<LogId>| end.is_some_and(|end| end.index >= log_id.index);
+            if snapshot_end.wait_for(holds).await.is_err() {
+                return Err(writing(LogError::NoSnapshot { index: log_id.index }));
+            }
         }
-        self.shared.sizes.lock().purge(log_id.index);
+        self.shared.note_purge(log_id);
         self.submit(|done| Op::Purge { upto: log_id, done })
             .await
             .map_err(writing)

@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot};
+use parking_lot::Mutex;
 use prost::Message;
-use skep_plumbing::{FileContext, FileError, if_found};
+use skep_plumbing::{FileContext, FileError, disk, if_found};
 use skep_swarm::core::snapshot::{SnapshotError, decode, encode};
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{Command, Timestamp};
@@ -61,6 +62,10 @@ struct SnapshotFile {
     halt: Halt,
     /// The size of the file; 0 while there is none.
     bytes: Arc<AtomicU64>,
+    /// The last entry of the snapshot that is on the disk.
+    end: watch::Sender<Option<LogId>>,
+    /// Held while the file is written: openraft may install a snapshot from the leader while it builds another one.
+    writing: Arc<Mutex<()>>,
 }
 
 /// openraft's state machine.
@@ -91,6 +96,8 @@ impl Machine {
             sealer,
             halt,
             bytes: Arc::default(),
+            end: watch::Sender::new(None),
+            writing: Arc::default(),
         };
         let mut machine = Machine {
             state: Arc::new(ClusterState::default()),
@@ -105,6 +112,7 @@ impl Machine {
         };
         if let Some(record) = machine.file.load()? {
             let (state, applied) = read(&record)?;
+            machine.file.end.send_replace(applied.last());
             machine.restore(state, applied, &record.meta.into());
             machine.check_level(&machine.state)?;
         }
@@ -145,6 +153,11 @@ impl Machine {
     /// The size of the snapshot, now and later.
     pub fn snapshot_bytes(&self) -> Arc<AtomicU64> {
         self.file.bytes.clone()
+    }
+
+    /// The last entry of the snapshot that is on the disk. The channel closes when no snapshot can be stored any more.
+    pub fn snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
+        self.file.end.subscribe()
     }
 
     fn publish(&self) {
@@ -200,8 +213,7 @@ fn read(record: &SnapshotRecord) -> Result<(ClusterState, Lineage), MachineError
 
 impl SnapshotFile {
     fn load(&self) -> Result<Option<SnapshotRecord>, MachineError> {
-        let Some(bytes) = if_found(std::fs::read(&self.path)).on_file("read the snapshot", &self.path)?
-        else {
+        let Some(bytes) = if_found(disk::read(&self.path)).on_file("read the snapshot", &self.path)? else {
             return Ok(None);
         };
         self.bytes.store(bytes.len() as u64, Ordering::Relaxed);
@@ -211,8 +223,17 @@ impl SnapshotFile {
             .map_err(MachineError::Record)
     }
 
-    /// Durable when this returns; a crash before leaves the old snapshot.
+    /// Durable when this returns; a crash before leaves the old snapshot. Keeps a newer snapshot, because the log may no longer have the
+    /// entries between the two.
     fn store(&self, record: &SnapshotRecord) -> Result<(), MachineError> {
+        let _writing = self.writing.lock();
+        let end = record.meta.last_log_id.map(LogId::from);
+        let is_outdated = end < *self.end.borrow();
+        #[cfg(test)]
+        let is_outdated = is_outdated && !skep_sim::is_planted(&self.path, skep_sim::Bug::OldSnapshotWins);
+        if is_outdated {
+            return Ok(());
+        }
         let term = record.meta.last_log_id.map_or(0, |id| id.term);
         let sealed = self.sealer.seal(SNAPSHOT, 0, term, &record.encode_to_vec())?;
         let written = write_private(&self.path, &sealed);
@@ -221,6 +242,7 @@ impl SnapshotFile {
         }
         written.map_err(MachineError::Write)?;
         self.bytes.store(sealed.len() as u64, Ordering::Relaxed);
+        self.end.send_replace(end);
         Ok(())
     }
 }

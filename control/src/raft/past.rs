@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use openraft::CommittedLeaderId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use skep_plumbing::chain;
+use skep_plumbing::{chain, disk};
 use tokio::sync::watch;
 
 use super::types::{LogId, Vote};
@@ -111,7 +111,7 @@ impl Past {
     /// `forgets`: what was lost is given up (`--force-new-cluster`). Blocking.
     pub fn open(directory: &Path, raft_id: u64, forgets: bool) -> Past {
         let path = file_of(directory);
-        let written = match std::fs::read(&path) {
+        let written = match disk::read(&path) {
             Ok(_) if forgets => None,
             Ok(bytes) => parse(&path, &bytes).filter(|reached| reached.raft_id == raft_id),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -124,7 +124,12 @@ impl Past {
             }
         };
         let mut known = Known::default();
-        known.hear(written.map(|reached| log_id(&reached)));
+        // A manager without entries writes zeros. They must not look like an entry that the manager has lost.
+        known.hear(
+            written
+                .map(|reached| log_id(&reached))
+                .filter(|id| *id != LogId::default()),
+        );
         Past {
             path,
             raft_id,

@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use prost::Message;
+use skep_plumbing::disk;
 use skep_swarm::core::cipher::Cipher;
 use zeroize::Zeroizing;
 
@@ -33,7 +35,7 @@ pub enum SealError {
 }
 
 /// The key file. A slot holds a data key; `wrapping` says under what: 0 = as it is (no autolock), 1 = sealed under
-/// the unlock key with `nonce`.
+/// the unlock key with `nonce`. While the lock changes, each data key has two slots.
 #[derive(Clone, PartialEq, Message)]
 struct KeyFile {
     #[prost(uint32, tag = "1")]
@@ -94,10 +96,9 @@ impl Sealer {
             None => make_keys(path)?,
         };
         let mut keys = BTreeMap::new();
-        for slot in &file.slots {
-            let key = slot.open(path, unlock)?;
+        for (key_id, (_, key)) in file.open(path, unlock)? {
             let key: [u8; 32] = key.as_slice().try_into().map_err(|_| malformed(path))?;
-            keys.insert(slot.key_id, Cipher::new(Zeroizing::new(key)));
+            keys.insert(key_id, Cipher::new(Zeroizing::new(key)));
         }
         if file.format != FORMAT || !keys.contains_key(&file.current) {
             return Err(malformed(path));
@@ -167,6 +168,27 @@ impl Sealer {
     }
 }
 
+/// The data keys by their ids, each with the slot that holds it.
+type OpenSlots<'a> = BTreeMap<u32, (&'a KeySlot, Zeroizing<Vec<u8>>)>;
+
+impl KeyFile {
+    /// Opens every data key. Prefers a locked slot to an open slot of the same key.
+    fn open(&self, path: &Path, unlock: Option<&UnlockKey>) -> Result<OpenSlots<'_>, SealError> {
+        let mut opened = OpenSlots::new();
+        for slot in &self.slots {
+            match slot.open(path, unlock) {
+                Ok(key) if slot.wrapping != 0 || !opened.contains_key(&slot.key_id) => {
+                    opened.insert(slot.key_id, (slot, key));
+                }
+                Ok(_) | Err(SealError::Locked) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let is_whole = self.slots.iter().all(|slot| opened.contains_key(&slot.key_id));
+        is_whole.then_some(opened).ok_or(SealError::Locked)
+    }
+}
+
 impl KeySlot {
     /// What a locked key is bound to.
     fn place(&self) -> [u8; 4] {
@@ -205,33 +227,52 @@ impl KeySlot {
     }
 }
 
-/// Whether the key file opens with that unlock key (or with none). True when there is no file.
-pub fn opens(path: &Path, unlock: Option<&UnlockKey>) -> Result<bool, SealError> {
-    for slot in read_keys(path)?.unwrap_or_default().slots {
-        match slot.open(path, unlock) {
-            Ok(_) => {}
-            Err(SealError::Locked) => return Ok(false),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(true)
-}
+/// Held while a key file is read, changed and written.
+static REWRITE: Mutex<()> = Mutex::new(());
 
-/// Locks the key file with `new`, or leaves it open for `None`. `old` opens it now. The data keys stay.
-pub fn relock(path: &Path, old: Option<&UnlockKey>, new: Option<&UnlockKey>) -> Result<(), SealError> {
-    let Some(mut file) = read_keys(path)? else {
+/// Rewrites the key file so that each of `locks` opens it. `None` leaves the file open. `unlock` opens the file now. The data keys stay.
+pub fn relock(
+    path: &Path,
+    unlock: Option<&UnlockKey>,
+    locks: &[Option<&UnlockKey>],
+) -> Result<(), SealError> {
+    let _rewriting = REWRITE.lock();
+    let Some(file) = read_keys(path)? else {
         return Ok(());
     };
-    for slot in &mut file.slots {
-        let plain = slot.open(path, old)?;
-        *slot = slot.locked(&plain, new).ok_or(SealError::Locked)?;
+    let mut slots = Vec::new();
+    for (slot, plain) in file.open(path, unlock)?.values() {
+        for lock in locks {
+            slots.push(slot.locked(plain, *lock).ok_or(SealError::Locked)?);
+        }
     }
+    write_keys(path, &KeyFile { slots, ..file })
+}
+
+/// Keeps only one slot for each data key: the slot that `unlock` opens. Writes nothing if there is no other slot, or no file.
+///
+/// # Errors
+/// [`SealError::Locked`] if `unlock` does not open the file.
+pub fn drop_other_locks(path: &Path, unlock: Option<&UnlockKey>) -> Result<(), SealError> {
+    let _rewriting = REWRITE.lock();
+    let Some(file) = read_keys(path)? else {
+        return Ok(());
+    };
+    let opened = file.open(path, unlock)?.into_values();
+    let slots: Vec<KeySlot> = opened.map(|(slot, _)| slot.clone()).collect();
+    if slots.len() == file.slots.len() {
+        return Ok(());
+    }
+    write_keys(path, &KeyFile { slots, ..file })
+}
+
+fn write_keys(path: &Path, file: &KeyFile) -> Result<(), SealError> {
     let bytes = Zeroizing::new(file.encode_to_vec());
     write_private(path, &bytes).map_err(SealError::WriteKeys)
 }
 
 fn read_keys(path: &Path) -> Result<Option<KeyFile>, SealError> {
-    match std::fs::read(path) {
+    match disk::read(path) {
         Ok(bytes) => {
             let bytes = Zeroizing::new(bytes);
             let file = KeyFile::decode(bytes.as_slice()).map_err(|_| malformed(path))?;
@@ -263,8 +304,7 @@ fn make_keys(path: &Path) -> Result<KeyFile, SealError> {
         }],
         current: 1,
     };
-    let bytes = Zeroizing::new(file.encode_to_vec());
-    write_private(path, &bytes).map_err(SealError::WriteKeys)?;
+    write_keys(path, &file)?;
     Ok(file)
 }
 
@@ -306,16 +346,16 @@ mod tests {
             .seal("log", 7, 3, b"secret")
             .unwrap();
         let (key, next) = (UnlockKey::new([1; 32]), UnlockKey::new([2; 32]));
-        relock(&path, None, Some(&key)).unwrap();
+        relock(&path, None, &[Some(&key)]).unwrap();
         let opened = |key: Option<&UnlockKey>| Sealer::open(&path, "swarm", "node", key);
         assert!(matches!(opened(None), Err(SealError::Locked)));
         assert!(matches!(opened(Some(&next)), Err(SealError::Locked)));
-        assert!(!opens(&path, None).unwrap() && opens(&path, Some(&key)).unwrap());
+        assert!(matches!(drop_other_locks(&path, None), Err(SealError::Locked)));
         let sealer = opened(Some(&key)).unwrap();
         assert_eq!(sealer.unseal("log", 7, &sealed).unwrap().1, b"secret");
-        relock(&path, Some(&key), Some(&next)).unwrap();
+        relock(&path, Some(&key), &[Some(&next)]).unwrap();
         assert!(matches!(opened(Some(&key)), Err(SealError::Locked)));
-        relock(&path, Some(&next), None).unwrap();
+        relock(&path, Some(&next), &[None]).unwrap();
         assert_eq!(
             opened(None).unwrap().unseal("log", 7, &sealed).unwrap().1,
             b"secret"

@@ -53,7 +53,7 @@ pub async fn seed(
             &identity.node_id,
             None,
         )?);
-        seal::relock(&keys, None, lock.as_ref())?;
+        seal::relock(&keys, None, &[lock.as_ref()])?;
         let log = LogStore::open(&directory.join(LOG), sealer.clone(), false)?;
         let machine = Machine::open(&directory.join(SNAPSHOT), sealer, state.level(), log.halt())?;
         let body = BodyRecord {

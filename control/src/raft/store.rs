@@ -8,6 +8,7 @@ use std::sync::Arc;
 use openraft::ConfigError;
 use openraft::error::RaftError;
 use redb::DatabaseError;
+use skep_plumbing::disk;
 
 use super::hearing::Hearing;
 use super::log::{LogError, LogStore, WAY_BACK};
@@ -70,7 +71,7 @@ impl Store {
     }
 
     /// Opens the store in `directory`. Fails if the store is locked, damaged or not complete.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         self,
         directory: &Path,
         cluster_id: &str,
@@ -86,14 +87,24 @@ impl Store {
         let opening = move || -> Result<Opened, GroupError> {
             let unlock = self.unlock.as_ref();
             let (keys, path) = (directory.join(KEYS), directory.join(LOG));
-            if (self.must_exist || self.alone_at.is_some()) && !keys.exists() {
+            if (self.must_exist || self.alone_at.is_some()) && !disk::exists(&keys) {
                 return Err(LogError::Missing { path: keys }.into());
             }
             let sealer = Arc::new(Sealer::open(&keys, &cluster_id, &own, unlock)?);
-            let log = match &self.alone_at {
+            let mut log = match &self.alone_at {
                 Some(_) => LogStore::open_released(&path, &sealer)?,
                 None => LogStore::open(&path, sealer.clone(), self.must_exist)?,
             };
+            let snapshot = directory.join(SNAPSHOT);
+            let machine = Machine::open(&snapshot, sealer, self.newest_level, log.halt())?;
+            let snapshot_end = *machine.snapshot_end().borrow();
+            if log.purged()? > snapshot_end {
+                return Err(LogError::Missing { path: snapshot }.into());
+            }
+            if let Some(snapshot_end) = snapshot_end {
+                log.catch_up_with(snapshot_end)?;
+            }
+            log.purge_behind(machine.snapshot_end());
             let past = Past::open(&directory, raft_id, self.alone_at.is_some());
             if let Some(address) = self.alone_at {
                 let member = Member {
@@ -103,11 +114,6 @@ impl Store {
                 log.go_on_alone(raft_id, member)?;
             }
             log.step_down(raft_id, past.vote())?;
-            let snapshot = directory.join(SNAPSHOT);
-            let machine = Machine::open(&snapshot, sealer, self.newest_level, log.halt())?;
-            if log.purged()? > machine.lineage().borrow().last() {
-                return Err(LogError::Missing { path: snapshot }.into());
-            }
             let hearing = Hearing::after_start(log.vote()?);
             Ok((log, machine, past, hearing))
         };
@@ -163,3 +169,6 @@ fn is_damage(error: &GroupError) -> bool {
 fn is_cut(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,7 +2,6 @@
 //! and `ca/identity.rs` handles the certificate files.
 
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
@@ -10,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use ring::digest::{SHA256, digest};
 use serde::de::Error;
 use serde::{Deserialize, Serialize};
-use skep_plumbing::{FileContext, if_found, or_empty};
+use skep_plumbing::{FileContext, disk, if_found};
 
 use super::error::RunError;
 use crate::ca::Identity;
@@ -36,11 +35,7 @@ pub(super) fn raft_dir(state_dir: &Path) -> PathBuf {
 }
 
 pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
-    let made = std::fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path);
-    Ok(made.on_file("make the directory", path)?)
+    Ok(disk::make_folder(path).on_file("make the directory", path)?)
 }
 
 /// The file's content: a flipped bit in an address or a Raft id must not go unnoticed.
@@ -72,7 +67,7 @@ impl Checked {
 
 pub(super) fn stored_facts(state_dir: &Path) -> Result<Option<Facts>, RunError> {
     let path = state_dir.join(FACTS);
-    let Some(bytes) = if_found(std::fs::read(&path)).on_file("read", &path)? else {
+    let Some(bytes) = if_found(disk::read(&path)).on_file("read", &path)? else {
         return Ok(None);
     };
     match Checked::read(&bytes) {
@@ -102,12 +97,12 @@ pub fn store_facts(state_dir: &Path, facts: &Facts) -> Result<(), RunError> {
 pub(super) fn clear_raft(state_dir: &Path) -> Result<(), RunError> {
     let path = raft_dir(state_dir);
     remove(&past::file_of(&path))?;
-    Ok(or_empty(std::fs::remove_dir_all(&path)).on_file("remove", &path)?)
+    Ok(disk::remove_folder(&path).on_file("remove", &path)?)
 }
 
-/// Removes a file, if it is there.
+/// Removes a file durably, if it is there.
 pub(super) fn remove(path: &Path) -> Result<(), RunError> {
-    Ok(or_empty(std::fs::remove_file(path)).on_file("remove", path)?)
+    Ok(disk::remove(path).on_file("remove", path)?)
 }
 
 #[cfg(test)]

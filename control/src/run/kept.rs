@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use skep_plumbing::{FileContext, or_empty};
+use skep_plumbing::{FileContext, disk, or_empty};
 
 use super::error::RunError;
 use super::files::{self, FACTS, Facts, RAFT};
@@ -16,9 +16,9 @@ const PREFIX: &str = "before-new-cluster-";
 
 /// The folders with such stores, the newest last.
 pub fn kept(state_dir: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(state_dir).into_iter().flatten().flatten();
+    let entries = disk::list(state_dir).into_iter().flatten();
     let mut found: Vec<(u64, PathBuf)> = entries
-        .filter_map(|entry| Some((generation(&entry.path())?, entry.path())))
+        .filter_map(|path| Some((generation(&path)?, path)))
         .collect();
     found.sort();
     found.into_iter().map(|(_, path)| path).collect()
@@ -61,11 +61,11 @@ pub fn take_back(state_dir: &Path) -> Result<u64, RunError> {
     for name in [past::FILE, RAFT, ROOT, CERT, FACTS] {
         put(&folder.join(name), &state_dir.join(name))?;
     }
-    std::fs::remove_dir(&folder).on_file("remove", &folder)?;
+    disk::remove_folder(&folder).on_file("remove", &folder)?;
     Ok(generation(&folder).unwrap_or(0))
 }
 
 /// Moves a file or folder, if it is there.
 fn put(from: &Path, to: &Path) -> Result<(), RunError> {
-    Ok(or_empty(std::fs::rename(from, to)).on_file("move", from)?)
+    Ok(or_empty(disk::rename(from, to)).on_file("move", from)?)
 }

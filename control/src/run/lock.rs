@@ -10,6 +10,9 @@ use crate::raft::store::KEYS;
 
 /// Locks the Raft store and the node's key with `new`, or opens them for `None`. `old` is what they are locked with now.
 /// Fails if neither key opens them. Blocking.
+///
+/// The two files cannot change at once. Both keys open the Raft keys while the node's key changes, so after a crash the unlock key that
+/// opens the node's key also opens the store.
 pub fn relock(
     state_dir: &Path,
     identity: &Identity,
@@ -17,11 +20,20 @@ pub fn relock(
     new: Option<&UnlockKey>,
 ) -> Result<(), RunError> {
     let keys = files::raft_dir(state_dir).join(KEYS);
-    match seal::relock(&keys, old, new) {
-        // Locked anew already, and then the node crashed.
-        Err(SealError::Locked) => seal::relock(&keys, new, new),
-        done => done,
+    let lock_with = |locks: &[Option<&UnlockKey>]| {
+        match seal::relock(&keys, old, locks) {
+            // An earlier call failed at its very end.
+            Err(SealError::Locked) => seal::relock(&keys, new, locks),
+            done => done,
+        }
+        .map_err(RunError::Lock)
+    };
+    #[cfg(test)]
+    if skep_sim::is_planted(state_dir, skep_sim::Bug::RelockInTwoSteps) {
+        lock_with(&[new])?;
+        return Ok(identity.store(state_dir, new)?);
     }
-    .map_err(RunError::Lock)?;
-    Ok(identity.store(state_dir, new)?)
+    lock_with(&[old, new])?;
+    identity.store(state_dir, new)?;
+    lock_with(&[new])
 }

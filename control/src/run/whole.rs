@@ -6,14 +6,14 @@
 
 use std::path::{Path, PathBuf};
 
-use skep_plumbing::{FileContext, if_found};
+use skep_plumbing::{FileContext, chain, disk, if_found};
 
 use super::error::RunError;
 use super::files::{FACTS, Facts, RAFT, clear_raft, make_dir, raft_dir, remove, stored_facts};
 use super::step::Step;
 use crate::ca::identity::{CERT, ROOT, write_private};
 use crate::ca::{Identity, IdentityError, UnlockKey};
-use crate::raft::seal;
+use crate::raft::seal::{self, SealError};
 use crate::raft::store::{KEYS, LOG};
 
 /// Names the step that is under way.
@@ -27,8 +27,12 @@ const PARTS: [&str; 5] = [FACTS, CERT, ROOT, RAFT, LEDGER];
 /// use.
 pub fn unfinished(state_dir: &Path) -> Result<Option<Step>, RunError> {
     let path = state_dir.join(MARK);
-    let name = if_found(std::fs::read_to_string(&path)).on_file("read", &path)?;
-    let step = |name: String| Step::ALL.into_iter().find(|step| step.name() == name.trim());
+    let name = if_found(disk::read(&path)).on_file("read", &path)?;
+    let step = |name: Vec<u8>| {
+        Step::ALL
+            .into_iter()
+            .find(|step| step.name().as_bytes() == name.trim_ascii())
+    };
     Ok(name.map(|name| step(name).unwrap_or(Step::Leave)))
 }
 
@@ -50,7 +54,7 @@ pub(super) fn has_store(state_dir: &Path) -> Result<bool, RunError> {
         return Ok(true);
     }
     let raft_dir = raft_dir(state_dir);
-    if raft_dir.join(LOG).exists() {
+    if disk::exists(&raft_dir.join(LOG)) {
         finish(state_dir)?;
         return Ok(true);
     }
@@ -61,7 +65,7 @@ pub(super) fn has_store(state_dir: &Path) -> Result<bool, RunError> {
 /// Paths of what this node stored of a swarm.
 fn parts(state_dir: &Path) -> Vec<PathBuf> {
     let paths = PARTS.iter().map(|name| state_dir.join(name));
-    paths.filter(|path| path.exists()).collect()
+    paths.filter(|path| disk::exists(path)).collect()
 }
 
 /// An error if this node stored anything of a swarm though its facts are gone.
@@ -109,7 +113,7 @@ pub fn stored(state_dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Fa
         return Err(RunError::Unfinished { step });
     }
     for name in [CERT, ROOT] {
-        if !state_dir.join(name).exists() {
+        if !disk::exists(&state_dir.join(name)) {
             return Err(RunError::Missing {
                 missing: state_dir.join(name),
                 found: state_dir.join(FACTS),
@@ -121,15 +125,25 @@ pub fn stored(state_dir: &Path, unlock: Option<&UnlockKey>) -> Result<Option<(Fa
         Err(IdentityError::Locked { .. }) => return Err(RunError::Locked),
         Err(error) => return Err(error.into()),
     };
-    // A crash may have locked the one and not the other.
-    // What else is wrong with the key file is said when the manager starts: the node goes on without it.
-    if matches!(seal::opens(&raft_dir(state_dir).join(KEYS), unlock), Ok(false)) {
-        return Err(RunError::Locked);
+    // A worker does not need the keys that an interrupted demotion has left.
+    if facts.raft_id != 0 {
+        check_keys(&raft_dir(state_dir).join(KEYS), unlock)?;
     }
     if unfinished.is_some() && facts.raft_id == 0 {
         finish(state_dir)?;
     }
     Ok(Some((facts, identity)))
+}
+
+/// Fails if the Raft keys stay locked. Tidies up after an interrupted change of the lock ([`super::lock::relock`]).
+fn check_keys(keys: &Path, unlock: Option<&UnlockKey>) -> Result<(), RunError> {
+    match seal::drop_other_locks(keys, unlock) {
+        Ok(()) => {}
+        Err(SealError::Locked) => return Err(RunError::Locked),
+        // The node goes on. If its manager cannot start without the keys, the manager tells the user.
+        Err(error) => tracing::warn!(error = %chain(&error), "cannot check the lock of the Raft keys"),
+    }
+    Ok(())
 }
 
 /// Forgets the swarm: what a node that leaves does last, after its manager was stopped. Other files stay.

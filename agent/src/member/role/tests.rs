@@ -124,7 +124,7 @@ async fn outlive_their_first_certificates(ahead_days: i64) {
     let index = || nodes[0].manager.state().borrow().index;
     let before = index();
     // Where a new certificate is written first.
-    let in_the_way = nodes[1].directory.path().join("node.new");
+    let in_the_way = nodes[1].directory.path().join("node.crt.new");
     std::fs::create_dir(&in_the_way).unwrap();
     tokio::time::sleep(LIFE.mul_f64(0.85)).await;
     let stored = Identity::load(nodes[1].directory.path(), None).unwrap().unwrap();

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
-use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use skep_plumbing::FileError;
 
 use super::sizes::Sizes;
 use crate::raft::halt::{Halt, unwritable};
@@ -34,6 +35,8 @@ pub enum LogError {
         WAY_BACK
     )]
     Missing { path: PathBuf },
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error("open {path}")]
     Open {
         path: PathBuf,
@@ -47,6 +50,8 @@ pub enum LogError {
     },
     #[error("the Raft log has a hole before index {index}")]
     Hole { index: u64 },
+    #[error("the snapshot that replaces the entries up to index {index} was not stored")]
+    NoSnapshot { index: u64 },
     #[error(transparent)]
     Seal(#[from] SealError),
     #[error("record {index} of {table} has the wrong type")]
@@ -96,6 +101,8 @@ pub(super) struct Shared {
     pub(super) halt: Halt,
     #[cfg(test)]
     pub(super) delay: Delay,
+    #[cfg(test)]
+    pub(super) path: PathBuf,
 }
 
 /// For tests: how much longer every write takes, in milliseconds.
@@ -122,10 +129,37 @@ impl Delay {
 pub(super) type Bounds = (Bound<u64>, Bound<u64>);
 
 impl Shared {
+    #[cfg(test)]
+    pub(super) fn has(&self, bug: skep_sim::Bug) -> bool {
+        skep_sim::is_planted(&self.path, bug)
+    }
+
+    /// Begins a transaction that commits with two fsyncs: first the data, then the switch to the data.
+    ///
+    /// One fsync is not enough, for two reasons (`raft/store/tests.rs` shows both). After a failed fsync, Linux keeps the unwritten pages
+    /// in its cache, so the restarted manager would build on a commit that is not on the disk. And redb would take a damaged last commit
+    /// for an unfinished commit, and drop acknowledged entries without a word.
+    pub(super) fn begin(&self) -> Result<WriteTransaction, LogError> {
+        let mut transaction = self.database.begin_write().map_err(database("begin a write"))?;
+        transaction.set_two_phase_commit(true);
+        #[cfg(test)]
+        if self.has(skep_sim::Bug::OnePhaseCommit) {
+            transaction.set_two_phase_commit(false);
+        }
+        Ok(transaction)
+    }
+
+    /// Updates what is in memory for a purge of the entries up to and including `upto`.
+    pub(super) fn note_purge(&self, upto: LogId) {
+        self.sizes.lock().purge(upto.index);
+        let mut tip = self.tip.lock();
+        // A tip with a higher term but a lower index is a former leader's entry, which the purge removes.
+        *tip = tip.filter(|tip| tip.index > upto.index).max(Some(upto));
+    }
+
     /// Makes the tables of a new log; in an old one the birth record proves that the file is this node's.
     pub(super) fn prepare(&self, path: &Path, must_exist: bool) -> Result<(), LogError> {
-        let mut transaction = self.database.begin_write().map_err(database("begin"))?;
-        transaction.set_two_phase_commit(true);
+        let transaction = self.begin()?;
         {
             transaction
                 .open_table(LOG)

@@ -6,12 +6,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::{CommittedLeaderId, EntryPayload};
 
 use super::disk::{Shared, VOTE, database};
-use super::writer::{append, put_meta};
+use super::writer::{append, purge, put_meta};
 use super::{LogError, LogStore};
 use crate::raft::record::*;
 use crate::raft::types::*;
 
 impl LogStore {
+    /// Purges a log that ends before the snapshot. A crash while a snapshot from the leader is installed leaves such a log. Blocking.
+    ///
+    /// openraft does this too, but compares terms first. It would keep the shorter log of a former leader, and append after a gap.
+    pub fn catch_up_with(&self, snapshot_end: LogId) -> Result<(), LogError> {
+        #[cfg(test)]
+        if self.shared.has(skep_sim::Bug::GapAfterSnapshot) {
+            return Ok(());
+        }
+        if self
+            .shared
+            .last()?
+            .is_some_and(|last| last.index >= snapshot_end.index)
+        {
+            return Ok(());
+        }
+        let transaction = self.shared.begin()?;
+        purge(&self.shared, &transaction, snapshot_end)?;
+        transaction.commit().map_err(database("commit"))?;
+        self.shared.note_purge(snapshot_end);
+        Ok(())
+    }
+
     /// Appends a membership of this member alone, in a term of its own. What the log holds counts as committed from then
     /// on, and no other member is asked (etcd and swarmkit do the same: manager/state/raft/storage.go). Blocking.
     pub fn go_on_alone(&self, raft_id: u64, member: Member) -> Result<(), LogError> {
@@ -55,8 +77,7 @@ impl LogStore {
 
 /// Writes a vote, and an entry if there is one.
 fn write_now(shared: &Shared, vote: &Vote, entry: Option<LogEntry>) -> Result<(), LogError> {
-    let mut transaction = shared.database.begin_write().map_err(database("begin a write"))?;
-    transaction.set_two_phase_commit(true);
+    let transaction = shared.begin()?;
     put_meta(shared, &transaction, VOTE, &VoteRecord::from(*vote))?;
     append(shared, &transaction, entry.as_slice())?;
     transaction.commit().map_err(database("commit"))

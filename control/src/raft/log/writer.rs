@@ -111,17 +111,15 @@ fn run(shared: &Shared, operations: &Receiver<Op>) {
 
 /// Writes a batch in one durable transaction.
 fn commit(shared: &Shared, batch: &[Op], committed: Option<LogId>) -> Result<(), LogError> {
-    let mut transaction = shared.database.begin_write().map_err(database("begin a write"))?;
-    transaction.set_two_phase_commit(true);
+    let transaction = shared.begin()?;
     for op in batch {
         match op {
+            #[cfg(test)]
+            Op::Vote { .. } if shared.has(skep_sim::Bug::VoteNotStored) => {}
             Op::Vote { vote, .. } => put_meta(shared, &transaction, VOTE, &VoteRecord::from(*vote))?,
             Op::Append { entries, .. } => append(shared, &transaction, entries)?,
             Op::Truncate { from, .. } => remove(&transaction, *from..=u64::MAX)?,
-            Op::Purge { upto, .. } => {
-                remove(&transaction, 0..=upto.index)?;
-                put_meta(shared, &transaction, PURGED, &LogIdRecord::from(*upto))?;
-            }
+            Op::Purge { upto, .. } => purge(shared, &transaction, *upto)?,
         }
     }
     if let Some(id) = committed {
@@ -147,6 +145,11 @@ pub(super) fn append(
         log.insert(index, sealed.as_slice()).map_err(database("append"))?;
     }
     Ok(())
+}
+
+pub(super) fn purge(shared: &Shared, transaction: &WriteTransaction, upto: LogId) -> Result<(), LogError> {
+    remove(transaction, 0..=upto.index)?;
+    put_meta(shared, transaction, PURGED, &LogIdRecord::from(upto))
 }
 
 fn remove(transaction: &WriteTransaction, range: std::ops::RangeInclusive<u64>) -> Result<(), LogError> {

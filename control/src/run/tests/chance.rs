@@ -3,24 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use skep_sim::Chance;
+
 use super::disk::Stopped;
 use super::*;
 
 const STEPS: usize = 14;
 /// One manager's disk is set back at most: of two that are, nobody might be left who knows better.
 const VICTIM: usize = 1;
-
-/// Splitmix64.
-struct Chance(u64);
-
-impl Chance {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % limit as u64) as usize
-    }
-}
 
 enum Member {
     Up(Box<Node>),
@@ -93,7 +83,7 @@ impl Swarm {
 
 async fn run_with(seed: u64) {
     println!("SKEP_SEED={seed}");
-    let mut chance = Chance(seed);
+    let mut chance = Chance::new(seed);
     let mut swarm = Swarm {
         places: three()
             .await
