@@ -542,6 +542,7 @@ mod attacks;
 mod chance;
 mod clocks;
 mod contents;
+mod crashes;
 mod disk;
 mod joins;
 mod leading;

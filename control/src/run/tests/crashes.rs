@@ -1,0 +1,40 @@
+//! Tests complete managers on simulated disks: crashes while a node's membership changes (`crashes/members.rs`), and disks that fail
+//! under a running swarm (`crashes/cluster.rs`). See `docs/testing.md`.
+
+mod cluster;
+mod members;
+
+use skep_sim::SimDisk;
+
+use super::*;
+
+async fn init_on(disk: &SimDisk) -> RunningManager {
+    let params = InitParams {
+        address: "127.0.0.1".to_string(),
+        ..init_again()
+    };
+    let listen = free_address();
+    let made = init(disk.root(), listen, &listen.to_string(), params).await;
+    made.unwrap().0
+}
+
+/// Joins the swarm of `first` as a manager.
+async fn join_on(disk: &SimDisk, first: &RunningManager) -> RunningManager {
+    let cluster = first.manager.state().borrow().cluster.clone().unwrap();
+    let (listen, remotes) = (free_address(), [first.advertise.clone()]);
+    let token = &cluster.manager_token;
+    let joined = join(
+        disk.root(),
+        listen,
+        &listen.to_string(),
+        &remotes,
+        token,
+        join_params(),
+    )
+    .await;
+    joined.unwrap().running.unwrap()
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Runtime::new().unwrap().block_on(work)
+}
