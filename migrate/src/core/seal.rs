@@ -2,9 +2,12 @@
 //! autolock, the unlock key opens that file. Follows swarmkit (manager/deks.go and manager/encryption).
 
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE};
+use cbc::cipher::BlockModeDecrypt;
+use cbc::cipher::block_padding::Pkcs7;
 use poly1305::Poly1305;
 use poly1305::universal_hash::KeyInit;
+use ring::hmac;
 use salsa20::XSalsa20;
 use salsa20::cipher::{KeyIvInit, StreamCipher};
 use zeroize::Zeroizing;
@@ -35,8 +38,6 @@ pub enum KeyError {
         "certificates/swarm-node.key has no valid key for the log: the file is damaged, or is that of a worker"
     )]
     Damaged,
-    #[error("this swarm runs in FIPS mode, whose files Skep cannot read")]
-    Fips,
 }
 
 /// The keys of one manager's records.
@@ -70,14 +71,12 @@ impl Keys {
     pub fn open(&self, record: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let mut record = Message::parse(record)?;
         let (algorithm, sealed, nonce) = (record.number(1), record.bytes(2), record.bytes(3));
-        let mut keys = self.0.iter().filter(|_| algorithm == SECRETBOX);
-        keys.find_map(|key| open_secretbox(key, nonce, sealed))
+        self.0.iter().find_map(|key| match algorithm {
+            SECRETBOX => open_secretbox(key, nonce, sealed),
+            FERNET => open_fernet(key, sealed),
+            _ => None,
+        })
     }
-}
-
-/// Whether the record is sealed in the way of FIPS mode.
-pub fn is_fips(record: &[u8]) -> bool {
-    Message::parse(record).is_some_and(|mut record| record.number(1) == FERNET)
 }
 
 /// An unlock key as users write it.
@@ -90,7 +89,7 @@ fn header_key(value: &str, unlock_key: Option<&str>) -> Result<Key, KeyError> {
     let mut record = Message::parse(&bytes).ok_or(KeyError::Damaged)?;
     match record.number(1) {
         PLAIN => key(record.bytes(2)).ok_or(KeyError::Damaged),
-        SECRETBOX => {
+        SECRETBOX | FERNET => {
             let encoded = unlock_key
                 .ok_or(KeyError::Locked)?
                 .trim()
@@ -102,7 +101,6 @@ fn header_key(value: &str, unlock_key: Option<&str>) -> Result<Key, KeyError> {
             let opened = Keys(vec![unlock_key]).open(&bytes);
             key(&opened.ok_or(KeyError::WrongUnlockKey)?).ok_or(KeyError::Damaged)
         }
-        FERNET => Err(KeyError::Fips),
         _ => Err(KeyError::Damaged),
     }
 }
@@ -126,5 +124,22 @@ fn open_secretbox(key: &Key, nonce: &[u8], sealed: &[u8]) -> Option<Zeroizing<Ve
     }
     let mut plain = Zeroizing::new(text.to_vec());
     stream.apply_keystream(&mut plain);
+    Some(plain)
+}
+
+/// Opens a Fernet token, with which a swarm in FIPS mode seals its records (github.com/fernet/spec). The token is base64 of a version,
+/// a time, an IV, the text in AES-128-CBC, and an HMAC-SHA256 of all these. The key's first half signs, and its second half encrypts.
+fn open_fernet(key: &Key, token: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+    const VERSION: u8 = 0x80;
+    let (signing, encrypting) = key.split_at(16);
+    let token = URL_SAFE.decode(token).ok()?;
+    let (signed, tag) = token.split_last_chunk::<32>()?;
+    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, signing), signed, tag).ok()?;
+    let (_time, rest) = signed.strip_prefix(&[VERSION])?.split_first_chunk::<8>()?;
+    let (iv, text) = rest.split_first_chunk::<16>()?;
+    let mut plain = Zeroizing::new(text.to_vec());
+    let decryptor = cbc::Decryptor::<aes::Aes128>::new_from_slices(encrypting, iv).ok()?;
+    let length = decryptor.decrypt_padded::<Pkcs7>(&mut plain).ok()?.len();
+    plain.truncate(length);
     Some(plain)
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use zeroize::Zeroizing;
 
-use super::seal::{self, KeyError, Keys};
+use super::seal::{KeyError, Keys};
 use super::wal::{self, Log};
 use super::wire::Message;
 
@@ -111,9 +111,6 @@ impl Store {
         let mut log = Log::default();
         for file in &files.logs {
             log.read(&file.name, &file.bytes);
-        }
-        if log.entries.values().any(|entry| seal::is_fips(entry.sealed)) {
-            return Err(KeyError::Fips.into());
         }
         let mut store = Store::default();
         for file in files.snapshots.iter().rev() {
