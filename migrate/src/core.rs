@@ -1,6 +1,7 @@
 //! Pure functions that turn a Docker Swarm manager's files into Skep's state, and into a migration plan for users. `export` turns a running
 //! stack into a stack file.
 
+pub mod back;
 pub mod export;
 pub mod firewall;
 pub mod groups;
@@ -9,6 +10,7 @@ pub mod needs;
 pub mod notes;
 pub mod old;
 pub mod passing;
+pub mod pause;
 pub mod plan;
 pub mod seal;
 pub mod steps;

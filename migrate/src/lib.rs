@@ -6,6 +6,8 @@
 //! - [`core::old`] reads swarmkit's objects.
 //! - [`core::translate`] builds Skep's state with the same commands that the API would propose.
 //! - [`core::plan`] describes the migration for users.
+//! - [`core::pause`] estimates how long services do not answer.
+//! - [`core::back`] compares Skep's state with a Docker swarm, for `skep migrate undo`.
 //! - [`core::export`] writes a stack file from what runs, for `skep stack export`.
 
 pub mod core;

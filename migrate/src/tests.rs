@@ -1,5 +1,6 @@
 //! Tests the migration with data from real Docker swarms. The script `recorded/record.sh` saved that data in `recorded/`.
 
+mod back;
 mod damage;
 mod planners;
 mod settings;

@@ -1,9 +1,15 @@
 //! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommands `plan` and `rescue`. `migrate/in_place.rs`
-//! implements `run` and `undo`, and `migrate/progress.rs` implements `status`. The crate `skep-migrate` reads and translates the old swarm.
+//! implements `run`, `migrate/undo.rs` implements `undo`, and `migrate/progress.rs` implements `status`. The crate `skep-migrate` reads
+//! and translates the old swarm.
 
+mod back;
+mod engine_api;
 mod in_place;
+mod measure;
+mod parcel;
 mod progress;
 mod reading;
+mod undo;
 
 use std::path::PathBuf;
 
@@ -35,12 +41,8 @@ pub enum MigrateCommand {
     },
     /// Show how far a move is: which services run, and how the other hosts join
     Status,
-    /// Go back to Docker Swarm as it was before `skep migrate run`
-    Undo {
-        /// Do not ask
-        #[arg(short, long)]
-        yes: bool,
-    },
+    /// Go back to Docker Swarm, with what was changed since `skep migrate run`
+    Undo(undo::Options),
     /// Make a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
     Rescue {
         /// A copy of a manager's /var/lib/docker/swarm
@@ -69,7 +71,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             addresses,
         } => in_place::run(source, consent, addresses.into()).await,
         MigrateCommand::Status => status().await,
-        MigrateCommand::Undo { yes } => in_place::undo(yes).await,
+        MigrateCommand::Undo(options) => undo::run(options).await,
         MigrateCommand::Rescue {
             folder,
             node,
@@ -95,6 +97,12 @@ async fn plan(folder: Option<PathBuf>, source: Source) -> anyhow::Result<()> {
     };
     let translated = reader.translate(&old, node_named(&old, &name))?;
     say!("{}\n", reader.plan(&old, &translated));
+    if is_own && old.nodes.len() == 1 {
+        match measure::in_place(&translated.backup.state).await {
+            Ok(pause) => say!("{}\n", pause.text()),
+            Err(error) => say!("The pause cannot be estimated: {error:#}\n"),
+        }
+    }
     let next = match (is_own, old.nodes.len()) {
         (false, _) => "`skep migrate rescue` makes a Skep swarm from these files.",
         (true, 1) => {
@@ -133,11 +141,15 @@ async fn rescue(
     reader.agree(&old, &translated, &consent, question)?;
     reading::hand_over(&translated.backup, addresses.into()).await?;
     say!("This host is the only manager now.\n");
-    progress::show().await
+    progress::show_after(&progress::Counts::of(&old)).await
 }
 
 async fn status() -> anyhow::Result<()> {
     let folder = docker_folder().await;
+    if parcel::Parcel::beside(&folder).exists() {
+        say!("{}.", in_place::HALF_BACK);
+        return Ok(());
+    }
     if reading::is_in_docker_swarm(&folder) {
         say!("This host is in a Docker swarm. `skep migrate plan` shows how to move it.");
         return Ok(());

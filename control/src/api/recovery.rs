@@ -25,7 +25,8 @@ const LARGEST_BACKUP: usize = 2 << 30;
 pub async fn answer(api: &Api, path: &[&str], body: Incoming) -> Answer {
     api.daemon.started().await;
     match path {
-        ["backup"] => backup(api).await,
+        ["backup"] => backup(api, None).await,
+        ["backup", "own-key"] => backup(api, Some(own_key(body).await?)).await,
         ["backup", "key"] => key(api, body).await,
         ["restore"] => restore(api, body).await,
         ["reconnect"] => ok(&api.daemon.reconnect(read_own_json(body).await?).await?),
@@ -75,10 +76,25 @@ async fn key(api: &Api, body: Incoming) -> Answer {
     ok(&json!({"key": key, "is_new": true}))
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OwnKeyBody {
+    key: String,
+}
+
+/// `skep migrate undo` brings its own key, so that reading the state does not change the swarm.
+async fn own_key(body: Incoming) -> Result<BackupKey, ApiError> {
+    let OwnKeyBody { key } = read_own_json(body).await?;
+    BackupKey::parse(&key).map_err(|error| bad_request(error.to_string()))
+}
+
 /// The backup contains every change that was answered before. A manager without a leader cannot promise that, and refuses.
-async fn backup(api: &Api) -> Answer {
+async fn backup(api: &Api, own_key: Option<BackupKey>) -> Answer {
     let (_, state) = api.fresh_state().await?;
-    let key = stored_key(&state)?.ok_or_else(no_key)?;
+    let key = match own_key {
+        Some(key) => key,
+        None => stored_key(&state)?.ok_or_else(no_key)?,
+    };
     let backup = Backup {
         made_at: now(),
         node_id: api.manager_id(),

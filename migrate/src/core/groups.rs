@@ -6,7 +6,7 @@ use std::fmt;
 
 use skep_swarm::core::state::{ClusterState, networks_of};
 
-const STACK_LABEL: &str = "com.docker.stack.namespace";
+pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// Stacks, and services outside of stacks, that are connected through overlay networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -17,6 +17,7 @@ use skep_swarm::model::*;
 
 pub use self::builder::Start;
 use self::builder::{Builder, builtin};
+pub(crate) use self::services::with_chosen_ports;
 use super::notes::Notes;
 use super::old::OldSwarm;
 

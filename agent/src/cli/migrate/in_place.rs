@@ -1,9 +1,8 @@
-//! `skep migrate run` converts a single-host swarm to Skep in place, and `undo` converts it back.
+//! `skep migrate run` converts a single-host swarm to Skep in place, and `undo.rs` converts it back.
 //!
 //! The host never leaves the Docker swarm. Docker is stopped, and its folder `swarm` is renamed. That rename alone decides whether
 //! Docker or Skep runs the swarm, so both commands can be repeated after a crash. Nothing of the old swarm is deleted.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,9 +15,10 @@ use skep_swarm::core::state::node_name;
 use skep_swarm::model::Node;
 use tokio::time::{Instant, sleep};
 
-use super::progress;
+use super::measure;
+use super::parcel::Parcel;
+use super::progress::{self, Counts};
 use super::reading::{Consent, Reader, Source, confirm, docker_folder, hand_over, is_in_docker_swarm};
-use crate::cli::ask::post_path_slowly;
 use crate::core::own_addresses::is_here;
 use crate::docker_socket::{of_engine, switch};
 use crate::io::docker::Engine;
@@ -29,11 +29,13 @@ pub const SEVERAL_HOSTS: &str = "`skep migrate run` moves only a swarm of one ho
                                  /usr/share/doc/skep/docs/move.md. Remove nodes that no longer exist with `docker node rm`.";
 pub const HALF_MOVED: &str = "This host is between Docker Swarm and Skep, and its services do not run. \
                               `skep migrate run` goes on, and `skep migrate undo` goes back";
+pub const HALF_BACK: &str = "This host's way back to Docker Swarm is not finished. Repeat `skep migrate undo`. With \
+                             --discard-changes, it gives up the changes that Docker has not taken yet";
 /// How long the agent may take to answer after its start.
 const AGENT_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Where the old swarm's folder is after the move.
-fn saved(folder: &Path) -> PathBuf {
+pub fn saved(folder: &Path) -> PathBuf {
     folder.with_file_name("swarm.before-skep")
 }
 
@@ -41,7 +43,7 @@ pub async fn is_half_moved(folder: &Path) -> bool {
     saved(folder).exists() && !progress::get("/info").await.is_ok_and(|info| is_member(&info))
 }
 
-fn is_member(info: &Value) -> bool {
+pub fn is_member(info: &Value) -> bool {
     info["Swarm"]["LocalNodeState"] != "inactive"
 }
 
@@ -67,14 +69,27 @@ pub async fn run(source: Source, consent: Consent, mut addresses: AddressOptions
         say!("This host has moved already.");
         return progress::show().await;
     }
+    ensure!(!Parcel::beside(&folder).exists(), HALF_BACK);
     let mut reader = Reader::new(source).await?;
     let old = reader.read(if is_in_docker { &folder } else { &saved })?;
     let mut translated = reader.translate(&old, Some(only_node(&old)?))?;
     keep_address(only_node(&old)?, &mut addresses)?;
     switch::check().await?;
-    let question = "Docker restarts. All containers of this host stop, and start again. Go on?";
-    reader.agree(&old, &translated, &consent, question)?;
-    let mut plain = Vec::new();
+    say!("{}\n", reader.plan(&old, &translated));
+    let mut question = "The services start in Skep. Go on?".to_string();
+    let mut estimate = None;
+    if is_in_docker {
+        // An earlier try may have stopped Docker.
+        start_docker(&[]).await?;
+        let pause = estimate.insert(measure::in_place(&translated.backup.state).await?);
+        say!("{}\n", pause.text());
+        question = format!(
+            "Docker restarts. All containers of this host stop, and start again after {pause}. Go on?"
+        );
+    }
+    reader.check(&translated, &consent)?;
+    confirm(consent.yes, &question)?;
+    let (begin, mut plain) = (Instant::now(), Vec::new());
     if is_in_docker {
         plain = stop_docker().await?;
         match set_aside(&mut reader, &folder, &consent) {
@@ -94,7 +109,14 @@ pub async fn run(source: Source, consent: Consent, mut addresses: AddressOptions
     started.await.context(HALF_MOVED)?;
     let all_run = progress::watch().await?;
     say!("\nThis host has moved.");
-    progress::show().await?;
+    if let Some(estimate) = estimate {
+        let (seconds, bound) = (
+            begin.elapsed().as_secs_f64(),
+            if all_run { "" } else { "more than " },
+        );
+        say!("The pause until all tasks ran was {bound}{seconds:.0} s. The estimate was {estimate}.");
+    }
+    progress::show_after(&Counts::of(&old)).await?;
     say_way_back(&folder);
     ensure!(
         all_run,
@@ -140,61 +162,8 @@ fn set_aside(reader: &mut Reader, folder: &Path, consent: &Consent) -> anyhow::R
     Ok(translated)
 }
 
-pub async fn undo(yes: bool) -> anyhow::Result<()> {
-    let folder = docker_folder().await;
-    let saved = saved(&folder);
-    if !saved.exists() {
-        ensure!(
-            is_in_docker_swarm(&folder),
-            "there is no way back: {} does not exist",
-            saved.display()
-        );
-        say!("This host is in its Docker swarm already.");
-        return start_docker(&[]).await;
-    }
-    ensure!(
-        !is_in_docker_swarm(&folder),
-        "this host is in another Docker swarm now: leave that swarm first"
-    );
-    let question = "The swarm returns to how it was before the move. What was deployed since is lost; volumes stay as they are. \
-                    All containers stop, and start again. Go on?";
-    confirm(yes, question)?;
-    start_docker(&[]).await?;
-    leave_skep().await?;
-    switch::release().await?;
-    ensure!(
-        !Engine::new(of_engine(None)).info().await?.live_restore,
-        "Docker does not start in Swarm mode with live-restore: switch it off in {}, restart Docker, and repeat this command",
-        switch::SETTINGS
-    );
-    let plain = stop_docker().await?;
-    // Docker has made an empty folder, which the rename replaces.
-    let renamed = rename(&saved, &folder);
-    start_docker(&plain).await?;
-    renamed?;
-    say!(
-        "This host is in its Docker swarm again, and the services are starting. A swarm with autolock needs `docker swarm unlock`."
-    );
-    Ok(())
-}
-
-async fn leave_skep() -> anyhow::Result<()> {
-    let info = agent_info().await?;
-    if !is_member(&info) {
-        return Ok(());
-    }
-    ensure!(
-        info["Swarm"]["Nodes"] == 1,
-        "Skep's swarm is locked, or has other nodes now. To give it up on this host, run `docker swarm leave --force`, \
-         and repeat this command"
-    );
-    say!("stopping the tasks, and leaving Skep's swarm");
-    post_path_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
-    Ok(())
-}
-
 /// Starts the agent if necessary, and returns what `docker info` shows.
-async fn agent_info() -> anyhow::Result<Value> {
+pub async fn agent_info() -> anyhow::Result<Value> {
     systemctl(&["start", "skep.service"]).await?;
     let end = Instant::now() + AGENT_PATIENCE;
     loop {
@@ -206,7 +175,7 @@ async fn agent_info() -> anyhow::Result<Value> {
 }
 
 /// Returns the containers that ran and belong to no service.
-async fn stop_docker() -> anyhow::Result<Vec<String>> {
+pub async fn stop_docker() -> anyhow::Result<Vec<String>> {
     // An earlier try may have stopped Docker.
     start_docker(&[]).await?;
     let plain = Engine::new(of_engine(None)).running_plain_containers().await?;
@@ -223,7 +192,7 @@ async fn stop_docker() -> anyhow::Result<Vec<String>> {
 }
 
 /// Docker itself starts only containers with a restart policy. A container that does not start is named, and the move goes on.
-async fn start_docker(plain: &[String]) -> anyhow::Result<()> {
+pub async fn start_docker(plain: &[String]) -> anyhow::Result<()> {
     // A few restarts within a minute count as a failure.
     systemctl(&["reset-failed", "docker.service", "docker.socket"]).await?;
     systemctl(&["start", "docker.socket", "docker.service"]).await?;
@@ -237,7 +206,7 @@ async fn start_docker(plain: &[String]) -> anyhow::Result<()> {
 }
 
 /// The rename is on the disk when this returns.
-fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let renamed = fs::rename(from, to).and_then(|()| fs::File::open(to.join(".."))?.sync_all());
+pub fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let renamed = skep_plumbing::disk::rename(from, to);
     renamed.with_context(|| format!("rename {} to {}", from.display(), to.display()))
 }

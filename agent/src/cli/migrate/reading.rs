@@ -35,14 +35,25 @@ pub struct Source {
     allow: Vec<Allowed>,
 }
 
+impl Source {
+    /// Reads a swarm with its very last change, as the manager itself does when it goes on.
+    pub fn newest(key_file: Option<PathBuf>) -> Source {
+        Source {
+            key_file,
+            with_unconfirmed: true,
+            allow: Vec::new(),
+        }
+    }
+}
+
 #[derive(Debug, clap::Args)]
 pub struct Consent {
     /// Do not ask
     #[arg(short, long)]
-    yes: bool,
+    pub yes: bool,
     /// Go on although the plan lists something as uncertain or left behind
     #[arg(long)]
-    accept_losses: bool,
+    pub accept_losses: bool,
 }
 
 /// Where this host's Docker Engine keeps its swarm.

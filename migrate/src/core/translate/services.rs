@@ -97,7 +97,7 @@ impl Builder<'_> {
 }
 
 /// The spec with the published ports of `allocated` where the spec leaves the choice to the swarm.
-fn with_chosen_ports(spec: &ServiceSpec, allocated: &[PortConfig]) -> ServiceSpec {
+pub fn with_chosen_ports(spec: &ServiceSpec, allocated: &[PortConfig]) -> ServiceSpec {
     let mut spec = spec.clone();
     let Some(endpoint) = &mut spec.endpoint else {
         return spec;

@@ -1,0 +1,79 @@
+//! Keeps Skep's state on disk while `skep migrate undo` is under way, because the host has left Skep's swarm before Docker has the
+//! state. The state is sealed like a backup, and lies in Docker's data root. Its key lies in `/etc/skep`, so that a copy of either
+//! folder shows no secret.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use skep_plumbing::{disk, if_found};
+use skep_swarm::core::backup::{Backup, BackupKey};
+use skep_swarm::core::level;
+
+const KEY: &str = "/etc/skep/migrate-undo.key";
+
+pub struct Parcel {
+    file: PathBuf,
+    key: PathBuf,
+}
+
+impl Parcel {
+    /// `folder` is Docker's folder `swarm`.
+    pub fn beside(folder: &Path) -> Parcel {
+        Parcel {
+            file: folder.with_file_name("swarm.from-skep"),
+            key: PathBuf::from(KEY),
+        }
+    }
+
+    pub fn exists(&self) -> bool {
+        disk::exists(&self.file)
+    }
+
+    /// The state is on the disk when this returns. After a power cut, the parcel has the old or the new state.
+    pub fn store(&self, backup: &Backup) -> anyhow::Result<()> {
+        let key = match self.read_key()? {
+            Some(key) => key,
+            None => {
+                let key = BackupKey::new(rand::random());
+                let folder = self.key.parent().map_or(Ok(()), disk::make_folder);
+                let written = folder.and_then(|()| disk::replace(&self.key, key.text().as_bytes()));
+                written.with_context(|| format!("write {}", self.key.display()))?;
+                key
+            }
+        };
+        let sealed = backup.seal(&key, rand::random())?;
+        disk::replace(&self.file, &sealed).with_context(|| format!("write {}", self.file.display()))
+    }
+
+    pub fn load(&self) -> anyhow::Result<Option<Backup>> {
+        let reading = || format!("read {}", self.file.display());
+        let Some(sealed) = if_found(disk::read(&self.file)).with_context(reading)? else {
+            return Ok(None);
+        };
+        let missing = || format!("{}: its key {} is missing", reading(), self.key.display());
+        let key = self.read_key()?.with_context(missing)?;
+        Ok(Some(
+            Backup::open(&sealed, &key, level::NEWEST).with_context(reading)?,
+        ))
+    }
+
+    /// The key goes last, because a state without its key could not be used to go on.
+    pub fn delete(&self) -> anyhow::Result<()> {
+        for path in [
+            &disk::draft_of(&self.file),
+            &self.file,
+            &disk::draft_of(&self.key),
+            &self.key,
+        ] {
+            disk::remove(path).with_context(|| format!("remove {}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    fn read_key(&self) -> anyhow::Result<Option<BackupKey>> {
+        let reading = || format!("read {}", self.key.display());
+        let text = if_found(disk::read(&self.key)).with_context(reading)?;
+        let key = text.map(|text| BackupKey::parse(&String::from_utf8_lossy(&text)));
+        key.transpose().with_context(reading)
+    }
+}

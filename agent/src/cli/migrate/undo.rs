@@ -1,0 +1,213 @@
+//! `skep migrate undo` on one host: returns to the Docker swarm that `skep migrate run` has set aside, and writes into that swarm what
+//! was changed in Skep since.
+//!
+//! The command can be repeated after a crash. Skep's state is on disk (`parcel.rs`) before the host leaves Skep's swarm, and stays
+//! there until Docker has taken all of it.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use skep_migrate::core::back::{Difference, Scope, Step, compare};
+use skep_migrate::core::old::OldSwarm;
+use skep_swarm::core::backup::Backup;
+
+use super::back;
+use super::engine_api::Api;
+use super::in_place::{HALF_BACK, agent_info, is_member, rename, saved, start_docker, stop_docker};
+use super::parcel::Parcel;
+use super::reading::{Consent, Reader, Source, confirm, docker_folder, is_in_docker_swarm};
+use crate::cli::ask::post_path_slowly;
+use crate::docker_socket::{of_engine, switch};
+use crate::io::docker::Engine;
+
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Do not take along what was changed in Skep since the move
+    #[arg(long)]
+    pub discard_changes: bool,
+    /// Read the unlock key of the old swarm from this file, instead of from standard input
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub consent: Consent,
+}
+
+/// What goes back with the host.
+struct Changes {
+    reader: Reader,
+    skep: Backup,
+    /// The Docker swarm before the first change.
+    docker: OldSwarm,
+    difference: Difference,
+}
+
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    let folder = docker_folder().await;
+    let (saved, parcel) = (saved(&folder), Parcel::beside(&folder));
+    let is_away = saved.exists();
+    ensure!(
+        is_away || is_in_docker_swarm(&folder),
+        "there is no way back: {} does not exist",
+        saved.display()
+    );
+    ensure!(
+        !(is_away && is_in_docker_swarm(&folder)),
+        "this host is in another Docker swarm now: leave that swarm first"
+    );
+    let reader = Reader::new(Source::newest(options.key_file.clone())).await?;
+    start_docker(&[]).await?;
+    if !is_away && !parcel.exists() {
+        say!("This host is in its Docker swarm already.");
+        return parcel.delete();
+    }
+    let is_in_skep = is_away && is_alone_in_skep(&agent_info().await?)?;
+    let skep = match (options.discard_changes, is_in_skep) {
+        (true, _) => None,
+        (false, true) => Some(back::skep_state().await?),
+        (false, false) => parcel.load()?,
+    };
+    let source = if is_away { &saved } else { &folder };
+    let mut changes = skep.map(|skep| Changes::find(reader, skep, source)).transpose()?;
+    agree(changes.as_ref(), &options, is_away)?;
+    match &mut changes {
+        Some(changes) if is_in_skep => {
+            changes.refresh(&options.consent).await?;
+            parcel.store(&changes.skep)?;
+        }
+        Some(_) => {}
+        None => parcel.delete()?,
+    }
+    let finished = async {
+        let plain = match is_away {
+            true => give_folder_back(&folder, is_in_skep).await?,
+            false => Vec::new(),
+        };
+        let written = match &mut changes {
+            Some(changes) => changes.write(&folder, is_away).await,
+            None => Ok(()),
+        };
+        start_docker(&plain).await.and(written)
+    };
+    finished.await.context(HALF_BACK)?;
+    parcel.delete()?;
+    say!("This host is in its Docker swarm again, and the services are starting.");
+    if changes.is_none() {
+        say!("A swarm with autolock needs `docker swarm unlock`.");
+    }
+    Ok(())
+}
+
+/// Returns false if the host is in no swarm of Skep.
+fn is_alone_in_skep(info: &Value) -> anyhow::Result<bool> {
+    ensure!(
+        !is_member(info) || info["Swarm"]["Nodes"] == 1,
+        "Skep's swarm is locked, or has other nodes now. Unlock it, or remove the other nodes. To give that swarm up on this host, \
+         with all changes since the move, run `docker swarm leave --force`. Then repeat this command"
+    );
+    Ok(is_member(info))
+}
+
+fn agree(changes: Option<&Changes>, options: &Options, is_away: bool) -> anyhow::Result<()> {
+    match changes {
+        Some(changes) => {
+            say!("{}\n", changes.difference.text());
+            check(&changes.difference, &options.consent)?;
+        }
+        None if is_away => say!("The swarm returns to how it was before the move. Volumes stay as they are."),
+        None => say!("What Docker has not taken yet is given up."),
+    }
+    let question = match is_away {
+        true => "Docker restarts. All containers of this host stop, and start again. Go on?",
+        false => "Go on?",
+    };
+    confirm(options.consent.yes, question)
+}
+
+fn check(difference: &Difference, consent: &Consent) -> anyhow::Result<()> {
+    ensure!(
+        consent.accept_losses || !difference.notes.has_losses(),
+        "something is uncertain or left behind: mend that, or use --accept-losses"
+    );
+    Ok(())
+}
+
+impl Changes {
+    fn find(mut reader: Reader, skep: Backup, folder: &Path) -> anyhow::Result<Changes> {
+        let docker = reader.read(folder)?;
+        Ok(Changes {
+            difference: difference(&skep, &docker, true)?,
+            reader,
+            skep,
+            docker,
+        })
+    }
+
+    /// Reads Skep's state again, because somebody may have deployed while the question was open.
+    async fn refresh(&mut self, consent: &Consent) -> anyhow::Result<()> {
+        self.skep = back::skep_state().await?;
+        self.difference = difference(&self.skep, &self.docker, true)?;
+        check(&self.difference, consent)
+    }
+
+    /// `has_just_started` says that Docker has not yet replaced the tasks that the move has stopped.
+    async fn write(&mut self, folder: &Path, has_just_started: bool) -> anyhow::Result<()> {
+        let socket = of_engine(None);
+        let api = Api(&socket);
+        if api.get("/info").await?["Swarm"]["LocalNodeState"] == "locked" {
+            let key = json!({"UnlockKey": self.docker.cluster.unlock_key});
+            api.post("/swarm/unlock", &key, None)
+                .await
+                .context("unlock the Docker swarm")?;
+        }
+        // An old version of a service must not start on the data of a new version. The last step ends the drain.
+        if has_just_started && self.difference.steps.iter().any(Step::changes_service) {
+            let path = format!("/nodes/{}", self.docker.read_from);
+            let drained = back::update(api, &path, None, |spec| spec["Availability"] = json!("drain"));
+            drained.await.context("drain this node")?;
+        }
+        back::write(
+            &socket,
+            &difference(&self.skep, &self.reader.read(folder)?, true)?,
+        )
+        .await?;
+        let left = difference(&self.skep, &self.reader.read(folder)?, false)?.steps;
+        if left.is_empty() {
+            say!("compared again: Docker has taken all changes");
+        } else {
+            let left: Vec<String> = left.iter().map(Step::to_string).collect();
+            say!(
+                "These steps did not give exactly what Skep had. Look at the result: {}",
+                left.join(", ")
+            );
+        }
+        Ok(())
+    }
+}
+
+fn difference(skep: &Backup, docker: &OldSwarm, after_restart: bool) -> anyhow::Result<Difference> {
+    let scope = Scope {
+        after_restart,
+        ..Scope::everything(&skep.state)
+    };
+    Ok(compare(&skep.state, docker, &scope)?)
+}
+
+/// Starts Docker with its old swarm. Returns the containers that ran and belong to no service. They are not started yet.
+async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<Vec<String>> {
+    if is_in_skep {
+        say!("stopping the tasks, and leaving Skep's swarm");
+        post_path_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
+    }
+    switch::release().await?;
+    ensure!(
+        !Engine::new(of_engine(None)).info().await?.live_restore,
+        "Docker does not start in Swarm mode with live-restore: switch it off in {}, restart Docker, and repeat this command",
+        switch::SETTINGS
+    );
+    let plain = stop_docker().await?;
+    // Docker has made an empty folder, which the rename replaces.
+    let renamed = rename(&saved(folder), folder);
+    start_docker(if renamed.is_ok() { &[] } else { &plain }).await?;
+    renamed.map(|()| plain)
+}
