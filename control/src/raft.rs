@@ -8,12 +8,12 @@
 //!
 //! Only this module can reach openraft's core. The other files, in reading order:
 //! - Foundations: [`timing`], [`runtime`] (how long openraft's calls may take), [`types`] (openraft's type parameters), [`record`]
-//!   (their encoding), [`halt`] (why a manager stopped).
+//!   (their encoding), [`batch`] (several commands in one entry), [`halt`] (why a manager stopped).
 //! - On disk: [`seal`] (encryption), [`log`] (log and vote), [`machine`] (the state and its snapshot), [`store`] (opens them all),
 //!   [`seed`] (the store of a restored backup), [`snapshots`] (when to take a snapshot).
 //! - Between managers: [`network`] sends, [`answer`] answers. [`hearing`] and [`elect`] (elections), [`rounds`] (counts answers to
-//!   pulses), [`tickets`] (numbers writes), [`hand_over`], [`catch_up`] (a new member's progress), [`health`] (who is
-//!   reachable), [`time`] (whose clock is right), [`meet`] (members whose addresses have all changed).
+//!   pulses), [`tickets`] (numbers writes), [`batcher`] (gathers writes), [`hand_over`], [`catch_up`] (a new member's progress),
+//!   [`health`] (who is reachable), [`time`] (whose clock is right), [`meet`] (members whose addresses have all changed).
 //! - Detecting disk rollbacks: [`lineage`] (who wrote what), [`past`] (the newest entry known to be committed), [`history`] (combines
 //!   these two), [`confirmed`] (what each member confirmed to this leader), [`recall`] (asks the others), [`admit`] (what openraft
 //!   must not see), [`audit`] (hashes of the state).
@@ -21,6 +21,8 @@
 pub mod admit;
 pub mod answer;
 pub mod audit;
+pub mod batch;
+pub mod batcher;
 pub mod catch_up;
 pub mod confirmed;
 pub mod elect;

@@ -15,6 +15,7 @@ use skep_swarm::core::title::titles;
 use skep_swarm::model::Command;
 use tonic::Status;
 
+use super::batch::unpack;
 use super::group::Group;
 use super::lineage::Lineage;
 use super::record::BodyLineage;
@@ -137,9 +138,10 @@ async fn name_changes(group: &Group, range: RangeInclusive<u64>) -> String {
     let commands: Vec<Command> = entries
         .iter()
         .filter_map(|entry| match &entry.payload {
-            EntryPayload::Normal(proposal) => Command::decode(proposal.0.as_slice()).ok(),
+            EntryPayload::Normal(proposal) => unpack(proposal).ok(),
             _ => None,
         })
+        .flatten()
         .collect();
     titles(commands.iter(), NAMED)
 }

@@ -18,6 +18,7 @@ use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{Command, Timestamp};
 use tokio::sync::watch;
 
+use super::batch::unpack;
 use super::halt::{Halt, unwritable};
 use super::lineage::Lineage;
 use super::record::*;
@@ -187,19 +188,31 @@ impl Machine {
                 Ok(Answer::default())
             }
             EntryPayload::Normal(proposal) => {
-                let command = Command::decode(proposal.0.as_slice())
-                    .map_err(|source| MachineError::Command { index, source })?;
-                if command.change.is_none() {
-                    return Err(MachineError::Unknown { index });
-                }
-                let answer = Answer::new(&state.apply(index, &command));
-                self.check_level(&self.state)?;
-                if is_due(std::mem::replace(&mut self.time, command.now), command.now) {
-                    self.due.send_replace(self.state.clone());
-                }
-                Ok(answer)
+                let commands = unpack(&proposal).map_err(|source| MachineError::Command { index, source })?;
+                self.apply_commands(index, &commands)
             }
         }
+    }
+
+    fn apply_commands(&mut self, index: u64, commands: &[Command]) -> Result<Answer, MachineError> {
+        let (mut answers, mut is_hashed) = (Vec::new(), false);
+        for command in commands {
+            if command.change.is_none() {
+                return Err(MachineError::Unknown { index });
+            }
+            answers.push(
+                Arc::make_mut(&mut self.state)
+                    .apply(index, command)
+                    .encode_to_vec(),
+            );
+            self.check_level(&self.state)?;
+            is_hashed |= is_due(std::mem::replace(&mut self.time, command.now), command.now);
+        }
+        // Managers compare their hashes by index, so every manager must hash the state after the whole entry.
+        if is_hashed {
+            self.due.send_replace(self.state.clone());
+        }
+        Ok(Answer(answers))
     }
 }
 
@@ -378,4 +391,40 @@ const PERIOD: Timestamp = 60_000_000_000;
 /// Whether a hash is due with a command of that time. `last`: the one before.
 fn is_due(last: Timestamp, now: Timestamp) -> bool {
     last / PERIOD != now / PERIOD
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::CommittedLeaderId;
+    use skep_swarm::core::level::NEWEST;
+    use skep_swarm::model::{Change, CreateNetwork, Ticket};
+
+    use super::*;
+    use crate::raft::batch::pack;
+
+    #[tokio::test]
+    async fn an_entry_is_hashed_as_a_whole_and_a_repeated_command_keeps_its_first_answer() {
+        let directory = tempfile::tempdir().unwrap();
+        let sealer = Sealer::open(&directory.path().join("key"), "swarm", "node", None).unwrap();
+        let path = directory.path().join("snapshot");
+        let mut machine = Machine::open(&path, Arc::new(sealer), NEWEST, Halt::default()).unwrap();
+        let command = |number| Command {
+            now: PERIOD,
+            change: Some(Change::CreateNetwork(CreateNetwork::default())),
+            ticket: Some(Ticket {
+                proposer: 1,
+                number,
+                first_waiting: 1,
+            }),
+        };
+        let entry = |index, numbers: [u64; 2]| LogEntry {
+            log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
+            payload: EntryPayload::Normal(pack(numbers.map(|number| command(number).encode_to_vec()).into())),
+        };
+        let first = machine.apply([entry(1, [1, 2])]).await.unwrap().remove(0);
+        assert_eq!(*machine.due().borrow(), machine.state);
+        let second = machine.apply([entry(2, [3, 2])]).await.unwrap().remove(0);
+        assert_eq!(second.0[1], first.0[1]);
+        assert_ne!(second.0[0], first.0[1]);
+    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
+use openraft::error::{CheckIsLeaderError, RaftError};
 use prost::Message;
 use skep_plumbing::chain;
 use skep_swarm::core::refusal::refuse;
@@ -14,6 +14,8 @@ use skep_swarm::model::Code;
 use skep_swarm::model::*;
 use tokio::time::{Instant, sleep};
 
+use super::batch;
+use super::batcher::{Batcher, Unanswered};
 use super::group::{Group, Leader};
 use super::hand_over::HandOver;
 use super::pulse::{Pulses, ROLL_CALL};
@@ -70,12 +72,14 @@ pub struct Proposer {
     group: Arc<Group>,
     pulses: Arc<Pulses>,
     tickets: Tickets,
+    batcher: Arc<Batcher<Raft>>,
     hand_over: HandOver,
 }
 
 impl Proposer {
     pub fn new(group: Arc<Group>, pulses: Arc<Pulses>) -> Proposer {
         Proposer {
+            batcher: Batcher::new(group.raft().clone()),
             group,
             pulses,
             tickets: Tickets::default(),
@@ -250,17 +254,19 @@ impl Proposer {
         let Some(_writing) = self.hand_over.allow_write() else {
             return Ok(None);
         };
-        match self.group.raft().client_write(Proposal(command)).await {
-            Ok(response) => match response.data.applied() {
-                Ok(applied) => Ok(Some(applied)),
-                Err(error) => {
-                    tracing::error!(error = %chain(&error), "cannot decode the answer of apply");
-                    Err(ControlError::Timeout(0))
-                }
-            },
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Ok(None),
-            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(_))) => Ok(None),
-            Err(RaftError::Fatal(_)) => Err(ControlError::Stopped),
+        let level = self.group.state().borrow().level();
+        let outcome = if level >= batch::LEVEL {
+            self.batcher.write(command).await
+        } else {
+            self.batcher.write_alone(command).await
+        };
+        match outcome {
+            Ok(answer) => Applied::decode(answer.as_slice()).map(Some).map_err(|error| {
+                tracing::error!(error = %chain(&error), "cannot decode the answer of apply");
+                ControlError::Timeout(0)
+            }),
+            Err(Unanswered::NotLeader) => Ok(None),
+            Err(Unanswered::Stopped) => Err(ControlError::Stopped),
         }
     }
 

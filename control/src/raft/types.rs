@@ -5,27 +5,16 @@ use std::io::Cursor;
 use openraft::{Entry, EntryPayload};
 use prost::Message;
 use serde::{Deserialize, Serialize};
-use skep_swarm::model::Applied;
 
 use super::runtime::Runtime;
 
-/// An encoded command: kept as bytes, so that the log stores and sends what was proposed.
+/// One or several encoded commands (`batch.rs`). They are kept as bytes, so that the log stores and sends what was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal(pub Vec<u8>);
 
-/// An encoded [`Applied`]; empty for entries that are no commands.
+/// An encoded [`skep_swarm::model::Applied`] for each command of an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer(pub Vec<u8>);
-
-impl Answer {
-    pub fn new(applied: &Applied) -> Answer {
-        Answer(applied.encode_to_vec())
-    }
-
-    pub fn applied(&self) -> Result<Applied, prost::DecodeError> {
-        Applied::decode(self.0.as_slice())
-    }
-}
+pub struct Answer(pub Vec<Vec<u8>>);
 
 /// A member of the Raft group. Its tags are stored, and never change.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]

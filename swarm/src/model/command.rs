@@ -17,6 +17,7 @@ use super::probe_key::*;
 use super::spec::*;
 use super::time::Timestamp;
 
+/// Tag 1000 is reserved for log entries with several commands (`control/src/raft/batch.rs`).
 #[derive(Clone, PartialEq, Message)]
 pub struct Command {
     /// Proposer's time.

@@ -1,6 +1,7 @@
 //! Tests complete managers on simulated disks: crashes while a node's membership changes (`crashes/members.rs`), and disks that fail
-//! under a running swarm (`crashes/cluster.rs`). See `docs/testing.md`.
+//! under a running swarm (`crashes/cluster.rs`). `crashes/batches.rs` counts fsyncs. See `docs/testing.md`.
 
+mod batches;
 mod cluster;
 mod members;
 
@@ -9,7 +10,12 @@ use skep_sim::SimDisk;
 use super::*;
 
 async fn init_on(disk: &SimDisk) -> RunningManager {
+    init_at(disk, level::NEWEST).await
+}
+
+async fn init_at(disk: &SimDisk, newest_level: u32) -> RunningManager {
     let params = InitParams {
+        newest_level,
         address: "127.0.0.1".to_string(),
         ..init_again()
     };
@@ -33,6 +39,12 @@ async fn join_on(disk: &SimDisk, first: &RunningManager) -> RunningManager {
     )
     .await;
     joined.unwrap().running.unwrap()
+}
+
+async fn start_on(disk: &SimDisk) -> RunningManager {
+    let (facts, identity) = stored(disk.root(), None).unwrap().unwrap();
+    let started = start_again(facts.manager_config(disk.root(), identity, None)).await;
+    started.unwrap()
 }
 
 fn block_on<T>(work: impl Future<Output = T>) -> T {

@@ -8,7 +8,8 @@ const OUT_OF_SEQUENCE: &str = "update out of sequence";
 
 pub type Answer = Result<Applied, Refused>;
 
-/// The Raft index and the time of the command that is being applied.
+/// The Raft index and the time of the command that is being applied. Commands that share a log entry have the same index, so an index
+/// is no unique name for a command.
 #[derive(Clone, Copy)]
 pub struct At {
     pub index: u64,

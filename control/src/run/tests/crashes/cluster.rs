@@ -25,12 +25,8 @@ struct Host {
 
 impl Host {
     async fn start(disk: Arc<SimDisk>) -> Host {
-        let (facts, identity) = stored(disk.root(), None).unwrap().unwrap();
-        let started = start_again(facts.manager_config(disk.root(), identity, None)).await;
-        Host {
-            disk,
-            running: started.unwrap(),
-        }
+        let running = start_on(&disk).await;
+        Host { disk, running }
     }
 
     async fn stop(self) -> Arc<SimDisk> {
