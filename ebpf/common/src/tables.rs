@@ -276,6 +276,10 @@ pub mod published {
     pub const BY_CLIENT: u32 = 4;
     /// Set by the loader where [`BY_CLIENT`] is or was set: open connections may have begun with the other choice of a row.
     pub const BOTH_ROWS: u32 = 8;
+    /// The service still runs in Docker Swarm. Packets to the node's own addresses go to its firewall, which passes them on.
+    pub const PASSED: u32 = 16;
+    /// The port may have had [`PASSED`]. The TCP connections of that time still go to the firewall.
+    pub const WAS_PASSED: u32 = 32;
 }
 
 /// `ALLOWED`: prefixes of clients' addresses, by set. See [`PublishedValue::allowed`].

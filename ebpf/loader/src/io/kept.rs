@@ -21,7 +21,7 @@ const STAMP: &str = "build_";
 const LENT: &str = "lent_";
 
 /// The maps without a pin that attached programs use. `WATCH` must not keep a pin: the kernel clears it only when no handle is left.
-const UNPINNED: [&str; 14] = [
+const UNPINNED: [&str; 15] = [
     "BULK",
     "FLOWS_BEFORE",
     "FRAGMENTS_BEFORE",
@@ -31,6 +31,7 @@ const UNPINNED: [&str; 14] = [
     "KNOWN",
     "OPENED",
     "PACKING",
+    "PASSED_FLOWS",
     "UDP_BEFORE",
     "VIP_BEFORE",
     "WATCH",

@@ -21,6 +21,7 @@ mod mesh_traffic;
 mod one_port;
 mod overlay_traffic;
 mod packets;
+mod passed;
 mod path_mtu;
 mod peers;
 mod pressure;

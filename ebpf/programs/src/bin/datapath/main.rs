@@ -18,6 +18,7 @@ mod maps;
 mod mesh;
 mod neighbour;
 mod overlay;
+mod passed;
 mod ranks;
 mod reply;
 mod row;

@@ -67,6 +67,9 @@ pub static HALF_OPEN_BUSY: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8
 pub static HALF_OPEN_VIP: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(8_192, 0);
 #[map]
 pub static FRAGMENTS: LruHashMap<FragmentKey, FragmentValue> = LruHashMap::pinned(8_192, 0);
+/// The hashes of TCP connections that the firewall passes on to other hosts: see `passed`.
+#[map]
+pub static PASSED_FLOWS: LruHashMap<u32, u32> = LruHashMap::with_max_entries(8_192, 0);
 /// Tables of another layout while its flows move to these: see `flows::find`. Else they are empty, and nobody looks.
 #[map]
 pub static FLOWS_BEFORE: HashMap<FlowKey, FlowValue> = HashMap::with_max_entries(1, 0);

@@ -131,7 +131,8 @@ impl Node for Socket<'_> {
             protocol,
             port_be,
         };
-        unsafe { PUBLISHED.get(key) }.is_some_and(|port| port.flags & published::HOST == 0)
+        unsafe { PUBLISHED.get(key) }
+            .is_some_and(|port| port.flags & (published::HOST | published::PASSED) == 0)
     }
 
     #[inline(always)]

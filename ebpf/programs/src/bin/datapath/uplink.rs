@@ -18,7 +18,7 @@ use crate::send::leads_to_container;
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
 use crate::work::{BACK_PLAIN, Work};
-use crate::{allowed, arp, flows, knock, mesh, reply};
+use crate::{allowed, arp, flows, knock, mesh, passed, reply};
 
 /// Where the payload of a datagram begins, behind an IP header without options.
 const FOREIGN_PAYLOAD: usize = 20 + 8;
@@ -72,7 +72,10 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
             return code;
         }
     }
-    if !is_published || work.published.flags & published::HOST != 0 {
+    if !is_published
+        || work.published.flags & published::HOST != 0
+        || (ingress == 0 && passed::is_passed(work))
+    {
         if form == FORM_FIRST_FRAGMENT {
             flows::forget_fragments(work);
         }
