@@ -18,6 +18,7 @@ Summary: Swarm mode for Docker, with a routing mesh without a single point of fa
 License: Apache-2.0
 Packager: %{skep_maintainer}
 Requires: (docker-ce or moby-engine)
+Requires: iproute
 Requires: iptables
 Requires: nftables
 Requires: systemd

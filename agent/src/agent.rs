@@ -1,8 +1,11 @@
 //! `skep agent`: starts and stops the agent's parts in order, and reports readiness and status to systemd. Refuses to start if the
-//! kernel is unsuitable, or if Docker is missing or in Swarm mode. Also decides who may use the API socket.
+//! kernel is unsuitable, or if Docker is missing. Also decides who may use the API socket.
+//!
+//! Beside an Engine in Swarm mode, the agent runs in its *small mode*: it only passes ports on for `skep migrate` (`passing.rs`).
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::Path;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::common::{Common, DataRoot};
 use crate::core::causes::chain;
@@ -27,6 +31,7 @@ use crate::io::task_files::TaskFiles;
 use crate::io::{memory, system, systemd};
 use crate::network::{serve_driver, withdraw_driver};
 use crate::options::Options;
+use crate::passing;
 
 /// How long `systemctl restart skep` waits for the node's network while Docker runs.
 const SETTLE: Duration = Duration::from_secs(20);
@@ -34,6 +39,8 @@ const SETTLE: Duration = Duration::from_secs(20);
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// Until the Engine is asked again whether it is in Swarm mode.
 const ENGINE_RETRY: Duration = Duration::from_secs(5);
+/// How often the small mode looks whether the Engine has left Swarm mode.
+const SWARM_MODE_LOOK: Duration = Duration::from_millis(500);
 /// Connections of the API may end by themselves for this long.
 const API_GOODBYE: Duration = Duration::from_secs(5);
 /// Connections from managers that wait for the API to take them.
@@ -55,6 +62,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let from_relay = bind(&relay_socket(&options.socket))?;
     // As early as can be: a Docker Engine that starts now waits for its network driver.
     let driver = serve_driver(&options.state_dir, &options.run_dir, &options.plugin_dir).await?;
+    let from_migrate = bind(&passing::socket(&options.socket))?;
+    let passing = passing::server::serve(from_migrate, options.state_dir.clone(), driver.clone());
+    let _passing = AbortOnDropHandle::new(tokio::spawn(passing));
     let (visits, from_managers) = mpsc::channel(VISITS);
     let daemon = Daemon::new(Common {
         state_dir: options.state_dir.clone(),
@@ -87,15 +97,18 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     );
     let mut api = tokio::spawn(api);
     let work = tokio::spawn(work(daemon.clone()));
+    let stop_work = work.abort_handle();
     let ended = tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(None),
+        _ = interrupt.recv() => Ok(None),
         ended = &mut api => Err(anyhow::anyhow!("the API server ended: {ended:?}")),
         failed = failure(work) => Err(failed),
-        refused = engine_in_swarm_mode(&docker_socket) => Err(refused),
+        data_root = engine_in_swarm_mode(&docker_socket) => Ok(Some(data_root)),
     };
-    notify(&[NotifyState::Stopping]);
-    tracing::info!("stopping; containers go on running");
+    if !matches!(ended, Ok(Some(_))) {
+        notify(&[NotifyState::Stopping]);
+        tracing::info!("stopping; containers go on running");
+    }
     daemon.hand_over(HAND_OVER).await;
     api_shutdown.cancel();
     if !api.is_finished() && tokio::time::timeout(API_GOODBYE, &mut api).await.is_err() {
@@ -109,7 +122,38 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     if let Err(error) = std::fs::remove_file(&options.socket) {
         tracing::warn!(error = %chain(&error), "remove the API socket");
     }
-    ended
+    let Some(data_root) = ended? else { return Ok(()) };
+    stop_work.abort();
+    tracing::info!("{}", in_swarm_mode(&docker_socket));
+    notify(&[
+        NotifyState::Ready,
+        NotifyState::Status("waiting: Docker is in Swarm mode"),
+    ]);
+    tokio::select! {
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+        () = end_of_swarm_mode(&data_root) => Err(start_again()),
+    }
+}
+
+/// Watches the Engine's files. A request to its socket would start an Engine that somebody has stopped on purpose.
+async fn end_of_swarm_mode(data_root: &Path) {
+    let state = data_root.join("swarm/docker-state.json");
+    // An Engine that is still joining has no such file yet.
+    if !state.exists() {
+        tokio::time::sleep(ENGINE_RETRY).await;
+    }
+    while state.exists() {
+        tokio::time::sleep(SWARM_MODE_LOOK).await;
+    }
+}
+
+/// Replaces this process with a new agent. Returns only if that fails.
+fn start_again() -> anyhow::Error {
+    tracing::info!("the Docker Engine has left Swarm mode; starting again");
+    let mut words = std::env::args_os();
+    let program = words.next().unwrap_or_default();
+    anyhow!(std::process::Command::new(program).args(words).exec()).context("start the agent again")
 }
 
 /// Takes the membership up again, says READY, and keeps the status line.
@@ -190,15 +234,13 @@ fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Resolves only if the Engine is in Swarm mode. The agent must be ready before this has an answer: systemd starts the Engine
-/// after the agent.
-async fn engine_in_swarm_mode(socket: &Path) -> anyhow::Error {
+/// Resolves only if the Engine is in Swarm mode, and returns its data folder. The agent must be ready before this has an answer:
+/// systemd starts the Engine after the agent.
+async fn engine_in_swarm_mode(socket: &Path) -> PathBuf {
     let engine = Engine::new(socket.to_path_buf());
     loop {
         match engine.info().await {
-            Ok(info) if info.swarm_active => {
-                return anyhow!(in_swarm_mode(socket));
-            }
+            Ok(info) if info.swarm_active => return info.data_root,
             Ok(_) => return std::future::pending().await,
             Err(error) => tracing::info!(error = %chain(&error), "the Docker Engine is not up yet"),
         }

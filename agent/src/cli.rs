@@ -39,7 +39,7 @@ pub mod ui;
 pub mod upgrade;
 pub mod volume;
 
-pub use ask::{DEFAULT_SOCKET, ask, tell};
+pub use ask::{ask, tell};
 pub use output::{Format, Output};
 
 /// Docker Swarm mode on an eBPF data plane.
@@ -70,7 +70,7 @@ pub enum Command {
     #[command(hide = true)]
     Relay {
         /// Socket of the agent
-        #[arg(long, env = "SKEP_SOCKET", default_value = DEFAULT_SOCKET)]
+        #[arg(long, env = "SKEP_SOCKET", default_value = options::DEFAULT_SOCKET)]
         socket: PathBuf,
         #[command(flatten)]
         log: Log,

@@ -143,6 +143,12 @@ impl File {
         self.find(Some("socket")).map(|entry| PathBuf::from(&entry.value))
     }
 
+    /// Where the agent keeps its state, if this file says so.
+    pub fn state_dir(&self) -> Option<PathBuf> {
+        self.find(Some("state-dir"))
+            .map(|entry| PathBuf::from(&entry.value))
+    }
+
     /// What an agent would use that is started without options and variables.
     ///
     /// # Errors

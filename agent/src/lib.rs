@@ -6,6 +6,7 @@
 //! - [`core`]: pure functions: planning, DNS names, a task's files, the node's report about itself.
 //! - [`io`]: the outside world: Docker Engine, files. [`publish`]: writes only changed values to a channel.
 //! - [`network`]: the node's network: Docker driver, links, firewall, data plane tables, DNS.
+//! - [`passing`]: passes published ports on to other hosts during a move from Docker Swarm.
 //! - [`ingress`]: holds the swarm's ingress addresses on this node.
 //! - [`gateway`]: configures this node's HTTP gateway and reads its counters.
 //! - [`common`]: the state and the channels that the agent's parts share.
@@ -47,6 +48,7 @@ pub mod member;
 pub mod metrics;
 pub mod network;
 pub mod options;
+pub mod passing;
 pub mod publish;
 pub mod reconciler;
 pub mod session;

@@ -8,16 +8,19 @@ use skep_swarm::core::level;
 use crate::core::setting::Setting;
 use crate::logging::Log;
 
+pub const DEFAULT_STATE_DIR: &str = "/var/lib/skep";
+pub const DEFAULT_SOCKET: &str = "/run/skep/docker.sock";
+
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Directory of everything this node must remember
-    #[arg(long, env = "SKEP_STATE_DIR", default_value = "/var/lib/skep")]
+    #[arg(long, env = "SKEP_STATE_DIR", default_value = DEFAULT_STATE_DIR)]
     pub state_dir: PathBuf,
     /// Directory of what must not outlive a reboot: secrets and configs of running tasks, in memory
     #[arg(long, env = "SKEP_RUN_DIR", default_value = "/run/skep")]
     pub run_dir: PathBuf,
     /// Socket of Skep's own Docker API
-    #[arg(long, env = "SKEP_SOCKET", default_value = "/run/skep/docker.sock")]
+    #[arg(long, env = "SKEP_SOCKET", default_value = DEFAULT_SOCKET)]
     pub socket: PathBuf,
     /// Socket of this node's Docker Engine [default: /var/run/docker.sock, or where `skep docker-socket take` moved it]
     #[arg(long, env = "SKEP_DOCKER_SOCKET")]

@@ -2,6 +2,7 @@
 //! stack into a stack file.
 
 pub mod back;
+pub mod clients;
 pub mod export;
 pub mod firewall;
 pub mod groups;

@@ -18,8 +18,8 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 use crate::config::File;
+use crate::options::DEFAULT_SOCKET;
 
-pub const DEFAULT_SOCKET: &str = "/run/skep/docker.sock";
 const DEADLINE: Duration = Duration::from_secs(15);
 const SLOW_DEADLINE: Duration = Duration::from_secs(600);
 

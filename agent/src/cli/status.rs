@@ -46,7 +46,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The agent ends beside an Engine that is in Swarm mode. Whoever asks should read that before anything else.
+/// The agent serves no API beside an Engine that is in Swarm mode. Whoever asks should read that before anything else.
 async fn why(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
     let socket = docker_socket::of_engine(engine);
     match Engine::new(socket.clone()).info().await {

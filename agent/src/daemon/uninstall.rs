@@ -21,27 +21,36 @@ use crate::io::docker::create::label;
 use crate::io::ledger::Ledger;
 use crate::io::system;
 use crate::io::task_files::TaskFiles;
+use crate::network::io::passing_file::PassingFile;
 use crate::network::{Leftover, serve_driver, withdraw_driver};
 use crate::options::Options;
+use crate::passing;
 
 /// What `packaging/scripts/postrm` runs. systemd makes `/var/lib/skep` on each host.
 const KEPT: &str = "/var/lib/skep/uninstall";
 /// The managers are told, but a purge does not hang on them.
 const TELL: Duration = Duration::from_secs(5);
 
-/// Before the program is removed: keeps it, with its settings, if this node is in a swarm.
+/// Before the program is removed: keeps it, with its settings, if this node is in a swarm or passes ports on.
 ///
 /// # Errors
 /// When it cannot be stored.
 pub fn keep(options: &Options) -> anyhow::Result<()> {
     // What cannot be read was a swarm's, too.
-    if matches!(Identity::stored_node_id(&options.state_dir), Ok(None)) {
+    let is_in_swarm = !matches!(Identity::stored_node_id(&options.state_dir), Ok(None));
+    if !is_in_swarm && !PassingFile::new(&options.state_dir).exists() {
         return Ok(());
     }
     let kept = Path::new(KEPT);
     fs::create_dir_all(kept).with_context(|| format!("make {KEPT}"))?;
     copy(&config::path(), &kept.join("skep.toml"))?;
     copy(&std::env::current_exe()?, &kept.join("skep"))?;
+    if !is_in_swarm {
+        say!(
+            "This host still passes published ports on for `skep migrate`. A reboot or `apt purge skep` ends that."
+        );
+        return Ok(());
+    }
     say!(
         "This node is still in a swarm. Its containers and their network stay as they are, but nothing looks after them any more.\n\
          apt install skep  takes them up again.\n\
@@ -103,6 +112,8 @@ pub async fn uninstall(options: &Options) -> anyhow::Result<()> {
             .err()
             .map(|failure| chain(&failure)),
     );
+    let passed = passing::kernel::remove(&options.state_dir).await;
+    errors.extend(passed.err().map(|failure| format!("{failure:#}")));
     errors.extend(wipe(&options.state_dir, true));
     for error in errors {
         eprintln!("not removed: {error}");

@@ -19,6 +19,7 @@
 //! - [`tables`]: makes the data plane's tables from items, liveness and local endpoints.
 //! - [`talk`]: adds names to the connections that `skep flows` shows.
 //! - [`firewall`]: the text of the node's nftables table.
+//! - [`passing`]: the rules that pass published ports on to other hosts during a move from Docker Swarm.
 //! - [`losses`]: detects that another program removed the node's table, or rules that let Skep's packets pass.
 //! - [`sandbox`]: the nftables rules in a container's own namespace.
 //! - [`samples`]: scripts with every kind of rule, to check that `nft` accepts them.
@@ -30,6 +31,7 @@ pub mod fixed;
 pub mod limits;
 pub mod links;
 pub mod losses;
+pub mod passing;
 pub mod ports;
 pub mod probe_keys;
 pub mod problems;

@@ -169,6 +169,18 @@ impl Driver {
         &self.shared.links
     }
 
+    /// Waits until the node's network has applied its current inputs. Returns at once if no network runs.
+    ///
+    /// # Errors
+    /// When the update fails, or takes too long.
+    pub async fn apply_if_running(&self) -> Result<(), DriverError> {
+        let plane = self.shared.plane.borrow().clone();
+        match plane {
+            Some(plane) => apply(&plane).await,
+            None => Ok(()),
+        }
+    }
+
     /// Gives the driver access to the running data plane. `None` means that the data plane has stopped.
     pub fn set_plane(&self, plane: Option<Plane>) {
         self.shared.plane.send_replace(plane);

@@ -37,11 +37,12 @@ use crate::network::core::probe_keys::probe_keys;
 use crate::network::core::problems::{Problem, Problems};
 use crate::network::core::records::Local;
 use crate::network::core::tables::{self, Inputs};
-use crate::network::core::{limits, problems, source_ports};
+use crate::network::core::{limits, passing, problems, source_ports};
 use crate::network::driver::{ApplyRequest, Driver};
 use crate::network::io::guard::Guards;
 use crate::network::io::links::NodeLinks;
 use crate::network::io::namespace::Namespace;
+use crate::network::io::passing_file::PassingFile;
 use crate::network::io::{nft, resolv_conf, sysctl};
 use crate::network::lookout::Seen;
 use crate::network::remove::remove_host_objects;
@@ -294,6 +295,11 @@ impl Keeper {
         let mut built = tables::build(&inputs);
         built.tables.other_addresses = other_addresses(&snapshot, &uplinks);
         problems.extend(built.problems);
+        match PassingFile::new(&self.config.state_dir).load() {
+            Ok(None) => {}
+            Ok(Some(host)) => problems.extend(passing::mesh::adapt(&mut built.tables.published, &host)),
+            Err(error) => problems.push(error.to_string()),
+        }
         let report = block_in_place(|| self.datapath.sync(&built.tables))?;
         problems.extend(
             by_cause(report.refused).map(|(port, reason)| {

@@ -343,7 +343,7 @@ fn dockers_faults(node: &Node) -> Result<()> {
         refused.contains("manager of Docker's own Swarm mode"),
         "{refused}"
     );
-    // The agent looks for it when it starts, and ends.
+    // The agent looks for it when it starts, and then serves no API.
     node.stop_agent(Signal::SIGTERM)?;
     let status = node.skep_output(&["status"])?;
     ensure!(

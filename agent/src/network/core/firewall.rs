@@ -10,6 +10,7 @@ use skep_ebpf_loader::{Protocol, STAND_INS, STAND_INS_PREFIX, Tables, published,
 
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME, NAME_PREFIX};
+use crate::network::core::passing::host::ACCEPTED;
 use crate::network::core::ports::{Port, protocol_name, ranges};
 use crate::network::core::records::{Local, PortRecord};
 
@@ -267,6 +268,25 @@ pub fn is_own_rule(line: &str) -> bool {
 
 /// The comment that marks our rules.
 const COMMENT: &str = "skep";
+
+/// The comment that marks [`passed_rule`].
+const PASSED_COMMENT: &str = "skep-move";
+
+/// The `iptables` arguments of the rule that accepts passed connections (`network/core/passing/`). Their first host has checked them.
+pub fn passed_rule() -> Vec<String> {
+    let rule = format!(
+        "-m connmark --mark {ACCEPTED:#x}/{ACCEPTED:#x} -m comment --comment {PASSED_COMMENT} -j ACCEPT"
+    );
+    rule.split(' ').map(str::to_string).collect()
+}
+
+/// Whether [`passed_rule`] comes before all rules of other programs in the output of `iptables -S CHAIN`.
+pub fn is_passed_rule_first(listed: &str) -> bool {
+    let mut rules = listed
+        .lines()
+        .filter(|line| line.starts_with("-A ") && !is_own_rule(line));
+    rules.next().is_some_and(|rule| rule.contains(PASSED_COMMENT))
+}
 
 /// The rule that lets containers reach their node's DNS and metrics.
 fn resolver_rule() -> Vec<String> {

@@ -6,10 +6,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use skep_ebpf_loader::{IngressEntry, NodeEntry, Protocol, Tables, UplinkEntry};
+use skep_migrate::core::passing::{PassedPort, Passing, Transport};
 use skep_swarm::model::{Items, PortConfig, PublishMode, TaskItem};
 
+use crate::core::address::Interface;
 use crate::network::core::firewall::{Dedicated, FirewallInputs, script};
 use crate::network::core::fixed::RESOLVER;
+use crate::network::core::passing::host::HostTable;
+use crate::network::core::passing::rules;
 use crate::network::core::ports::Port;
 use crate::network::core::records::{Local, PortRecord};
 use crate::network::core::{limits, questions, sandbox, source_ports};
@@ -23,14 +27,54 @@ const LOOPBACK: u32 = 1;
 const STAND_IN: Ipv4Addr = Ipv4Addr::new(169, 254, 2, 7);
 
 /// Returns the sample scripts for `nft -f`.
-pub fn scripts() -> [String; 4] {
+pub fn scripts() -> [String; 5] {
     let outside = [IpAddr::V4(NODE), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
     [
         host(),
         questions::script(&BTreeSet::from(outside)),
         sandbox::names_table(RESOLVER),
         sandbox::untracked(RESOLVER),
+        passing(),
     ]
+}
+
+fn passing() -> String {
+    let host = passed_ports();
+    let ways = host
+        .leaving()
+        .map(|port| (port, Vec::from_iter(port.to.iter().copied())));
+    let ways: Vec<rules::Way<'_>> = ways.collect();
+    let interfaces = [Interface {
+        name: "docker0".to_string(),
+        addresses: vec![NODE.into()],
+    }];
+    // The second script is that of a host behind NAT.
+    rules::script(&host, &ways, &interfaces) + &rules::script(&host, &ways, &[])
+}
+
+/// Returns the table of a host that passes two ports on to two other hosts: a limited TCP port, and a UDP port that needs addresses.
+pub fn passed_ports() -> HostTable {
+    let others = BTreeSet::from([2, 3].map(|last| Ipv4Addr::new(192, 0, 2, last)));
+    let limited = PassedPort {
+        protocol: Transport::Tcp,
+        number: 80,
+        from: BTreeSet::from([NODE]),
+        to: others.clone(),
+        allowed: "198.51.100.0/24".parse().into_iter().collect(),
+        needs_address: false,
+    };
+    let with_address = PassedPort {
+        protocol: Transport::Udp,
+        number: 53,
+        allowed: Vec::new(),
+        needs_address: true,
+        ..limited.clone()
+    };
+    let table = Passing {
+        hosts: others.into_iter().chain([NODE]).collect(),
+        ports: vec![limited, with_address],
+    };
+    HostTable { own: NODE, table }
 }
 
 fn host() -> String {
@@ -129,10 +173,13 @@ mod tests {
     fn no_name_can_become_a_word_of_nft() {
         let scripts = scripts().concat();
         let words: Vec<&str> = scripts.split_whitespace().collect();
-        let named = words.windows(3).filter_map(|words| match words {
-            ["table", _, name] | ["chain" | "set" | "map", name, _] => Some(*name),
-            _ => None,
-        });
+        // A declaration begins its line. Within a rule, `set` and `map` are followed by values.
+        let named = scripts
+            .lines()
+            .filter_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
+                ["table", _, name, ..] | ["chain" | "set" | "map", name, ..] => Some(name),
+                _ => None,
+            });
         let sets = words.iter().filter_map(|word| word.strip_prefix('@'));
         let names: BTreeSet<&str> = named.chain(sets).collect();
         assert!(names.len() > 15, "{names:?}");
@@ -153,6 +200,8 @@ mod tests {
             "meta nfproto ipv6 fib daddr type {",
             "ip saddr { 192.0.2.1 } accept",
             "tcp masquerade to :",
+            "dnat to jhash ip saddr",
+            "ct original zone set",
             "ip6 saddr and ffff:ffff:ffff:ffff:: limit rate over",
         ] {
             assert!(scripts.contains(rule), "{rule} in {scripts}");

@@ -10,7 +10,9 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::network::core::firewall::{Chain, chain_for_rules, is_own_rule, may_stop_questions};
+use crate::network::core::firewall::{
+    Chain, chain_for_rules, is_own_rule, is_passed_rule_first, may_stop_questions, passed_rule,
+};
 use crate::network::core::refusal::reason;
 use crate::network::io::tool::ToolError;
 
@@ -57,6 +59,42 @@ pub async fn remove() -> Result<(), ToolError> {
     for chain in [Chain::DockerUser, Chain::Forward, Chain::Input] {
         if list(chain).await?.is_some_and(|rules| count(&rules) > 0) {
             remove_from(chain).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Puts the rule that accepts passed connections at the top of DOCKER-USER or FORWARD, if packets can be stopped there.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn let_passed_through() -> Result<(), ToolError> {
+    let Some(chain) = list(Chain::Forward).await?.as_deref().and_then(chain_for_rules) else {
+        return Ok(());
+    };
+    if list(chain)
+        .await?
+        .is_none_or(|listed| is_passed_rule_first(&listed))
+    {
+        return Ok(());
+    }
+    stop_passed().await?;
+    let operation = "add the rule that accepts passed connections";
+    accepted(
+        operation,
+        run(operation, &["-I", chain.name()], &passed_rule()).await?,
+    )
+}
+
+/// Removes the rule that accepts passed connections.
+///
+/// # Errors
+/// When iptables refuses.
+pub async fn stop_passed() -> Result<(), ToolError> {
+    let (rule, operation) = (passed_rule(), "remove the rule that accepts passed connections");
+    for chain in [Chain::DockerUser, Chain::Forward] {
+        while list(chain).await?.is_some() && has(chain, &rule).await? {
+            accepted(operation, run(operation, &["-D", chain.name()], &rule).await?)?;
         }
     }
     Ok(())

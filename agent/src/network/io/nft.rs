@@ -14,7 +14,7 @@ use crate::network::core::firewall::TABLE;
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::refusal::reason;
 use crate::network::core::sandbox::untracked;
-use crate::network::core::{questions, samples};
+use crate::network::core::{passing, questions, samples};
 use crate::network::io::tool::ToolError;
 
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -32,9 +32,29 @@ pub async fn apply(script: &str) -> Result<(), ToolError> {
 /// # Errors
 /// When nft is not installed.
 pub async fn exists() -> Result<bool, ToolError> {
+    has_chain(["inet", TABLE, "skep_postrouting"]).await
+}
+
+/// Whether the table of passed ports exists.
+///
+/// # Errors
+/// When nft is not installed.
+pub async fn has_passing() -> Result<bool, ToolError> {
+    has_chain(["ip", passing::rules::TABLE, "skep_signs"]).await
+}
+
+/// Replaces or removes the table of passed ports.
+///
+/// # Errors
+/// When nft is missing or refuses the script. The old table then stays in force.
+pub async fn apply_passing(script: &str) -> Result<(), ToolError> {
+    run("replace table skep_passing", &["-f", "-"], script).await
+}
+
+async fn has_chain([family, table, chain]: [&str; 3]) -> Result<bool, ToolError> {
     match run(
-        "look for table skep",
-        &["list", "chain", "inet", TABLE, "skep_postrouting"],
+        "look for Skep's table",
+        &["list", "chain", family, table, chain],
         "",
     )
     .await
@@ -91,17 +111,23 @@ pub async fn apply_inside(namespace: &Path, operation: &'static str, script: &st
     let mut nsenter = Command::new("nsenter");
     nsenter.arg(format!("--net={}", namespace.display()));
     nsenter.args(["nft", "-f", "-"]);
-    finish(operation, nsenter, script).await
+    finish("nft", operation, nsenter, script).await
 }
 
 async fn run(operation: &'static str, arguments: &[&str], input: &str) -> Result<(), ToolError> {
     let mut nft = Command::new("nft");
     nft.args(arguments);
-    finish(operation, nft, input).await
+    finish("nft", operation, nft, input).await
 }
 
-async fn finish(operation: &'static str, mut command: Command, input: &str) -> Result<(), ToolError> {
-    let run_error = |source| ToolError::Run("nft", operation, source);
+/// Runs `command` with `input` and a deadline. Errors name the program as `tool`.
+pub(super) async fn finish(
+    tool: &'static str,
+    operation: &'static str,
+    mut command: Command,
+    input: &str,
+) -> Result<(), ToolError> {
+    let run_error = |source| ToolError::Run(tool, operation, source);
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -119,16 +145,16 @@ async fn finish(operation: &'static str, mut command: Command, input: &str) -> R
     let work = async { tokio::join!(writing, child.wait_with_output()) };
     let (written, output) = timeout(DEADLINE, work)
         .await
-        .map_err(|_| ToolError::TimedOut("nft", operation, DEADLINE))?;
+        .map_err(|_| ToolError::TimedOut(tool, operation, DEADLINE))?;
     let output = output.map_err(run_error)?;
     // The exit status is checked first. If nft refuses a script and exits early, its message is more useful than "broken pipe".
     if output.status.success() {
         return written.map_err(run_error);
     }
     let printed = String::from_utf8_lossy(&output.stderr);
-    tracing::debug!(operation, %printed, "nft refused");
+    tracing::debug!(operation, %printed, "{tool} refused");
     let message = reason(&printed);
-    Err(ToolError::Refused("nft", operation, message))
+    Err(ToolError::Refused(tool, operation, message))
 }
 
 #[cfg(test)]
@@ -140,7 +166,7 @@ mod tests {
         let mut refuses = Command::new("sh");
         refuses.args(["-c", "echo 'Error: no such word' >&2; exit 1"]);
         let more_than_a_pipe_holds = "#".repeat(2 << 20);
-        let error = finish("check", refuses, &more_than_a_pipe_holds)
+        let error = finish("nft", "check", refuses, &more_than_a_pipe_holds)
             .await
             .unwrap_err();
         assert!(error.to_string().contains("no such word"), "{error}");
