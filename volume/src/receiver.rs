@@ -1,6 +1,8 @@
 //! The target's side of a copy: lists what the folder has, then applies the sender's changes.
 
 mod apply;
+#[cfg(test)]
+mod tests;
 
 use std::path::Path;
 use std::time::Duration;

@@ -105,6 +105,8 @@ impl Layer {
                 "acme",
                 "--test",
                 "absent",
+                "--test",
+                "folders",
             ],
             Layer::Cluster => &["--test", "harness", "--test", "cluster"],
             Layer::Swarm => &["--test", "swarm"],

@@ -173,6 +173,17 @@ pub const NEEDS: &[Need] = &[
         is_there: || in_path("dig") && in_path("dnsmasq"),
     },
     Need {
+        purpose: Purpose::Tests,
+        what: "rsync, tools for ACLs and extended attributes, and mkfs for ext4 and XFS",
+        why: "tests copy folders on these file systems, and rsync compares the result",
+        source: Source::Packages(&["rsync", "acl", "attr", "e2fsprogs", "xfsprogs"]),
+        is_there: || {
+            ["rsync", "setfacl", "setfattr", "mkfs.ext4", "mkfs.xfs"]
+                .into_iter()
+                .all(in_path)
+        },
+    },
+    Need {
         purpose: Purpose::Certificates,
         what: "pebble and curl",
         why: "the ACME server that tests and a demo order certificates from, and a client",

@@ -1,0 +1,9 @@
+//! Copies real folders on file systems of their own, and lets rsync and find judge the result. Needs root.
+#![cfg(test)]
+
+mod disk;
+mod failures;
+mod kinds;
+mod passes;
+mod random;
+mod session;
