@@ -1,15 +1,16 @@
 //! Runs a password-protected image registry for tests, and logs in to it. The server is in `tests/testbox/src/registry.rs`.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use crate::client::Load;
+use crate::client::{Client, Load};
 use crate::cluster::Cluster;
-use crate::{images, network, target_dir};
+use crate::machines::Machines;
+use crate::{images, network, target_dir, testbox};
 
 /// Serves until it is dropped.
 pub struct Registry {
@@ -20,14 +21,28 @@ pub struct Registry {
 impl Registry {
     /// busybox under each of the tags in every repository, for who sends `auth`: the base64 of `user:password`.
     pub fn start(cluster: &Cluster, auth: &str, tags: &[&str]) -> Result<Self> {
+        Self::on(&cluster.client, &cluster.settings.images, auth, tags)
+    }
+
+    /// Like [`Self::start`], for machines.
+    pub fn beside(machines: &Machines, auth: &str, tags: &[&str]) -> Result<Self> {
+        Self::on(
+            &machines.client,
+            &images::archive(&testbox::build()?)?,
+            auth,
+            tags,
+        )
+    }
+
+    fn on(client: &Client, archive: &Path, auth: &str, tags: &[&str]) -> Result<Self> {
         let directory = target_dir().join(format!("registry-{}", std::process::id()));
         let mut registry = Self {
             load: None,
             directory,
         };
         let directory = registry.directory.display().to_string();
-        images::registry(&cluster.settings.images, &registry.directory, tags).context("make a registry")?;
-        let mut load = cluster.client.start(&["registry", &directory, "--auth", auth])?;
+        images::registry(archive, &registry.directory, tags).context("make a registry")?;
+        let mut load = client.start(&["registry", &directory, "--auth", auth])?;
         let ready = load.line()?;
         ensure!(ready.starts_with("serving"), "the registry says {ready:?}");
         registry.load = Some(load);

@@ -1,12 +1,14 @@
 //! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow docs/move.md and run in order. First, a
 //! host moves from Docker Swarm to Skep (`moving`). Then a swarm goes through restarts, upgrades and power cuts (`living`). Finally,
-//! Skep is removed (`moving` again). `skep migrate run` is tested at the same time, on a fourth machine (`in_place`).
+//! Skep is removed (`moving` again). `skep migrate run` is tested at the same time, on a fourth machine (`in_place`) and on
+//! three more (`hosts`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as an older version,
 //! and supports only the previous feature level (docs/upgrade.md). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package,
 //! and `released` runs last.
 
 mod firewall;
+mod hosts;
 mod in_place;
 mod inventory;
 mod living;
@@ -65,9 +67,10 @@ fn run_story() -> ExitCode {
     let story: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
     std::thread::scope(|scope| {
         let beside = scope.spawn(|| suite::run(|| boot(&[0]), in_place::TESTS));
+        let hosts = scope.spawn(|| suite::run(|| hosts::Swarm::make(boot(&[0; 3])?), hosts::TESTS));
         let story = suite::run(build, &story);
-        match beside.join() {
-            Ok(code) if code == ExitCode::SUCCESS => story,
+        match (beside.join(), hosts.join()) {
+            (Ok(one), Ok(three)) if [one, three] == [ExitCode::SUCCESS; 2] => story,
             _ => ExitCode::FAILURE,
         }
     })

@@ -1,0 +1,229 @@
+//! Tests `skep migrate run`, `status` and `undo` on a Docker swarm of three machines (`hosts/swarm.rs`): the move host by host under
+//! constant requests, the way back, and power cuts in the middle of steps.
+//!
+//! With `SKEP_POWER_CUTS=all`, the power is cut in every action of every step, and the way back is taken from every step.
+
+mod swarm;
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::client::Reply;
+use skep_tests::suite::Test;
+
+use self::swarm::Side;
+pub use self::swarm::Swarm;
+
+pub const TESTS: &[Test<Swarm>] = &[
+    ("three_hosts_move_under_requests_and_back", |swarm| {
+        swarm.with_evidence(under_requests)
+    }),
+    ("three_hosts_go_on_or_back_after_power_cuts", |swarm| {
+        swarm.with_evidence(with_power_cuts)
+    }),
+];
+
+const RUN: &str = "run --yes";
+const UNDO: &str = "undo --yes";
+const SERVICE_IDS: &str = "docker service ls --format '{{.Name}} {{.ID}}' | grep -v late";
+const CREATE: &str = "docker service create --detach --no-resolve-image --replicas 0";
+
+/// When the command has printed these texts, one after the other, the machine with this number loses its power.
+type Cut = (&'static [&'static str], usize);
+
+/// Each step of the move, cut in each of its actions.
+const EVERY_ACTION: &[Cut] = &[
+    (&["machine3 moves", "stopping the tasks"], 1),
+    (&["leaving Docker Swarm", "machine3: stopping Docker"], 3),
+    (&["joining Skep's swarm", "machine3: starting the swarm"], 3),
+    (&["starting the services in Skep"], 1),
+    (&["making machine2 a worker"], 2),
+    (&["stopping the tasks"], 2),
+    (&["machine2: moving the Docker Engine's socket"], 2),
+    (&["joining Skep's swarm"], 2),
+    (&["making machine3 a worker again"], 3),
+    (&["starting them in Skep"], 2),
+    (&["removing them from Docker Swarm"], 1),
+    (&["No host moves", "stopping the tasks"], 1),
+    (&["machine1: stopping Docker"], 1),
+    (&["joining Skep's swarm"], 1),
+    (&["Waiting for the last tasks"], 1),
+];
+const EVERY_STEP: &[Cut] = &[
+    (&["machine3 moves", "leaving Docker Swarm"], 1),
+    (&["machine2 moves", "joining Skep's swarm"], 2),
+    (&["removing them from Docker Swarm"], 1),
+    (
+        &["machine1 moves", "machine1: moving the Docker Engine's socket"],
+        1,
+    ),
+];
+const IN_UNDO: &[Cut] = &[
+    (&["stopping the tasks in Skep"], 2),
+    (&["machine1 leaves Skep's swarm"], 1),
+    (&["machine3: stopping Docker"], 3),
+    (&["starting the services in Docker Swarm"], 1),
+];
+
+fn under_requests(swarm: &Swarm) -> Result<()> {
+    let first = swarm.first();
+    let ids = first.sh(SERVICE_IDS)?;
+    let plan = migrate(swarm, "plan", None)?;
+    for line in [
+        "1. machine3 moves.",
+        "stack shop pauses for about",
+        "stack spare, stack vault (on shared)",
+    ] {
+        ensure!(plan.contains(line), "the plan lacks {line:?}");
+    }
+    let (said, replies) = with_requests(swarm, || {
+        migrate(swarm, "run machine3 --yes", None)?;
+        deploy_meanwhile(swarm)?;
+        migrate(swarm, RUN, None)
+    })?;
+    let failed: Vec<_> = replies.iter().filter(|(_, reply)| !reply.ok).collect();
+    println!("    {} of {} requests failed", failed.len(), replies.len());
+    ensure!(
+        failed.is_empty(),
+        "{} requests failed: {:?}",
+        failed.len(),
+        &failed[..failed.len().min(20)]
+    );
+    for (url, reply) in &replies {
+        let client = reply.seen()?.client;
+        ensure!(
+            client == swarm.machines.client.address().to_string(),
+            "{url} saw {client}"
+        );
+    }
+    ensure!(said.contains("Services: 12. Secrets: 20. Configs: 20. Tasks that run: 13."));
+    swarm.is_whole(Side::Skep)?;
+    ensure!(first.sh(SERVICE_IDS)? == ids, "a service has another id");
+
+    first.sh(&format!(
+        "docker service rm late; {CREATE} --name later --secret secret7 busybox"
+    ))?;
+    migrate(swarm, UNDO, None)?;
+    swarm.is_whole(Side::Docker)?;
+    let late =
+        first.sh("docker service ls --format '{{.Name}}' | grep late; docker service rm later >/dev/null")?;
+    ensure!(late == "later", "{late}");
+    Ok(())
+}
+
+/// A new service in Docker Swarm comes along. A service that has moved and is deployed there again is named, and stops the move.
+fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
+    let first = swarm.first();
+    first.sh(&format!(
+        "{CREATE} --name late busybox; {CREATE} --name shop_db busybox"
+    ))?;
+    for command in [
+        &["skep", "migrate", "status"][..],
+        &["skep", "migrate", "run", "--yes"],
+    ] {
+        let said = first.run(command)?;
+        ensure!(
+            said.code == 1 && said.stderr.contains("shop_db has moved to Skep"),
+            "{said}"
+        );
+    }
+    first.sh("docker service rm shop_db").map(drop)
+}
+
+/// Asks every host for both ports in host mode ten times a second while `work` runs. Returns each reply with its URL.
+fn with_requests<T>(swarm: &Swarm, work: impl FnOnce() -> Result<T>) -> Result<(T, Vec<(String, Reply)>)> {
+    let is_done = AtomicBool::new(false);
+    let ask = |url: String| -> Result<Vec<(String, Reply)>> {
+        let mut replies = Vec::new();
+        while !is_done.load(Ordering::Relaxed) {
+            let load = swarm.machines.client.start_get(
+                &url,
+                30,
+                Duration::from_millis(100),
+                Duration::from_secs(20),
+            )?;
+            replies.extend(load.finish()?.into_iter().map(|reply| (url.clone(), reply)));
+        }
+        Ok(replies)
+    };
+    let machines = swarm.machines.all.iter();
+    let urls =
+        machines.flat_map(|machine| [8001, 8002].map(|port| format!("http://{}:{port}/", machine.address())));
+    std::thread::scope(|scope| {
+        let ask = &ask;
+        let clients: Vec<_> = urls.map(|url| scope.spawn(move || ask(url))).collect();
+        let result = work();
+        is_done.store(true, Ordering::Relaxed);
+        let mut replies = Vec::new();
+        for client in clients {
+            replies.extend(client.join().ok().context("a client has panicked")??);
+        }
+        Ok((result?, replies))
+    })
+}
+
+fn with_power_cuts(swarm: &Swarm) -> Result<()> {
+    let cut = |command, cuts: &[Cut]| {
+        cuts.iter()
+            .try_for_each(|cut| migrate(swarm, command, Some(*cut)).map(drop))
+    };
+    if std::env::var("SKEP_POWER_CUTS").as_deref() != Ok("all") {
+        cut(
+            RUN,
+            &[
+                EVERY_ACTION[1],
+                (&["making machine2 a worker", "leaving Docker Swarm"], 1),
+            ],
+        )?;
+        migrate(swarm, UNDO, None)?;
+        return swarm.is_whole(Side::Docker);
+    }
+    cut(RUN, EVERY_ACTION)?;
+    migrate(swarm, RUN, None)?;
+    swarm.is_whole(Side::Skep)?;
+    cut(UNDO, IN_UNDO)?;
+    migrate(swarm, UNDO, None)?;
+    swarm.is_whole(Side::Docker)?;
+    for one in EVERY_STEP {
+        cut(RUN, &[*one])?;
+        migrate(swarm, UNDO, None)?;
+        swarm.is_whole(Side::Docker)?;
+    }
+    Ok(())
+}
+
+/// Runs `skep migrate` on the first machine, and returns what it printed. After a power cut, the machine is started again.
+fn migrate(swarm: &Swarm, arguments: &str, cut: Option<Cut>) -> Result<String> {
+    let script = format!("exec timeout 900 skep migrate {arguments} 2>&1");
+    let mut command = swarm.first().command(&["sh", "-c", &script])?;
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    let (mut texts, victim) = cut.unwrap_or_default();
+    let (begin, mut said) = (Instant::now(), String::new());
+    let is_shown = std::env::var_os("SKEP_POWER_CUTS").is_some();
+    for line in BufReader::new(child.stdout.take().context("no pipe")?).lines() {
+        let line = format!("{:6.1} {}\n", begin.elapsed().as_secs_f64(), line?);
+        if is_shown {
+            print!("    {line}");
+        }
+        said += &line;
+        let Some((_, rest)) = texts.split_first().filter(|(text, _)| line.contains(**text)) else {
+            continue;
+        };
+        texts = rest;
+        if texts.is_empty() {
+            println!("    machine{victim} loses its power at: {}", line.trim());
+            swarm.machines.machine(victim).cut_power()?;
+            swarm.machines.machine(victim).start()?;
+        }
+    }
+    let status = child.wait()?;
+    ensure!(
+        texts.is_empty() && (cut.is_some() || status.success()),
+        "skep migrate {arguments}: {status}, no cut at {texts:?}\n{said}"
+    );
+    swarm.check_data().with_context(|| said.clone())?;
+    Ok(said)
+}
