@@ -14,6 +14,7 @@ pub mod passing;
 pub mod pause;
 pub mod plan;
 pub mod seal;
+pub mod served;
 pub mod steps;
 pub mod store;
 pub mod translate;

@@ -1,9 +1,10 @@
-//! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommands `plan` and `rescue`. `migrate/in_place.rs`
-//! implements `run`, `migrate/undo.rs` implements `undo`, and `migrate/progress.rs` implements `status`. The crate `skep-migrate` reads
-//! and translates the old swarm.
+//! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommands `plan` and `rescue`. For one host,
+//! `migrate/in_place.rs` implements `run`, `migrate/undo.rs` implements `undo`, and `migrate/progress.rs` implements `status`.
+//! `migrate/hosts.rs` does all that for several hosts. The crate `skep-migrate` reads and translates the old swarm.
 
 mod back;
 mod engine_api;
+mod hosts;
 mod in_place;
 mod measure;
 mod parcel;
@@ -14,8 +15,10 @@ mod undo;
 use std::path::PathBuf;
 
 use anyhow::ensure;
+use skep_control::AddressOptions;
 use skep_migrate::core::translate::node_named;
 
+use self::hosts::{Reach, Record};
 use self::reading::{Consent, Reader, Source, docker_folder};
 use super::restore::Addresses;
 use crate::io::system::hostname;
@@ -29,9 +32,15 @@ pub enum MigrateCommand {
         folder: Option<PathBuf>,
         #[command(flatten)]
         source: Source,
+        #[command(flatten)]
+        reach: Reach,
     },
-    /// Move a swarm of one host to Skep, in place. Its services stop, and start again
+    /// Move this swarm to Skep, host by host. Run it on a manager. Repeat it after a crash or Ctrl-C
     Run {
+        /// Move this host next, and stop then [default: move all hosts]
+        host: Option<String>,
+        #[command(flatten)]
+        reach: Reach,
         #[command(flatten)]
         source: Source,
         #[command(flatten)]
@@ -39,10 +48,24 @@ pub enum MigrateCommand {
         #[command(flatten)]
         addresses: Addresses,
     },
-    /// Show how far a move is: which services run, and how the other hosts join
-    Status,
+    /// Show how far a move is, and what runs where
+    Status {
+        /// Read the unlock key of the old swarm from this file, instead of from standard input
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
+        #[command(flatten)]
+        reach: Reach,
+    },
+    /// Carry out the orders of `skep migrate` on another host
+    #[command(hide = true)]
+    Serve,
     /// Go back to Docker Swarm, with what was changed since `skep migrate run`
-    Undo(undo::Options),
+    Undo {
+        #[command(flatten)]
+        options: undo::Options,
+        #[command(flatten)]
+        reach: Reach,
+    },
     /// Make a Skep swarm on this host from the files of a Docker swarm's manager, secrets included
     Rescue {
         /// A copy of a manager's /var/lib/docker/swarm
@@ -64,14 +87,41 @@ pub enum MigrateCommand {
 /// When the old swarm cannot be read, the user does not agree, or a step fails.
 pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
     match command {
-        MigrateCommand::Plan { folder, source } => plan(folder, source).await,
+        MigrateCommand::Plan {
+            folder,
+            source,
+            reach,
+        } => plan(folder, source, reach).await,
         MigrateCommand::Run {
+            host,
+            reach,
             source,
             consent,
             addresses,
-        } => in_place::run(source, consent, addresses.into()).await,
-        MigrateCommand::Status => status().await,
-        MigrateCommand::Undo(options) => undo::run(options).await,
+        } => {
+            let (folder, mut reader) = (docker_folder().await, Reader::new(source).await?);
+            let addresses = AddressOptions::from(addresses);
+            if !hosts::are_several(&folder, &mut reader)? {
+                ensure!(host.is_none(), "this swarm has only one host: leave its name out");
+                return in_place::run(reader, consent, addresses).await;
+            }
+            ensure!(
+                [addresses.listen, addresses.advertise, addresses.data_path]
+                    .concat()
+                    .is_empty(),
+                "the hosts keep the addresses that they have in Docker Swarm: leave the options for addresses out"
+            );
+            hosts::run(folder, reader, reach, consent, host).await
+        }
+        MigrateCommand::Status { key_file, reach } => status(key_file, reach).await,
+        MigrateCommand::Serve => hosts::serve::run().await,
+        MigrateCommand::Undo { options, reach } => {
+            let folder = docker_folder().await;
+            match Record::path(&folder).exists() {
+                true => hosts::undo(folder, reach, options).await,
+                false => undo::run(options).await,
+            }
+        }
         MigrateCommand::Rescue {
             folder,
             node,
@@ -82,13 +132,16 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
     }
 }
 
-async fn plan(folder: Option<PathBuf>, source: Source) -> anyhow::Result<()> {
+async fn plan(folder: Option<PathBuf>, source: Source, reach: Reach) -> anyhow::Result<()> {
     let is_own = folder.is_none();
     let folder = match folder {
         Some(folder) => folder,
         None => docker_folder().await,
     };
     let mut reader = Reader::new(source).await?;
+    if is_own && hosts::are_several(&folder, &mut reader)? {
+        return hosts::plan(folder, reader, reach).await;
+    }
     let old = reader.read(&folder)?;
     let name = if is_own {
         old.read_from.clone()
@@ -103,12 +156,11 @@ async fn plan(folder: Option<PathBuf>, source: Source) -> anyhow::Result<()> {
             Err(error) => say!("The pause cannot be estimated: {error:#}\n"),
         }
     }
-    let next = match (is_own, old.nodes.len()) {
-        (false, _) => "`skep migrate rescue` makes a Skep swarm from these files.",
-        (true, 1) => {
+    let next = match is_own {
+        false => "`skep migrate rescue` makes a Skep swarm from these files.",
+        true => {
             "`skep migrate run` moves this host. Its services pause while their containers stop and start."
         }
-        (true, _) => in_place::SEVERAL_HOSTS,
     };
     say!("Nothing was changed. {next}");
     Ok(())
@@ -144,8 +196,11 @@ async fn rescue(
     progress::show_after(&progress::Counts::of(&old)).await
 }
 
-async fn status() -> anyhow::Result<()> {
+async fn status(key_file: Option<PathBuf>, reach: Reach) -> anyhow::Result<()> {
     let folder = docker_folder().await;
+    if Record::path(&folder).exists() {
+        return hosts::status(folder, Reader::new(Source::newest(key_file)).await?, reach).await;
+    }
     if parcel::Parcel::beside(&folder).exists() {
         say!("{}.", in_place::HALF_BACK);
         return Ok(());

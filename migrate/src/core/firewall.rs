@@ -10,7 +10,7 @@ use skep_swarm::core::state::ClusterState;
 const PREFIX: &str = "-A DOCKER-USER ";
 
 /// Who may connect to published ports: the value of `--allow [SERVICE=]NETWORKS`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Allowed {
     /// `None`: all services that are not named.
     pub service: Option<String>,

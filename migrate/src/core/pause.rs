@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use skep_swarm::core::state::{is_job, mode_of, replicas_of};
 use skep_swarm::model::{HealthConfig, Nanos, ServiceSpec};
 
@@ -24,7 +25,7 @@ const DOCKER_START: Duration = Duration::from_secs(5);
 const SKEP_START: Duration = Duration::from_secs(5);
 
 /// A container that runs now.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Container {
     /// The name of the container's service. `None` for a plain container.
     pub service: Option<String>,
@@ -42,7 +43,7 @@ pub struct Container {
 }
 
 /// What is known of one host. With the default value, only the settings of the services count.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Measured {
     pub containers: Vec<Container>,
     /// Images of services that the host does not have.

@@ -39,6 +39,8 @@ pub struct Files {
 pub enum Unconfirmed {
     Leave,
     Take,
+    /// Takes them without a doubt, because the swarm still works and will confirm them.
+    Trust,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -245,6 +247,7 @@ impl Store {
         let outcome = match rule {
             Unconfirmed::Leave => "The change is left out; --with-unconfirmed takes it",
             Unconfirmed::Take => "The change is taken",
+            Unconfirmed::Trust => return,
         };
         self.doubt(format!(
             "{}: this manager does not know whether a majority confirmed its {change}. {outcome}",

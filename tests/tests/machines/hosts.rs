@@ -28,7 +28,7 @@ pub const TESTS: &[Test<Swarm>] = &[
 
 const RUN: &str = "run --yes";
 const UNDO: &str = "undo --yes";
-const SERVICE_IDS: &str = "docker service ls --format '{{.Name}} {{.ID}}' | grep -v late";
+const SERVICE_IDS: &str = "docker service ls --format '{{.Name}} {{.ID}}' | grep -v ^late";
 const CREATE: &str = "docker service create --detach --no-resolve-image --replicas 0";
 
 /// When the command has printed these texts, one after the other, the machine with this number loses its power.
@@ -108,8 +108,8 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
     ))?;
     migrate(swarm, UNDO, None)?;
     swarm.is_whole(Side::Docker)?;
-    let late =
-        first.sh("docker service ls --format '{{.Name}}' | grep late; docker service rm later >/dev/null")?;
+    let late = first
+        .sh("docker service ls --format '{{.Name}}' | grep ^late; docker service rm later >/dev/null")?;
     ensure!(late == "later", "{late}");
     Ok(())
 }

@@ -18,15 +18,13 @@ use tokio::time::{Instant, sleep};
 use super::measure;
 use super::parcel::Parcel;
 use super::progress::{self, Counts};
-use super::reading::{Consent, Reader, Source, confirm, docker_folder, hand_over, is_in_docker_swarm};
+use super::reading::{Consent, Reader, confirm, docker_folder, hand_over, is_in_docker_swarm};
 use crate::core::own_addresses::is_here;
 use crate::docker_socket::{of_engine, switch};
 use crate::io::docker::Engine;
 use crate::io::system::interfaces;
 use crate::io::systemd::systemctl;
 
-pub const SEVERAL_HOSTS: &str = "`skep migrate run` moves only a swarm of one host. For several hosts, follow \
-                                 /usr/share/doc/skep/docs/move.md. Remove nodes that no longer exist with `docker node rm`.";
 pub const HALF_MOVED: &str = "This host is between Docker Swarm and Skep, and its services do not run. \
                               `skep migrate run` goes on, and `skep migrate undo` goes back";
 pub const HALF_BACK: &str = "This host's way back to Docker Swarm is not finished. Repeat `skep migrate undo`. With \
@@ -56,7 +54,7 @@ pub fn say_way_back(folder: &Path) {
     }
 }
 
-pub async fn run(source: Source, consent: Consent, mut addresses: AddressOptions) -> anyhow::Result<()> {
+pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOptions) -> anyhow::Result<()> {
     let folder = docker_folder().await;
     let (saved, is_in_docker) = (saved(&folder), is_in_docker_swarm(&folder));
     ensure!(is_in_docker || saved.exists(), "this host is in no Docker swarm");
@@ -70,7 +68,6 @@ pub async fn run(source: Source, consent: Consent, mut addresses: AddressOptions
         return progress::show().await;
     }
     ensure!(!Parcel::beside(&folder).exists(), HALF_BACK);
-    let mut reader = Reader::new(source).await?;
     let old = reader.read(if is_in_docker { &folder } else { &saved })?;
     let mut translated = reader.translate(&old, Some(only_node(&old)?))?;
     keep_address(only_node(&old)?, &mut addresses)?;
@@ -130,7 +127,10 @@ fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {
         [only] => Ok(only),
         nodes => {
             let names: Vec<&str> = nodes.iter().map(node_name).collect();
-            bail!("this swarm has the nodes {}. {SEVERAL_HOSTS}", names.join(", "))
+            bail!(
+                "this swarm has the nodes {} now: repeat the command",
+                names.join(", ")
+            )
         }
     }
 }

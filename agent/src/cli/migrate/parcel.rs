@@ -1,4 +1,4 @@
-//! Keeps Skep's state on disk while `skep migrate undo` is under way, because the host has left Skep's swarm before Docker has the
+//! Keeps a swarm's state on disk while `skep migrate` is at work, because services have left one side before the other side has their
 //! state. The state is sealed like a backup, and lies in Docker's data root. Its key lies in `/etc/skep`, so that a copy of either
 //! folder shows no secret.
 

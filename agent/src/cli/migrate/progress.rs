@@ -28,6 +28,7 @@ pub async fn get(path: &str) -> anyhow::Result<Value> {
 }
 
 /// How much a swarm has.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub struct Counts {
     services: usize,
     secrets: usize,

@@ -22,7 +22,7 @@ use crate::docker_socket::{of_engine, switch};
 use crate::doctor::io::firewall::saved;
 use crate::io::docker::Engine;
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Source {
     /// Read the unlock key of a swarm with autolock from this file, instead of from standard input
     #[arg(long, value_name = "FILE")]
@@ -71,7 +71,23 @@ pub fn is_in_docker_swarm(folder: &Path) -> bool {
     folder.join("docker-state.json").exists()
 }
 
+/// Who may connect to published ports. A move of several hosts remembers this, because a host can lose its rules with a restart.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+pub struct Choices {
+    pub allow: Vec<Allowed>,
+    /// The result of [`host_rules`] on each host.
+    pub firewalls: Vec<Vec<String>>,
+}
+
+/// This host's rules in `DOCKER-USER`.
+pub async fn host_rules() -> anyhow::Result<Vec<String>> {
+    Ok(firewall::rules(&saved().await?.concat()))
+}
+
+#[derive(Clone)]
 pub struct Reader {
+    /// Set while a working swarm moves host by host.
+    is_following: bool,
     source: Source,
     /// The user is asked only once.
     unlock_key: Option<String>,
@@ -90,15 +106,33 @@ impl Reader {
         };
         Ok(Reader {
             unlock_key: source.key_file.as_ref().map(read).transpose()?,
-            rules: firewall::rules(&saved().await?.concat()),
+            rules: host_rules().await?,
+            is_following: false,
             source,
         })
     }
 
+    /// From now on, reads a working swarm whose services leave it one after the other. Returns `choices` with the user's options added.
+    pub fn follow(&mut self, mut choices: Choices) -> Choices {
+        choices
+            .allow
+            .retain(|earlier| !self.source.allow.contains(earlier));
+        choices.allow.append(&mut self.source.allow);
+        self.source.allow.clone_from(&choices.allow);
+        self.rules = choices.firewalls.concat();
+        self.is_following = true;
+        choices
+    }
+
     pub fn read(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
         eprintln!("reading {}", path.display());
+        self.read_quietly(path)
+    }
+
+    pub fn read_quietly(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
         let files = folder::read(path)?;
         let unconfirmed = match self.source.with_unconfirmed {
+            _ if self.is_following => Unconfirmed::Trust,
             true => Unconfirmed::Take,
             false => Unconfirmed::Leave,
         };
@@ -119,10 +153,15 @@ impl Reader {
 
     /// `own` is the old node that this host is.
     pub fn translate(&self, old: &OldSwarm, own: Option<&Node>) -> anyhow::Result<Translated> {
+        let mut allowed = self.source.allow.clone();
+        if self.is_following {
+            let is_there = |name: &String| old.services.iter().any(|service| service.spec.name == *name);
+            allowed.retain(|allowed| allowed.service.as_ref().is_none_or(is_there));
+        }
         let start = Start {
             keys: new_keys()?,
             node_id: own.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
-            allowed: self.source.allow.clone(),
+            allowed,
             now: Clock::default().now(),
         };
         Ok(translate(old, &start)?)

@@ -194,7 +194,7 @@ fn difference(skep: &Backup, docker: &OldSwarm, after_restart: bool) -> anyhow::
 }
 
 /// Starts Docker with its old swarm. Returns the containers that ran and belong to no service. They are not started yet.
-async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<Vec<String>> {
+pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<Vec<String>> {
     if is_in_skep {
         say!("stopping the tasks, and leaving Skep's swarm");
         post_path_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;

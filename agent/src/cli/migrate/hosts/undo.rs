@@ -1,0 +1,249 @@
+//! `skep migrate undo` for several hosts, at any point of the move or after it. All hosts that have moved go back at the same time,
+//! and Skep's services pause meanwhile. Services that never left Docker Swarm go on.
+//!
+//! Skep's state is sealed in the parcel before the first host leaves Skep. From then on, every action can be repeated.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, bail, ensure};
+use serde_json::json;
+use skep_migrate::core::back::{Difference, Scope, Services, compare};
+use skep_migrate::core::import::copy_services;
+use skep_migrate::core::old::{OldSwarm, OldTask};
+use skep_migrate::core::translate::node_named;
+use skep_plumbing::disk;
+use skep_swarm::core::backup::Backup;
+use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::{Availability, NodeState, TaskState};
+
+use super::mover::{Mover, PATIENCE, TASK_PATIENCE, World, retry};
+use super::orders::{Method, Order, Swarm};
+use super::record::{Host, Ids, Phase, Record};
+use crate::cli::migrate::back;
+use crate::cli::migrate::parcel::Parcel;
+use crate::cli::migrate::reading::{Consent, confirm};
+use crate::docker_socket::of_engine;
+
+type Names = BTreeSet<String>;
+
+impl Mover {
+    pub async fn undo(mut self, consent: &Consent) -> anyhow::Result<()> {
+        self.order_all::<()>(&self.record.hosts, |_| Order::Wake).await?;
+        let only = match self.record.phase.clone() {
+            Phase::Undoing { only } => only,
+            _ => self.begin_undo(consent).await?,
+        };
+        self.go_back(only.as_ref())
+            .await
+            .context("the way back has stopped. `skep migrate undo` goes on")?;
+        say!("\nAll hosts are in their Docker swarm again.");
+        Ok(())
+    }
+
+    /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for everything.
+    async fn begin_undo(&mut self, consent: &Consent) -> anyhow::Result<Option<Names>> {
+        let world = retry(PATIENCE, async || self.look().await).await?;
+        let is_known = |id: &String| self.record.hosts.iter().any(|host| host.id == *id);
+        if let Some(node) = world.skep.nodes.values().find(|node| !is_known(&node.id)) {
+            bail!(
+                "the node {} joined after the move began, and has no way back: remove it from Skep's swarm first",
+                node_name(node)
+            );
+        }
+        let parcel = Parcel::beside(&self.folder);
+        let docker = &world.docker.backup.state;
+        let mut backup = Backup {
+            state: if world.skep.cluster.is_some() {
+                world.skep.clone()
+            } else {
+                docker.clone()
+            },
+            node_id: world.docker.backup.node_id.clone(),
+            made_at: world.docker.backup.made_at,
+        };
+        if let Phase::Switching { services, .. } = &self.record.phase {
+            let sealed = parcel
+                .load()?
+                .context("the sealed copy of the services is gone")?;
+            let missing = services
+                .iter()
+                .filter(|id| !backup.state.services.contains_key(*id));
+            let missing: Ids = missing.cloned().collect();
+            copy_services(&mut backup.state, &sealed.state, &missing);
+        }
+        let gone = backup
+            .state
+            .services
+            .values()
+            .filter(|service| !docker.services.contains_key(&service.id));
+        let only = (self.record.phase != Phase::Done)
+            .then(|| gone.map(|service| service.spec.name.clone()).collect::<Names>());
+        let difference = difference(&backup.state, &world.old, only.as_ref())?;
+        say!("{}\n", difference.text());
+        ensure!(
+            consent.accept_losses || !difference.notes.has_losses(),
+            "something cannot go back: mend that, or use --accept-losses"
+        );
+        confirm(
+            consent.yes,
+            "The services that run in Skep stop, and start again in Docker Swarm. Go on?",
+        )?;
+        // If the power fails between these two lines, the parcel still serves the step that was interrupted.
+        if let Some(sealed) = parcel.load()? {
+            backup.node_id = sealed.node_id;
+        }
+        parcel.store(&backup)?;
+        self.enter(Phase::Undoing { only: only.clone() })?;
+        Ok(only)
+    }
+
+    async fn go_back(&mut self, only: Option<&Names>) -> anyhow::Result<()> {
+        let parcel = Parcel::beside(&self.folder);
+        let backup = parcel
+            .load()?
+            .context("the sealed copy of Skep's state is gone")?;
+        self.stop_skeps_tasks().await?;
+        self.leave_skep().await?;
+        self.record.moved.clear();
+        say!("  returning to Docker Swarm");
+        self.order_all::<()>(&self.record.hosts, |_| Order::ReturnToDocker)
+            .await?;
+        self.restore_nodes().await?;
+        say!("  starting the services in Docker Swarm");
+        let difference = difference(&backup.state, &self.read_old()?, only)?;
+        back::write(&of_engine(None), &difference).await?;
+        if let Err(error) = self.watch(PATIENCE, starting_in_docker).await {
+            say!("    not all tasks run yet: {error:#}");
+        }
+        self.order_all::<()>(&self.record.hosts, |_| Order::EndPassing)
+            .await?;
+        // Without the record, nobody would look for the parcel.
+        let path = Record::path(&self.folder);
+        disk::remove(&path).with_context(|| format!("remove {}", path.display()))?;
+        parcel.delete()
+    }
+
+    /// A host that leaves Skep kills its containers. Draining gives a database its grace period, and starts it nowhere else.
+    async fn stop_skeps_tasks(&mut self) -> anyhow::Result<()> {
+        let facts = retry(PATIENCE, async || self.facts().await).await?;
+        let in_skep = facts.iter().filter(|(_, facts)| facts.works_in(Swarm::Skep));
+        let Some((manager, _)) = in_skep.clone().find(|(_, facts)| facts.is_manager) else {
+            return Ok(());
+        };
+        // An interrupted `undo` may have left Skep's swarm without a majority, after it had stopped the tasks.
+        if in_skep.clone().all(|(_, facts)| facts.running.is_empty()) {
+            return Ok(());
+        }
+        say!("  stopping the tasks in Skep");
+        let hosts: Ids = in_skep.map(|(id, _)| id.clone()).collect();
+        for availability in [Availability::Pause, Availability::Drain] {
+            for id in &hosts {
+                let skep = (Swarm::Skep, manager.as_str());
+                self.update_node(skep, id, |spec| {
+                    spec.availability = spec.availability.max(availability.into())
+                })
+                .await?;
+            }
+        }
+        retry(TASK_PATIENCE, async || {
+            let facts = self.facts().await?;
+            match self
+                .record
+                .hosts_of(&hosts)
+                .find(|host| !facts[&host.id].running.is_empty())
+            {
+                Some(host) => bail!("tasks of Skep still run on {}", host.name),
+                None => Ok(()),
+            }
+        })
+        .await
+    }
+
+    /// Workers leave first, because a node that leaves tells a manager.
+    async fn leave_skep(&self) -> anyhow::Result<()> {
+        retry(PATIENCE, async || {
+            let facts = self.facts().await?;
+            let members = self
+                .record
+                .hosts
+                .iter()
+                .filter(|host| facts[&host.id].swarm == Some(Swarm::Skep));
+            let mut members: Vec<&Host> = members.collect();
+            members.sort_by_key(|host| facts[&host.id].is_manager);
+            for host in members {
+                say!("  {} leaves Skep's swarm", host.name);
+                self.link(&host.id)
+                    .ask(Swarm::Skep, Method::Post, "/swarm/leave?force=true", None)
+                    .await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Waits for all nodes, and gives them the roles and the availability that they had before the move.
+    async fn restore_nodes(&mut self) -> anyhow::Result<()> {
+        let own = self.record.own.clone();
+        if retry(PATIENCE, async || self.facts().await).await?[&own].trouble == "locked" {
+            let key = json!({"UnlockKey": self.read_old()?.cluster.unlock_key});
+            self.link(&own)
+                .ask(Swarm::Docker, Method::Post, "/swarm/unlock", Some(key))
+                .await?;
+        }
+        let away = |world: &World, record: &Record| {
+            let is_back = |host: &Host| {
+                let node = node_named(&world.old, &host.id);
+                world.facts[&host.id].works_in(Swarm::Docker)
+                    && node.is_some_and(|node| node.state() == NodeState::Ready)
+            };
+            let host = record.hosts.iter().find(|host| !is_back(host))?;
+            Some(format!("{} is not ready in Docker Swarm", host.name))
+        };
+        self.watch(PATIENCE, away).await?;
+        for host in &self.record.hosts {
+            let (role, availability) = (host.spec.role, host.spec.availability);
+            self.update_node((Swarm::Docker, own.as_str()), &host.id, |spec| {
+                (spec.role, spec.availability) = (role, availability)
+            })
+            .await?;
+        }
+        let no_manager = |world: &World, record: &Record| {
+            let host = record
+                .hosts
+                .iter()
+                .find(|host| host.is_manager() && !world.facts[&host.id].is_manager)?;
+            Some(format!("{} is no manager of Docker Swarm yet", host.name))
+        };
+        self.watch(PATIENCE, no_manager).await.map(drop)
+    }
+}
+
+fn difference(skep: &ClusterState, docker: &OldSwarm, only: Option<&Names>) -> anyhow::Result<Difference> {
+    let scope = match only {
+        None => Scope {
+            after_restart: true,
+            ..Scope::everything(skep)
+        },
+        Some(names) => Scope {
+            services: Services::Only {
+                stacks: Names::new(),
+                services: names.clone(),
+            },
+            ..Scope::default()
+        },
+    };
+    Ok(compare(skep, docker, &scope)?)
+}
+
+/// Names a task that Docker Swarm is starting, of a service that ran before.
+pub fn starting_in_docker(world: &World, record: &Record) -> Option<String> {
+    let hosts = world.hosts_in(Swarm::Docker);
+    let is_starting = |task: &&OldTask| {
+        let is_new = task.node_id.is_empty() && task.status.err.is_empty();
+        let is_placed = (is_new || hosts.contains(&task.node_id)) && task.desired_state == TaskState::Running;
+        is_placed && record.places.contains_key(&task.service_id) && task.status.state() < TaskState::Running
+    };
+    let task = world.old.tasks.iter().find(is_starting)?;
+    let title = world.old.titles.get(&task.service_id)?;
+    Some(format!("a task of the {title} is starting in Docker Swarm"))
+}
