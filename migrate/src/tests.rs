@@ -62,6 +62,7 @@ fn start(old: &OldSwarm, host: &str) -> Start {
         keys: Cluster::default(),
         node_id: node_named(old, host).map_or("new".to_string(), |node| node.id.clone()),
         allowed: Vec::new(),
+        firewalls: Vec::new(),
         now: NOW,
     }
 }

@@ -7,7 +7,6 @@ use skep_swarm::core::placement::{is_local_volume, stays_with_data};
 use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::model::*;
 
-use super::firewall;
 use super::groups::{Group, groups};
 use super::old::OldSwarm;
 use super::translate::Translated;
@@ -19,8 +18,7 @@ const ALWAYS: [&str; 3] = [
     "all other differences: /usr/share/doc/skep/docs/differences.md",
 ];
 
-/// `rules` are those of this host's chain `DOCKER-USER` ([`firewall::rules`]).
-pub fn text(old: &OldSwarm, translated: &Translated, rules: &[String]) -> String {
+pub fn text(old: &OldSwarm, translated: &Translated) -> String {
     let (state, notes) = (&translated.backup.state, &translated.notes);
     let newest = jiff::Timestamp::from_second(old.newest / 1_000_000_000).unwrap_or_default();
     let differences = notes.differences.iter().cloned().chain(ALWAYS.map(String::from));
@@ -34,8 +32,12 @@ pub fn text(old: &OldSwarm, translated: &Translated, rules: &[String]) -> String
         ("Published ports", ports(state)),
         ("What differs", differences.collect()),
         (
-            "Rules of this host that will NOT close published ports any more",
-            firewall_lines(rules, state),
+            "Rules in DOCKER-USER, and the allow lists that replace them",
+            translated.firewall.lines(),
+        ),
+        (
+            "UNANSWERED: the move does not begin without --allow",
+            translated.firewall.unanswered.clone(),
         ),
         ("UNCERTAIN", notes.doubts.clone()),
         ("LEFT BEHIND", notes.left_behind.clone()),
@@ -170,16 +172,5 @@ fn ports(state: &ClusterState) -> Vec<String> {
     };
     let mut lines: Vec<String> = published.map(line).collect();
     lines.sort();
-    lines
-}
-
-fn firewall_lines(rules: &[String], state: &ClusterState) -> Vec<String> {
-    let mut lines = rules.to_vec();
-    if firewall::is_unanswered(rules, state) {
-        lines.push(
-            "Say who may connect: --allow NETWORKS (or all) for every service, and --allow SERVICE=NETWORKS for exceptions."
-                .to_string(),
-        );
-    }
     lines
 }

@@ -18,6 +18,7 @@ use skep_swarm::model::*;
 pub use self::builder::Start;
 use self::builder::{Builder, builtin};
 pub(crate) use self::services::with_chosen_ports;
+use super::firewall::{self, Firewall};
 use super::notes::Notes;
 use super::old::OldSwarm;
 
@@ -27,6 +28,7 @@ const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "nul
 pub struct Translated {
     pub backup: Backup,
     pub notes: Notes,
+    pub firewall: Firewall,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,9 +54,11 @@ pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
 /// # Errors
 /// When Skep refuses the swarm's settings or a node, or `start.allowed` is wrong. Other objects that Skep refuses are left behind.
 pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateError> {
+    let firewall = firewall::combine(old, &start.firewalls, &start.allowed);
     let mut builder = Builder {
         old,
         start,
+        allowed: &firewall.allowed,
         state: ClusterState::default(),
         now: start.now,
         notes: old.notes.clone(),
@@ -79,7 +83,11 @@ pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateE
         state: builder.state,
     };
     let notes = builder.notes;
-    Ok(Translated { backup, notes })
+    Ok(Translated {
+        backup,
+        notes,
+        firewall,
+    })
 }
 
 impl Builder<'_> {

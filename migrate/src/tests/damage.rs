@@ -145,7 +145,7 @@ fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
             );
             doubted += usize::from(!is_same);
             let old = OldSwarm::read(&store);
-            crate::core::plan::text(&old, &moved(&old, "host1"), &[]);
+            crate::core::plan::text(&old, &moved(&old, "host1"));
         }
     }
     assert!(

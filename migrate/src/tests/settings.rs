@@ -22,7 +22,7 @@ fn text(value: &Value) -> &str {
 #[test]
 fn services_are_what_dockers_api_showed() {
     for recording in Recording::all() {
-        let Translated { backup, notes } = moved(&recording.old(), "host1");
+        let Translated { backup, notes, .. } = moved(&recording.old(), "host1");
         let shown = recording.api("services");
         assert_eq!(
             backup.state.services.len(),
@@ -218,36 +218,46 @@ fn a_service_is_left_behind_with_its_secret() {
     );
 }
 
-const SAVED: &str =
-    "-A FORWARD -j DOCKER-USER\n-A DOCKER-USER -s 10.0.0.0/8 -j RETURN\n-A DOCKER-USER -i eth0 -j DROP\n";
+/// Closes port 53 to all but 10.0.0.0/8, and the other ports to all but that network and one more address.
+fn firewalls() -> Vec<firewall::HostRules> {
+    let saved = "-A DOCKER-USER -s 10.0.0.0/8 -j RETURN\n-A DOCKER-USER -s 192.0.2.7/32 -p tcp -j RETURN\n\
+                 -A DOCKER-USER -i eth0 -j DROP\n";
+    let v4 = firewall::Listings {
+        filters: vec![saved.to_string()],
+        routes: "default via 192.0.2.254 dev eth0".to_string(),
+    };
+    vec![firewall::HostRules {
+        host: "host1".to_string(),
+        v4,
+        ..Default::default()
+    }]
+}
 
 #[test]
-fn rules_in_docker_user_need_an_answer_for_all_services() {
-    assert_eq!(
-        firewall::rules("-A DOCKER-USER -j RETURN\n-A INPUT -j DROP\n"),
-        [""; 0]
-    );
-    let (old, rules) = (Recording::of("debian-12", "one").old(), firewall::rules(SAVED));
+fn rules_in_docker_user_and_answers_become_labels() {
+    let old = Recording::of("debian-12", "one").old();
     let with = |options: &[&str]| {
-        let allowed = options.iter().map(|text| text.parse().unwrap()).collect();
         let start = Start {
-            allowed,
+            allowed: options.iter().map(|text| text.parse().unwrap()).collect(),
+            firewalls: firewalls(),
             ..start(&old, "host1")
         };
-        translate(&old, &start).map(|translated| translated.backup.state)
+        translate(&old, &start)
     };
-    assert!(firewall::is_unanswered(&rules, &with(&[]).unwrap()));
-    assert!(firewall::is_unanswered(&rules, &with(&["shop_web=all"]).unwrap()));
-    let state = with(&["10.0.0.0/8", "shop_web=all"]).unwrap();
-    assert!(!firewall::is_unanswered(&rules, &state));
-    assert_eq!(
-        state.cluster.as_ref().unwrap().spec.labels["skep.ingress.allow"],
-        "10.0.0.0/8"
-    );
-    assert_eq!(
-        state.service_named("shop_web").unwrap().spec.labels["skep.ingress.allow"],
-        "all"
-    );
+    for (options, expected, is_answered) in [
+        (&[][..], ["10.0.0.0/8", "10.0.0.0/8"], false),
+        (&["shop_web=all"][..], ["10.0.0.0/8,192.0.2.7", "all"], true),
+        (&["10.2.0.0/16", "shop_web=all"][..], ["10.2.0.0/16", "all"], true),
+    ] {
+        let Translated { backup, firewall, .. } = with(options).unwrap();
+        let of_swarm = &backup.state.cluster.as_ref().unwrap().spec.labels;
+        let of_web = &backup.state.service_named("shop_web").unwrap().spec.labels;
+        assert_eq!(
+            [of_swarm, of_web].map(|labels| labels["skep.ingress.allow"].as_str()),
+            expected
+        );
+        assert_eq!(firewall.unanswered.is_empty(), is_answered);
+    }
     assert_eq!(
         with(&["shop=all"]).err(),
         Some(TranslateError::NoService("shop".to_string()))
@@ -259,5 +269,9 @@ fn rules_in_docker_user_need_an_answer_for_all_services() {
 fn the_plan_says_what_moves() {
     let mut old = Recording::of("debian-12", "three").old();
     (old.cluster.id, old.newest) = ("ID".to_string(), 0);
-    insta::assert_snapshot!(plan::text(&old, &moved(&old, "host1"), &firewall::rules(SAVED)));
+    let start = Start {
+        firewalls: firewalls(),
+        ..start(&old, "host1")
+    };
+    insta::assert_snapshot!(plan::text(&old, &translate(&old, &start).unwrap()));
 }

@@ -23,7 +23,7 @@ docker service create --quiet --name shop --init --secret key --network shop --r
     --mount type=volume,source=shop,target=/data --publish published=8090,target=80,mode=host --publish 8080:80 \
     busybox httpd -f -h /run/secrets
 docker exec $(docker ps --quiet --filter name=shop.1) sh -c 'echo kept >/data/file'
-iptables -I DOCKER-USER -s 203.0.113.0/24 -j DROP";
+iptables -I DOCKER-USER -p tcp --sport 1:1023 -j DROP";
 
 /// What dockerd leaves behind when it exits too early, which happens only on some runs.
 const LEFT_NAMESPACE: &str = "left=/run/docker/netns/1-leftbehind

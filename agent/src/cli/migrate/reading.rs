@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use skep_control::{AddressOptions, Clock, new_keys};
-use skep_migrate::core::firewall::{self, Allowed};
+use skep_migrate::core::firewall::{Allowed, HostRules, Listings};
 use skep_migrate::core::old::OldSwarm;
 use skep_migrate::core::plan;
 use skep_migrate::core::seal::KeyError;
@@ -19,8 +19,9 @@ use skep_swarm::model::id::object_id;
 
 use crate::cli::restore;
 use crate::docker_socket::{of_engine, switch};
-use crate::doctor::io::firewall::saved;
+use crate::doctor::io::firewall::{run, saved, saved_v6};
 use crate::io::docker::Engine;
+use crate::io::system::hostname;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Source {
@@ -30,7 +31,7 @@ pub struct Source {
     /// Also take the last changes that a majority of the old managers may not have confirmed
     #[arg(long)]
     with_unconfirmed: bool,
-    /// Who may connect to published ports, in place of rules in DOCKER-USER: `all`, or networks separated by commas. Can be repeated
+    /// Who may connect to published ports, in place of what the rules in DOCKER-USER say: `all`, or networks separated by commas. Can be repeated
     #[arg(long, value_name = "[SERVICE=]NETWORKS")]
     allow: Vec<Allowed>,
 }
@@ -76,12 +77,27 @@ pub fn is_in_docker_swarm(folder: &Path) -> bool {
 pub struct Choices {
     pub allow: Vec<Allowed>,
     /// The result of [`host_rules`] on each host.
-    pub firewalls: Vec<Vec<String>>,
+    pub firewalls: Vec<HostRules>,
 }
 
-/// This host's rules in `DOCKER-USER`.
-pub async fn host_rules() -> anyhow::Result<Vec<String>> {
-    Ok(firewall::rules(&saved().await?.concat()))
+/// Reads this host's firewall and routes.
+pub async fn host_rules() -> anyhow::Result<HostRules> {
+    let listings = async |filters: Vec<String>, family: &str| {
+        let routes = run("ip", &[family, "-oneline", "route", "show", "table", "all"]).await?;
+        let routes = routes.context("the command ip is missing: install iproute2")?;
+        anyhow::Ok(Listings { filters, routes })
+    };
+    // A kernel without IPv6 has neither its rules nor its routes.
+    let v6 = match Path::new("/proc/net/if_inet6").exists() {
+        true => listings(saved_v6().await?, "-6").await?,
+        false => Listings::default(),
+    };
+    Ok(HostRules {
+        host: hostname()?,
+        v4: listings(saved().await?, "-4").await?,
+        v6,
+        nat: run("iptables-save", &["-t", "nat"]).await?.unwrap_or_default(),
+    })
 }
 
 #[derive(Clone)]
@@ -91,8 +107,8 @@ pub struct Reader {
     source: Source,
     /// The user is asked only once.
     unlock_key: Option<String>,
-    /// This host's rules in `DOCKER-USER`.
-    rules: Vec<String>,
+    /// The firewalls whose rules in `DOCKER-USER` become allow lists. At first, this is only that of this host.
+    firewalls: Vec<HostRules>,
 }
 
 impl Reader {
@@ -106,7 +122,7 @@ impl Reader {
         };
         Ok(Reader {
             unlock_key: source.key_file.as_ref().map(read).transpose()?,
-            rules: host_rules().await?,
+            firewalls: vec![host_rules().await?],
             is_following: false,
             source,
         })
@@ -119,7 +135,7 @@ impl Reader {
             .retain(|earlier| !self.source.allow.contains(earlier));
         choices.allow.append(&mut self.source.allow);
         self.source.allow.clone_from(&choices.allow);
-        self.rules = choices.firewalls.concat();
+        self.firewalls.clone_from(&choices.firewalls);
         self.is_following = true;
         choices
     }
@@ -162,13 +178,14 @@ impl Reader {
             keys: new_keys()?,
             node_id: own.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
             allowed,
+            firewalls: self.firewalls.clone(),
             now: Clock::default().now(),
         };
         Ok(translate(old, &start)?)
     }
 
     pub fn plan(&self, old: &OldSwarm, translated: &Translated) -> String {
-        plan::text(old, translated, &self.rules)
+        plan::text(old, translated)
     }
 
     /// Shows the plan, and fails unless the user has agreed to all of it.
@@ -187,8 +204,8 @@ impl Reader {
     /// Fails if the move would open ports or lose something, and the options do not allow that.
     pub fn check(&self, translated: &Translated, consent: &Consent) -> anyhow::Result<()> {
         ensure!(
-            !firewall::is_unanswered(&self.rules, &translated.backup.state),
-            "the rules in DOCKER-USER would no longer close published ports: say with --allow who may connect"
+            translated.firewall.unanswered.is_empty(),
+            "Skep cannot translate all rules in DOCKER-USER (the plan lists them as UNANSWERED): say with --allow who may connect"
         );
         ensure!(
             consent.accept_losses || !translated.notes.has_losses(),

@@ -1,5 +1,7 @@
 //! Parses the `filter` table in the output of `iptables-save`. Finds the rules that match a given packet, and their actions.
 
+use skep_migrate::core::firewall::rule::words;
+
 use super::packets::{Action, Chain, Fit, Packet, Rule, Table, fits_interface};
 
 /// `None`: the text has no such table.
@@ -99,22 +101,6 @@ fn has_port(range: &str, port: u16) -> bool {
         }
     };
     matches!((number(first, 0), number(last, u16::MAX)), (Ok(first), Ok(last)) if (first..=last).contains(&port))
-}
-
-/// Comments and prefixes of the log stand in quotes.
-fn words(rule: &str) -> Vec<String> {
-    let (mut words, mut word, mut is_quoted) = (Vec::new(), String::new(), false);
-    let mut characters = rule.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' if is_quoted => word.extend(characters.next()),
-            '"' => is_quoted = !is_quoted,
-            ' ' if !is_quoted => words.push(std::mem::take(&mut word)),
-            other => word.push(other),
-        }
-    }
-    words.push(word);
-    words
 }
 
 #[cfg(test)]

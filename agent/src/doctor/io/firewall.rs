@@ -9,24 +9,35 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Tables of the legacy variant. The command of that variant would make them where they are missing.
-const LEGACY_TABLES: &str = "/proc/net/ip_tables_names";
 
 /// What `iptables-save` prints, first that of the variant in use. The other variant's only if it has rules or drops packets.
 ///
 /// # Errors
 /// When a command that is there fails.
 pub async fn saved() -> anyhow::Result<Vec<String>> {
-    let Some(in_use) = run("iptables-save", &["-t", "filter"]).await? else {
+    saved_by("iptables", "/proc/net/ip_tables_names").await
+}
+
+/// What `ip6tables-save` prints, in the manner of [`saved`].
+///
+/// # Errors
+/// When a command that is there fails.
+pub async fn saved_v6() -> anyhow::Result<Vec<String>> {
+    saved_by("ip6tables", "/proc/net/ip6_tables_names").await
+}
+
+/// The file `legacy_tables` lists the tables of the legacy variant. The command of that variant would make them where they are missing.
+async fn saved_by(program: &str, legacy_tables: &str) -> anyhow::Result<Vec<String>> {
+    let Some(in_use) = run(&format!("{program}-save"), &["-t", "filter"]).await? else {
         return Ok(Vec::new());
     };
-    let has_legacy = tokio::fs::read_to_string(LEGACY_TABLES)
+    let has_legacy = tokio::fs::read_to_string(legacy_tables)
         .await
         .is_ok_and(|tables| tables.lines().any(|table| table == "filter"));
     let mut all = vec![in_use];
     if has_legacy {
-        for variant in ["iptables-legacy-save", "iptables-nft-save"] {
-            let other = run(variant, &["-t", "filter"]).await?;
+        for variant in ["legacy", "nft"] {
+            let other = run(&format!("{program}-{variant}-save"), &["-t", "filter"]).await?;
             all.extend(other.filter(|other| does_something(other) && rules(other) != rules(&all[0])));
         }
     }
@@ -53,8 +64,11 @@ pub async fn ruleset() -> anyhow::Result<Value> {
     }
 }
 
-/// `None`: there is no such command.
-async fn run(program: &str, arguments: &[&str]) -> anyhow::Result<Option<String>> {
+/// What a command prints. `None`: there is no such command.
+///
+/// # Errors
+/// When the command fails, or takes too long.
+pub async fn run(program: &str, arguments: &[&str]) -> anyhow::Result<Option<String>> {
     let output = Command::new(program).args(arguments).kill_on_drop(true).output();
     let output = match timeout(DEADLINE, output).await {
         Err(_) => bail!("{program} did not answer within {} s", DEADLINE.as_secs()),

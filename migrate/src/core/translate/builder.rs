@@ -4,7 +4,7 @@ use skep_swarm::core::state::ClusterState;
 use skep_swarm::core::{allow, check};
 use skep_swarm::model::*;
 
-use crate::core::firewall::Allowed;
+use crate::core::firewall::{Allowed, HostRules};
 use crate::core::notes::Notes;
 use crate::core::old::OldSwarm;
 
@@ -15,7 +15,10 @@ pub struct Start {
     pub keys: Cluster,
     /// The id of the old node that this host is, or a new id.
     pub node_id: String,
+    /// The user's answers to who may connect.
     pub allowed: Vec<Allowed>,
+    /// The firewalls of the old swarm's hosts.
+    pub firewalls: Vec<HostRules>,
     pub now: Timestamp,
 }
 
@@ -23,6 +26,8 @@ pub struct Start {
 pub struct Builder<'a> {
     pub old: &'a OldSwarm,
     pub start: &'a Start,
+    /// The labels that replace the rules in `DOCKER-USER`.
+    pub allowed: &'a [Allowed],
     pub state: ClusterState,
     /// Rises by one with each command, because the tasks of a slot are ordered by their times.
     pub now: Timestamp,
@@ -55,7 +60,7 @@ impl Builder<'_> {
 
     /// Sets the label that says who may connect to published ports: that of a service, or else the swarm's default.
     pub fn allow(&self, service: Option<&str>, labels: &mut Labels) {
-        let mut all = self.start.allowed.iter();
+        let mut all = self.allowed.iter();
         if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {
             labels.insert(allow::LABEL.to_string(), allowed.networks.clone());
         }

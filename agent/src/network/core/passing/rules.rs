@@ -11,6 +11,7 @@ use std::fmt::Display;
 use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
+use skep_migrate::core::firewall::host::is_dockers;
 use skep_migrate::core::passing::{PassedPort, Transport};
 
 use super::host::{ACCEPTED, HIDDEN, HostTable, SENDER, SENT, TEST_CLIENT, TEST_PORT, sender_mark};
@@ -101,13 +102,6 @@ fn port_matches<'a>(ports: impl Iterator<Item = &'a PassedPort> + Clone) -> Vec<
         .into_iter()
         .filter_map(of)
         .collect()
-}
-
-/// Whether Docker made this interface for containers. Its bridges are named by the first twelve digits of the network's id.
-fn is_dockers(name: &str) -> bool {
-    let id = name.strip_prefix("br-");
-    matches!(name, "docker0" | "docker_gwbridge")
-        || id.is_some_and(|id| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
 /// Chooses the destination of each new connection. The swarm's own hosts and containers are always allowed, as they are in Skep.
