@@ -24,11 +24,13 @@ pub mod explain;
 pub mod failures;
 pub mod faults;
 pub mod finding;
+pub mod folders;
 pub mod gateway;
 mod generic;
 pub mod ingress;
 pub mod level;
 pub mod metrics;
+pub mod moves;
 pub mod newcomers;
 pub mod newest;
 pub mod overview;
@@ -50,6 +52,7 @@ pub mod title;
 pub mod trust;
 pub mod ui;
 pub mod validate;
+pub mod volumes;
 pub mod zones;
 
 #[cfg(test)]

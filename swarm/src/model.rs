@@ -23,11 +23,13 @@ pub mod payload;
 pub mod predefined;
 pub mod probe_key;
 pub mod spec;
+pub mod stock;
 #[cfg(test)]
 mod tests;
 mod time;
 pub mod trust;
 pub mod update;
+pub mod volume_move;
 
 pub use address::*;
 pub use assignment::*;
@@ -50,3 +52,4 @@ pub use spec::*;
 pub use time::*;
 pub use trust::*;
 pub use update::*;
+pub use volume_move::*;

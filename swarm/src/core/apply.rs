@@ -11,6 +11,7 @@ mod import;
 mod ingress;
 mod join_token;
 mod level;
+mod moves;
 pub(super) mod network;
 mod node;
 mod payload;
@@ -68,7 +69,9 @@ impl ClusterState {
         match change {
             Change::InitCluster(c) => cluster::init(self, at, c),
             Change::UpdateCluster(c) => cluster::update(self, at, c),
-            Change::ForceNewCluster(c) => node::force_new_cluster(self, at, c),
+            Change::ForceNewCluster(c) => {
+                node::force_new_cluster(self, at, c).inspect(|_| moves::abandon(self, at))
+            }
             Change::FinishRootRotation(c) => cluster::finish_rotation(self, at, c),
             Change::CreateNode(c) => node::create(self, at, c),
             Change::UpdateNode(c) => node::update(self, at, c),
@@ -96,6 +99,10 @@ impl ClusterState {
             Change::RemoveJoinToken(c) => join_token::remove(self, at, c),
             Change::TurnProbeKey(c) => probe_key::turn(self, at, c),
             Change::RunService(c) => cron::run(self, at, c),
+            Change::StartMoves(c) => moves::start(self, at, c),
+            Change::CancelMove(c) => moves::cancel(self, at, c),
+            Change::ReportMove(c) => moves::report(self, at, c),
+            Change::ForgetVolume(c) => moves::forget(self, c),
         }
     }
 }

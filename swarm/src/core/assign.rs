@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::allow::Limits;
 use super::encryption::{self, Partners};
 use super::state::*;
-use super::{affinity, gateway, ingress, metrics, payload, rollout, root, trust, zones};
+use super::{affinity, gateway, ingress, metrics, moves, payload, rollout, root, trust, volumes, zones};
 use crate::model::*;
 
 /// Lists the tasks that were withdrawn from DNS and load balancing but may still run. Each entry is (task id, node id, Raft index of
@@ -31,6 +31,7 @@ pub fn withdrawn(state: &ClusterState) -> Vec<(String, String, u64)> {
 /// - A node is told everything about its own tasks, including their secrets and configs. For an ended task, it gets only the id.
 /// - A node that runs a gateway task is told the routes, the certificates, and the answers to ACME challenges.
 /// - If the swarm has DNS zones, every node is told how to answer queries for them.
+/// - The two nodes of a move of volumes are told their parts in the move.
 ///
 /// The result is empty if the node does not exist.
 pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
@@ -77,6 +78,9 @@ pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) 
         items.extend([gateway::items(state)]);
     }
     items.extend([zones::items(state)]);
+    moves::items(state, node_id)
+        .into_iter()
+        .for_each(|item| items.put(item));
     for attachment in state.attachments.values().filter(|a| a.node_id == node_id) {
         items.put(AttachmentItem {
             id: attachment.id.clone(),
@@ -327,7 +331,10 @@ fn task(state: &ClusterState, task: &Task, node: &Node, released: &BTreeSet<Stri
         ports: task.ports.clone(),
         observed_state: observed(task),
         released: !is_wanted(task) && (task.withdrawn_at == 0 || released.contains(&task.id)),
-        drain: service.map_or(0, |s| rollout::drain(&s.spec)),
+        drain: service.map_or(0, |s| match volumes::is_stopped_by_move(state, task) {
+            true => rollout::drain_for_move(&s.spec),
+            false => rollout::drain(&s.spec),
+        }),
         runs_when_listening: service.is_some_and(|s| rollout::runs_when_listening(&s.spec)),
         generic: task.generic.clone(),
         default_log_driver: task.default_log_driver.clone(),

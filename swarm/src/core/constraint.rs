@@ -90,7 +90,16 @@ pub fn unmet<'a>(texts: &'a [String], node: &'a Node) -> Option<(&'a str, &'a st
 }
 
 impl Constraint {
-    fn is_met(&self, node: &Node) -> bool {
+    /// Whether the constraint names a single node.
+    pub fn is_pin(&self) -> bool {
+        match self.key.to_ascii_lowercase().as_str() {
+            "node.id" | "node.hostname" => self.equal,
+            "node.ip" => self.equal && self.value.parse::<IpAddr>().is_ok(),
+            _ => false,
+        }
+    }
+
+    pub fn is_met(&self, node: &Node) -> bool {
         let Some(value) = value(&self.key, node) else {
             return false;
         };

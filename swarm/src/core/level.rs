@@ -9,7 +9,7 @@
 
 use super::refusal::blocked;
 use super::state::{ClusterState, node_name};
-use super::{address, affinity, allow, cron, gateway};
+use super::{address, affinity, allow, cron, gateway, volumes};
 use crate::model::*;
 
 /// The newest level that this version supports. A new swarm starts at this level.
@@ -22,14 +22,17 @@ pub fn needed(change: &Change) -> u32 {
     match change {
         Change::ReportNode(report) if report.is_cut_off.is_some() => 2,
         Change::CreateNetwork(c) if has_low_vni(&c.spec) => address::LOW_VNI_LEVEL,
+        Change::CreateService(CreateService { spec, .. })
+        | Change::UpdateService(UpdateService { spec, .. }) => volumes::needed(spec),
+        Change::StartMoves(_) | Change::CancelMove(_) | Change::ReportMove(_) | Change::ForgetVolume(_) => {
+            volumes::LEVEL
+        }
         Change::InitCluster(_)
         | Change::UpdateCluster(_)
         | Change::CreateNode(_)
         | Change::UpdateNode(_)
         | Change::ReportNode(_)
         | Change::RemoveNode(_)
-        | Change::CreateService(_)
-        | Change::UpdateService(_)
         | Change::RemoveService(_)
         | Change::CreateNetwork(_)
         | Change::RemoveNetwork(_)

@@ -1,6 +1,7 @@
 //! Reads and checks the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`. Decides
 //! which services these labels apply to, and which volumes keep their data on a single node.
 
+use super::folders;
 use crate::model::*;
 
 /// The value `binpack` fills one node after another, based on the tasks' reservations. The default is `spread`, as in Swarm.
@@ -11,6 +12,8 @@ pub const REBALANCE_LABEL: &str = "skep.rebalance";
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
 /// Services that are created from this swarm level on stay with their data, unless [`AFFINITY_LABEL`] is `false`.
 pub const AFFINITY_LEVEL: u32 = 5;
+/// If this label is `true`, a constraint that pins the service to one node gives way when the service's volumes move.
+pub const UNPIN_LABEL: &str = "skep.volume.unpin";
 
 /// Whether the service's tasks fill up one node after another.
 pub fn is_packed(spec: &ServiceSpec) -> bool {
@@ -30,15 +33,16 @@ pub fn stays_with_data(service: &Service) -> bool {
         "" => service.has_volume_affinity,
         value => value == "true",
     };
-    is_asked && has_local_data(&service.spec.task)
+    is_asked && (has_local_data(&service.spec.task) || folders::named(&service.spec.labels).next().is_some())
 }
 
 /// Checks the placement labels. The error is a message for the user.
 pub fn check_labels(spec: &ServiceSpec) -> Result<(), String> {
-    let known: [(&str, [&str; 2]); 3] = [
+    let known: [(&str, [&str; 2]); 4] = [
         (STRATEGY_LABEL, ["spread", "binpack"]),
         (REBALANCE_LABEL, ["true", "false"]),
         (AFFINITY_LABEL, ["true", "false"]),
+        (UNPIN_LABEL, ["true", "false"]),
     ];
     for (name, values) in known {
         let Some(value) = spec.labels.get(name) else {
@@ -49,7 +53,7 @@ pub fn check_labels(spec: &ServiceSpec) -> Result<(), String> {
             return Err(format!("label {name}: {value:?} is neither {first} nor {second}"));
         }
     }
-    Ok(())
+    folders::check_label(spec)
 }
 
 fn label<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {

@@ -8,6 +8,7 @@
 mod enforce;
 mod gateway;
 mod ingress;
+mod moves;
 mod orchestrate;
 mod reap;
 mod rebalance;
@@ -74,6 +75,7 @@ pub fn plan(
         round.service_id = &service.id;
         orchestrate::service(&mut round, service, &Slots::new());
     }
+    moves::advance(&mut round);
     restart::start_waiting(&mut round, &services);
     enforce::enforce(&mut round, &services, news.is_everywhere());
     rebalance::rebalance(&mut round, &services, failures);

@@ -55,6 +55,11 @@ pub fn drain(spec: &ServiceSpec) -> Nanos {
     label(spec, DRAIN_LABEL).ok().flatten().unwrap_or(DEFAULT_DRAIN)
 }
 
+/// Like [`drain`], for a task that stops because its volumes move. The default is shorter, because no other task serves new clients meanwhile.
+pub fn drain_for_move(spec: &ServiceSpec) -> Nanos {
+    label(spec, DRAIN_LABEL).ok().flatten().unwrap_or(SECOND)
+}
+
 /// Whether the service's tasks count as running only once they listen on a port. Two conditions must hold. The service has no health
 /// check, and it either publishes a TCP port or updates with `start-first`. The second condition exists because the tasks of other
 /// services might never listen.

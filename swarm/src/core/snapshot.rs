@@ -51,6 +51,10 @@ struct Snapshot {
     configs: Vec<Payload>,
     #[prost(message, repeated, tag = "17")]
     answers: Vec<ProposerRecord>,
+    #[prost(message, repeated, tag = "30")]
+    volume_moves: Vec<VolumeMove>,
+    #[prost(message, repeated, tag = "31")]
+    volume_homes: Vec<VolumeHome>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -103,6 +107,8 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         secrets: records(&state.secrets),
         configs: records(&state.configs),
         answers: state.answers.records(),
+        volume_moves: records(&state.volume_moves),
+        volume_homes: records(&state.volume_homes),
     }
     .encode_to_vec()
 }
@@ -143,6 +149,8 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         secrets: by_id(snapshot.secrets, |s| &s.id),
         configs: by_id(snapshot.configs, |c| &c.id),
         answers: snapshot.answers.into_iter().collect(),
+        volume_moves: by_id(snapshot.volume_moves, |of| &of.id),
+        volume_homes: by_id(snapshot.volume_homes, |home| &home.volume),
     })
 }
 

@@ -78,6 +78,9 @@ pub struct ClusterState {
     /// too, with an empty network id.
     pub resting: BTreeMap<(String, IpNet), Rested>,
     pub answers: Answers,
+    pub volume_moves: BTreeMap<String, Arc<VolumeMove>>,
+    /// By the volume's name.
+    pub volume_homes: BTreeMap<String, Arc<VolumeHome>>,
 }
 
 impl ClusterState {
@@ -124,6 +127,11 @@ impl ClusterState {
         self.nodes
             .get(node_id)
             .is_some_and(|n| n.state() != NodeState::Down)
+    }
+
+    /// The node's name, or the id itself if the node was removed.
+    pub fn name_of_node<'a>(&'a self, node_id: &'a str) -> &'a str {
+        self.nodes.get(node_id).map_or(node_id, |node| node_name(node))
     }
 
     pub fn ready_nodes(&self) -> impl Iterator<Item = &Arc<Node>> + Clone {

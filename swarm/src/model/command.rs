@@ -16,6 +16,7 @@ use super::payload::*;
 use super::probe_key::*;
 use super::spec::*;
 use super::time::Timestamp;
+use super::volume_move::*;
 
 /// Tag 1000 is reserved for log entries with several commands (`control/src/raft/batch.rs`).
 #[derive(Clone, PartialEq, Message)]
@@ -25,7 +26,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 41, 42, 43, 44"
     )]
     pub change: Option<Change>,
     /// Distinguishes a repeated command from a new command with the same content.
@@ -111,6 +112,14 @@ pub enum Change {
     /// Needs level 5.
     #[prost(message, tag = "50")]
     ImportService(Box<ImportService>),
+    #[prost(message, tag = "44")]
+    StartMoves(StartMoves),
+    #[prost(message, tag = "41")]
+    CancelMove(CancelMove),
+    #[prost(message, tag = "42")]
+    ReportMove(ReportMove),
+    #[prost(message, tag = "43")]
+    ForgetVolume(ForgetVolume),
 }
 
 /// The first command of a swarm. Creates the swarm's record, the first node and the ingress network.
@@ -321,7 +330,7 @@ pub struct PlanTasks {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct TaskStep {
-    #[prost(oneof = "TaskAction", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "TaskAction", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 20")]
     pub action: Option<TaskAction>,
 }
 
@@ -355,6 +364,8 @@ pub enum TaskAction {
     Connect(ConnectTask),
     #[prost(message, tag = "11")]
     Run(RunService),
+    #[prost(message, tag = "20")]
+    Move(AdvanceMove),
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -424,6 +424,9 @@ pub struct Task {
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
+    /// The task's data has left the node where the task ran, and is now on `volume_node`. Since level 5.
+    #[prost(bool, tag = "40")]
+    pub is_data_moved: bool,
 }
 
 /// swarmkit api/types.proto TaskState. The gaps leave room for new states. Of two observed states, the greater state is the later.

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::entry::{Answer, At};
-use super::{cron, retire, service};
+use super::{cron, moves, retire, service};
 use crate::core::address::AddressBook;
 use crate::core::gateway::is_gateway_task;
 use crate::core::placement;
 use crate::core::state::*;
+use crate::core::volumes::{self, node_with_data};
 use crate::model::*;
 
 /// The status messages that managers set on tasks. The texts are the same as in Swarm.
@@ -35,7 +36,7 @@ fn data(state: &ClusterState) -> BTreeMap<(String, u64), String> {
     for task in state
         .tasks
         .values()
-        .filter(|t| placement::has_local_data(&t.spec))
+        .filter(|t| placement::has_local_data(&t.spec) || volumes::folders_of(state, t).next().is_some())
     {
         if task.preassigned || node_with_data(task).is_empty() {
             continue;
@@ -49,14 +50,6 @@ fn data(state: &ClusterState) -> BTreeMap<(String, u64), String> {
         .into_iter()
         .map(|((service, slot), task)| ((service.to_string(), slot), node_with_data(task).clone()))
         .collect()
-}
-
-fn node_with_data(task: &Task) -> &String {
-    if task.ran_at != 0 {
-        &task.node_id
-    } else {
-        &task.volume_node
-    }
 }
 
 /// Applies the steps of the plan. Skips a step if its preconditions no longer hold.
@@ -93,6 +86,11 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
             TaskAction::Evict(id) => retire::evict(state, at, id),
             // `cron::run` refuses a second decision about the same run. The first decision stays, so the error is ignored.
             TaskAction::Run(step) => drop(cron::run(state, at, step)),
+            TaskAction::Move(step) => {
+                moves::advance(state, at, step);
+                // The step may have changed where the slots have their data.
+                round = None;
+            }
             TaskAction::Connect(step) => {
                 let round = round.get_or_insert_with(|| Round::read(state, at));
                 connect(state, at, step, &mut round.book);
@@ -169,7 +167,7 @@ fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round
         addresses: Vec::new(),
         aliases: n.aliases.clone(),
     });
-    let task = Task {
+    let mut task = Task {
         id: step.id.clone(),
         meta: at.created(),
         service_id: service.id.clone(),
@@ -202,6 +200,11 @@ fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round
         },
         ..Default::default()
     };
+    if !state.nodes.contains_key(&task.volume_node)
+        && let Some(home) = volumes::home_of(state, &task)
+    {
+        task.volume_node.clone_from(home);
+    }
     state.tasks.insert(step.id.clone(), Arc::new(task));
     allocate(state, at, &step.id, &mut round.book);
 }
@@ -305,6 +308,8 @@ fn assign(state: &mut ClusterState, at: At, step: &AssignTask) {
         .nodes
         .get(&step.node_id)
         .is_some_and(|n| n.state() == NodeState::Ready && n.spec.availability() == Availability::Active);
+    let bars = state.tasks.get(&step.id).map(|task| volumes::bars(state, task));
+    let fit = fit && !bars.iter().flatten().any(|bar| bar.node_id == step.node_id);
     let Some(task) = state.tasks.get_mut(&step.id) else {
         return;
     };
@@ -386,6 +391,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
         task.status.container = task.status.container.or(container);
         if told.state == TaskState::Running as i32 && task.ran_at == 0 {
             task.ran_at = at.now;
+            moves::note_run(state, &task);
         }
         // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became unhealthy.
         let has_failed = has_ended(&task) || task.status.unhealthy;

@@ -10,6 +10,7 @@ use super::schedule::room::reserved;
 use crate::core::constraint::{self, Constraint};
 use crate::core::generic::Stock;
 use crate::core::state::*;
+use crate::core::volumes;
 use crate::model::*;
 
 /// The resources that an active node has left. The reservations of its tasks are subtracted in order, oldest task first.
@@ -34,9 +35,9 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_
         let constraints = parsed
             .entry((&task.service_id, version))
             .or_insert_with(|| constraint::parse_all(constraints_of(spec)));
-        let met = constraints
-            .as_ref()
-            .is_none_or(|all| constraint::all_met(all, node));
+        let met = constraints.as_ref().is_none_or(|all| {
+            constraint::all_met(all, node) || volumes::is_unpinned(round.state, task, all, node)
+        });
         let mut fits = || {
             let left = left.entry(&node.id).or_insert_with(|| Left::new(node));
             left.take(task)

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 use super::round::{MAX_ROUND, Round};
 use crate::core::failures::FailureMemory;
+use crate::core::state::ClusterState;
+use crate::core::volumes;
 use crate::model::*;
 use ask::{Ask, Filter};
 use room::Room;
@@ -29,7 +31,7 @@ pub(super) fn schedule<'a>(round: &mut Round<'a, '_>, waiting: &[&'a Task], fail
     pending.sort_by_key(|t| (t.meta.created_at, &t.service_id, t.slot, &t.id));
     let mut rooms = room::rooms(round.state);
     let failures = failures.by_version(round.now);
-    for tasks in groups(pending) {
+    for tasks in groups(round.state, pending) {
         if round.plan.steps.len() >= MAX_ROUND {
             return;
         }
@@ -46,12 +48,15 @@ pub(super) fn schedule<'a>(round: &mut Round<'a, '_>, waiting: &[&'a Task], fail
 }
 
 /// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest group comes first.
-fn groups(pending: Vec<&Task>) -> Vec<Vec<&Task>> {
+/// Tasks with data on different nodes, or with different moved volumes, may fit different nodes, and are in different groups.
+fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>> {
+    let has_moves = !state.volume_moves.is_empty() || !state.volume_homes.is_empty();
     let mut groups: Vec<Vec<&Task>> = Vec::new();
-    let mut numbers: BTreeMap<(&str, u64), usize> = BTreeMap::new();
+    let mut numbers = BTreeMap::new();
     for task in pending {
-        let number = *numbers
-            .entry((&task.service_id, task.spec_version))
+        let data = has_moves.then(|| (&task.volume_node, volumes::of_task(state, task)));
+        let number: usize = *numbers
+            .entry((&task.service_id, task.spec_version, data))
             .or_insert_with(|| {
                 groups.push(Vec::new());
                 groups.len() - 1
@@ -101,6 +106,9 @@ fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>],
     let Ok(number) = rooms.binary_search_by(|room| room.node.id.as_str().cmp(pin)) else {
         return;
     };
+    if let Some(text) = ask.bar(pin) {
+        return explain(round, task, text.to_string());
+    }
     match ask.fits(&rooms[number]) {
         Ok(()) => assign(round, ask, &mut rooms[number], task),
         Err(filter) => {

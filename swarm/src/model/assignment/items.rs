@@ -11,6 +11,7 @@ use super::{
     ZoneItem,
 };
 use crate::model::payload::{PayloadItem, payload_key};
+use crate::model::volume_move::MoveItem;
 
 /// One message of the assignment stream. If the node's set of items is not at `applies_to`, the node starts a new stream.
 #[derive(Clone, PartialEq, Message)]
@@ -141,6 +142,8 @@ items! {
     zones: ZoneItem = "16", |zone| zone.name.clone();
     /// Services that have names in the DNS zones. Empty while there is no zone.
     named: NamedItem = "17", |service| service.service_id.clone();
+    /// Moves of volumes from or to this node.
+    moves: MoveItem = "30", |of| of.id.clone();
 }
 
 /// The changes that turn one set into another.

@@ -10,6 +10,7 @@ use super::room::{Room, generic, host_ports, reserved};
 use crate::core::constraint::{self, Constraint};
 use crate::core::failures::ByVersion;
 use crate::core::state::*;
+use crate::core::volumes::{self, Bar};
 use crate::core::{placement, reach};
 use crate::model::*;
 
@@ -25,12 +26,14 @@ pub enum Filter {
     Platform,
     HostPort,
     MaxReplicas,
+    /// A volume of the task is moving from or to the node, or has left it.
+    Move,
     /// Another node has the data of the task's local volumes.
     Volume,
 }
 
 /// The filters that are checked for each node. Only `Volume` is left out.
-const OF_NODE: [Filter; 8] = [
+const OF_NODE: [Filter; 9] = [
     Filter::Ready,
     Filter::Reach,
     Filter::Resources,
@@ -39,6 +42,7 @@ const OF_NODE: [Filter; 8] = [
     Filter::Platform,
     Filter::HostPort,
     Filter::MaxReplicas,
+    Filter::Move,
 ];
 
 impl Filter {
@@ -58,6 +62,7 @@ impl Filter {
             Filter::Platform => on("unsupported platform"),
             Filter::HostPort => on("host-mode port already in use"),
             Filter::MaxReplicas => "max replicas per node limit exceed".to_string(),
+            Filter::Move => on("a local volume is moving or has moved away"),
             Filter::Volume => on("no data of the task's local volumes"),
         }
     }
@@ -97,6 +102,9 @@ pub struct Ask<'a> {
     /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
     constraints: Option<Vec<Constraint>>,
     stays_with_data: bool,
+    /// The node with the task's data is exempt from constraints that pin the task to another node.
+    is_unpinned: bool,
+    bars: Vec<Bar>,
     avoids_cut_off: bool,
     penalties: Option<&'a BTreeMap<&'a str, usize>>,
 }
@@ -105,12 +113,16 @@ impl<'a> Ask<'a> {
     pub fn new(state: &ClusterState, task: &'a Task, failures: &'a ByVersion<'a>) -> Ask<'a> {
         let service = state.services.get(&task.service_id);
         let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
+        let constraints = constraint::parse_all(texts);
+        let with_data = constraints.as_ref().zip(state.nodes.get(&task.volume_node));
         Ask {
+            is_unpinned: with_data.is_some_and(|(all, node)| volumes::is_unpinned(state, task, all, node)),
+            bars: volumes::bars(state, task),
             service_id: &task.service_id,
             generic: generic(&task.spec),
             packed: service.is_some_and(|s| placement::is_packed(&s.spec)),
             task,
-            constraints: constraint::parse_all(texts),
+            constraints,
             stays_with_data: service.is_some_and(|s| placement::stays_with_data(s)),
             avoids_cut_off: reach::needs_others(state, task) && !reach::is_split(state),
             penalties: failures.get(&(task.service_id.as_str(), task.spec_version)),
@@ -125,6 +137,12 @@ impl<'a> Ask<'a> {
         }
         let stays = self.stays_with_data && state.nodes.contains_key(&task.volume_node);
         stays.then_some(task.volume_node.as_str())
+    }
+
+    /// Why a move of volumes keeps the task from this node.
+    pub fn bar(&self, node_id: &str) -> Option<&str> {
+        let bar = self.bars.iter().find(|bar| bar.node_id == node_id);
+        bar.map(|bar| bar.text.as_str())
     }
 
     pub fn penalty(&self, node: &Node) -> usize {
@@ -170,6 +188,7 @@ impl<'a> Ask<'a> {
             Filter::Constraint => {
                 let constraints = self.constraints.as_ref();
                 constraints.is_some_and(|all| constraint::all_met(all, node))
+                    || self.is_unpinned && node.id == self.task.volume_node
             }
             Filter::Platform => fits_platform(node, placement.map_or(&[], |p| &p.platforms)),
             Filter::HostPort => !host_ports(self.task).any(|port| room.host_ports.contains(&port)),
@@ -177,6 +196,7 @@ impl<'a> Ask<'a> {
                 let most = placement.map_or(0, |p| p.max_replicas);
                 most == 0 || (room.of_service(self.service_id) as u64) < most
             }
+            Filter::Move => self.bar(&node.id).is_none(),
             // This filter depends on the task, not on the node: see [`Ask::pin`].
             Filter::Volume => true,
         }

@@ -7,6 +7,7 @@ use crate::core::constraint;
 use crate::core::failures::FailureMemory;
 use crate::core::placement::AFFINITY_LABEL;
 use crate::core::state::*;
+use crate::core::volumes;
 use crate::model::*;
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -67,7 +68,8 @@ fn belongs(state: &ClusterState, pin: &str) -> Reason {
     )
 }
 
-fn why(state: &ClusterState, task: &Task, room: &Room, filter: Filter) -> Reason {
+/// Explains why the node fails this filter.
+pub fn why(state: &ClusterState, task: &Task, room: &Room, filter: Filter) -> Reason {
     let node = room.node;
     let name = node_name(node);
     let service = &task.service.name;
@@ -117,6 +119,11 @@ fn why(state: &ClusterState, task: &Task, room: &Room, filter: Filter) -> Reason
                     most + 1
                 ),
             )
+        }
+        Filter::Move => {
+            let mut bars = volumes::bars(state, task).into_iter();
+            let bar = bars.find(|bar| bar.node_id == node.id);
+            reason(bar.map(|bar| bar.text).unwrap_or_default(), "skep volume moves")
         }
         Filter::Volume => reason("it lacks the data of the task's local volumes", ""),
     }

@@ -1,0 +1,241 @@
+//! Stores moves of volumes, their phases and the reports of their nodes. Records where moved volumes are. `core/plan/moves.rs` makes
+//! the decisions. This file checks again that no writer is left before the last pass, and that the copy is complete before it counts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::entry::{Answer, At};
+use crate::core::refusal::{blocked, invalid, not_found};
+use crate::core::state::*;
+use crate::core::volumes;
+use crate::model::*;
+
+/// The number of finished moves that the state keeps for `skep volume moves`.
+const HISTORY: usize = 32;
+
+pub fn start(state: &mut ClusterState, at: At, c: &StartMoves) -> Answer {
+    let mut moves = state.volume_moves.clone();
+    for asked in &c.moves {
+        if let Some(id) = [&asked.from, &asked.to]
+            .into_iter()
+            .find(|id| !state.nodes.contains_key(*id))
+        {
+            return Err(not_found("node", id));
+        }
+        if asked.from == asked.to || asked.volumes.is_empty() || moves.contains_key(&asked.id) {
+            return Err(invalid("a move needs a new id, a volume and two different nodes"));
+        }
+        for other in moves.values() {
+            let mut nodes = [&asked.from, &asked.to].into_iter();
+            let shared = asked.volumes.iter().find(|volume| other.volumes.contains(volume));
+            if let (Some(volume), Some(id)) = (shared, nodes.find(|id| other.has_part(id))) {
+                let name = state.name_of_node(id);
+                return Err(blocked(format!(
+                    "{name} has not finished an earlier move of {volume}: see 'skep volume moves'"
+                )));
+            }
+        }
+        let stored = VolumeMove {
+            id: asked.id.clone(),
+            meta: at.created(),
+            volumes: asked.volumes.clone(),
+            from: asked.from.clone(),
+            to: asked.to.clone(),
+            services: asked.services.clone(),
+            ..VolumeMove::default()
+        };
+        moves.insert(asked.id.clone(), Arc::new(stored));
+    }
+    let is_open = |of: &VolumeMove, id: &String| state.nodes.contains_key(id) && of.has_part(id);
+    let all = state.volume_moves.values();
+    let mut finished: Vec<_> = all
+        .filter(|of| of.phase().is_decided() && !is_open(of, &of.from) && !is_open(of, &of.to))
+        .collect();
+    finished.sort_by_key(|of| std::cmp::Reverse(of.decided_at));
+    for old in finished.into_iter().skip(HISTORY) {
+        moves.remove(&old.id);
+    }
+    state.volume_moves = moves;
+    Ok(Applied::default())
+}
+
+pub fn cancel(state: &mut ClusterState, at: At, c: &CancelMove) -> Answer {
+    let of = state
+        .volume_moves
+        .get(&c.id)
+        .ok_or_else(|| not_found("move", &c.id))?;
+    if of.phase() == MovePhase::Moved {
+        let (volumes, to) = (of.volumes.join(", "), state.name_of_node(&of.to));
+        return Err(blocked(format!("it is too late: {volumes} has moved to {to}")));
+    }
+    fail(state, at, &c.id, "the move was cancelled");
+    Ok(Applied::default())
+}
+
+/// Ends all undecided moves. A manager that goes on from old data cannot know how far they have come.
+pub fn abandon(state: &mut ClusterState, at: At) {
+    let ids: Vec<String> = state.volume_moves.keys().cloned().collect();
+    for id in ids {
+        fail(state, at, &id, "the swarm was restored");
+    }
+}
+
+fn fail(state: &mut ClusterState, at: At, id: &str, error: &str) {
+    let Some(of) = state
+        .volume_moves
+        .get_mut(id)
+        .filter(|of| !of.phase().is_decided())
+    else {
+        return;
+    };
+    let of = Arc::make_mut(of);
+    // The source has changed nothing. Neither has the target of a move that never began.
+    of.source.is_done = true;
+    of.target.is_done = of.phase() == MovePhase::Waiting;
+    of.source.error.clear();
+    of.target.error.clear();
+    of.set_phase(MovePhase::Failed);
+    (of.error, of.decided_at) = (error.to_string(), at.now);
+    at.touch(&mut of.meta);
+}
+
+/// Stores a node's report. Reports may be repeated or late, so `is_complete` and `is_done` are never taken back.
+pub fn report(state: &mut ClusterState, at: At, c: &ReportMove) -> Answer {
+    let of = state.volume_moves.get_mut(&c.id);
+    let Some(of) = of.filter(|of| of.has_part(&c.node_id) && of.phase() != MovePhase::Waiting) else {
+        return Ok(Applied::default());
+    };
+    let of = Arc::make_mut(of);
+    let (phase, told) = (of.phase(), c.status.clone());
+    let known = if of.from == c.node_id {
+        &mut of.source
+    } else {
+        &mut of.target
+    };
+    *known = match phase.is_decided() {
+        true => MoveStatus {
+            is_done: told.is_done,
+            error: told.error,
+            kept: told.kept,
+            sent_bytes: known.sent_bytes.max(told.sent_bytes),
+            ..known.clone()
+        },
+        false => MoveStatus {
+            is_complete: known.is_complete || told.is_complete && phase == MovePhase::Sending,
+            is_done: false,
+            ..told
+        },
+    };
+    at.touch(&mut of.meta);
+    Ok(Applied::default())
+}
+
+/// Applies the planner's step, unless its premise no longer holds.
+pub fn advance(state: &mut ClusterState, at: At, step: &AdvanceMove) {
+    let Some(known) = state.volume_moves.get(&step.id).cloned() else {
+        return;
+    };
+    let mut of = VolumeMove::clone(&known);
+    match (known.phase(), step.phase()) {
+        (_, MovePhase::Failed) => return fail(state, at, &step.id, &step.error),
+        (MovePhase::Waiting, MovePhase::Copying) | (MovePhase::Copying, MovePhase::Stopping) => {
+            hold(state, &of)
+        }
+        (MovePhase::Stopping, MovePhase::Sending) if volumes::writers(state, &known).next().is_none() => {
+            of.stopped_at = at.now;
+        }
+        (MovePhase::Sending, MovePhase::Moved) if known.target.is_complete => {
+            of.decided_at = at.now;
+            hold(state, &of);
+            switch(state, at, &of);
+        }
+        _ => return,
+    }
+    of.phase = step.phase;
+    at.touch(&mut of.meta);
+    state.volume_moves.insert(step.id.clone(), Arc::new(of));
+}
+
+/// The tasks, including ended ones, whose data is in the source's volumes.
+fn tasks_of(state: &ClusterState, of: &VolumeMove) -> Vec<Arc<Task>> {
+    let tasks = state.tasks.values().filter(|task| !task.preassigned);
+    let here = tasks.filter(|task| *volumes::node_with_data(task) == of.from);
+    here.filter(|task| volumes::uses(state, task, &of.volumes))
+        .cloned()
+        .collect()
+}
+
+/// Ties the volumes' services to their data. This matters for services from before level 5, and for services that are yet to come.
+fn hold(state: &mut ClusterState, of: &VolumeMove) {
+    let services: BTreeSet<String> = tasks_of(state, of)
+        .iter()
+        .map(|task| task.service_id.clone())
+        .collect();
+    for id in services {
+        if let Some(service) = state.services.get_mut(&id).filter(|s| !s.has_volume_affinity) {
+            Arc::make_mut(service).has_volume_affinity = true;
+        }
+    }
+    for volume in &of.volumes {
+        let home = VolumeHome {
+            volume: volume.clone(),
+            node_id: of.from.clone(),
+            left: Vec::new(),
+            has_namesakes: has_namesakes(state, of, volume),
+        };
+        state.volume_homes.entry(volume.clone()).or_insert(Arc::new(home));
+    }
+}
+
+fn has_namesakes(state: &ClusterState, of: &VolumeMove, volume: &str) -> bool {
+    let mut elsewhere = state
+        .tasks
+        .values()
+        .filter(|task| volumes::is_live(task) && task.node_id != of.from);
+    elsewhere.any(|task| volumes::of_task(state, task).contains(volume))
+}
+
+/// From now on, the volumes are on the target.
+fn switch(state: &mut ClusterState, at: At, of: &VolumeMove) {
+    for task in tasks_of(state, of) {
+        let mut task = Task::clone(&task);
+        task.volume_node.clone_from(&of.to);
+        // A task that has yet to run will tell by its own node where its data is.
+        task.is_data_moved = task.ran_at != 0;
+        at.touch(&mut task.meta);
+        state.tasks.insert(task.id.clone(), Arc::new(task));
+    }
+    for volume in &of.volumes {
+        let has_namesakes = has_namesakes(state, of, volume);
+        let nodes = &state.nodes;
+        if let Some(home) = state.volume_homes.get_mut(volume).map(Arc::make_mut) {
+            home.left
+                .retain(|id| *id != of.to && *id != of.from && nodes.contains_key(id));
+            home.left.push(of.from.clone());
+            home.node_id.clone_from(&of.to);
+            home.has_namesakes = has_namesakes;
+        }
+    }
+}
+
+/// Notes that a task has begun to run. If a moved volume of the same name is elsewhere, that name now stands for several volumes.
+pub fn note_run(state: &mut ClusterState, task: &Task) {
+    if state.volume_homes.is_empty() {
+        return;
+    }
+    for volume in volumes::of_task(state, task) {
+        let home = state.volume_homes.get_mut(&volume);
+        if let Some(home) = home
+            .filter(|home| home.node_id != task.node_id)
+            .map(Arc::make_mut)
+        {
+            home.has_namesakes = true;
+            home.left.retain(|id| *id != task.node_id);
+        }
+    }
+}
+
+pub fn forget(state: &mut ClusterState, c: &ForgetVolume) -> Answer {
+    state.volume_homes.remove(&c.volume);
+    Ok(Applied::default())
+}

@@ -1,0 +1,359 @@
+//! Decides which volumes and services move together, why a volume cannot be moved, and whether a node can take it. The API asks this
+//! before it stores a move. The planner (`plan/moves.rs`) asks again until the move is decided, because services may change meanwhile.
+//! Also builds what the two nodes are told.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::failures::FailureMemory;
+use super::placement::{self, AFFINITY_LABEL, UNPIN_LABEL};
+use super::plan::schedule::ask::{Ask, Filter};
+use super::plan::schedule::{room, why};
+use super::state::*;
+use super::{constraint, folders, volumes};
+use crate::model::*;
+
+/// A task whose data is on a certain node.
+#[derive(Clone)]
+struct User {
+    task: Arc<Task>,
+    volumes: BTreeSet<String>,
+}
+
+/// The tasks whose data is on one node: those that are live there, and the newest task of each slot that waits or has finished.
+pub struct Users<'a> {
+    state: &'a ClusterState,
+    node_id: &'a str,
+    users: Vec<User>,
+}
+
+/// Volumes on one node that can only move together, because tasks link them.
+pub struct Group<'a> {
+    state: &'a ClusterState,
+    node_id: &'a str,
+    pub volumes: BTreeSet<String>,
+    tasks: Vec<Arc<Task>>,
+    /// The tasks that mount one of the group's folders without naming it in their label.
+    strangers: Vec<Arc<Task>>,
+}
+
+impl<'a> Users<'a> {
+    pub fn on(state: &'a ClusterState, node_id: &'a str) -> Users<'a> {
+        let mut newest: BTreeMap<(&str, u64), &Arc<Task>> = BTreeMap::new();
+        let mut tasks = Vec::new();
+        for task in state
+            .tasks
+            .values()
+            .filter(|t| !t.spec.container.mounts.is_empty())
+        {
+            let waits_here = task.preassigned && takes_place(task) && !has_ended(task);
+            if task.node_id == node_id && (volumes::is_live(task) || waits_here) {
+                tasks.push(task.clone());
+            }
+            if !task.preassigned && task.desired_state < TaskState::Remove as i32 {
+                let known = newest.entry((&task.service_id, task.slot)).or_insert(task);
+                if (task.meta.created_at, &task.id) > (known.meta.created_at, &known.id) {
+                    *known = task;
+                }
+            }
+        }
+        let rests_here =
+            |task: &&Arc<Task>| !volumes::is_live(task) && volumes::node_with_data(task) == node_id;
+        tasks.extend(newest.values().copied().filter(rests_here).cloned());
+        let active: BTreeSet<&str> = newest.keys().map(|(service_id, _)| *service_id).collect();
+        let idle = state
+            .services
+            .values()
+            .filter(|s| !active.contains(s.id.as_str()));
+        tasks.extend(idle.filter_map(|service| stand_in(state, service, node_id)));
+        let user = |task: Arc<Task>| User {
+            volumes: volumes::of_task(state, &task),
+            task,
+        };
+        let users = tasks.into_iter().map(user).collect();
+        Users {
+            state,
+            node_id,
+            users,
+        }
+    }
+
+    /// The volumes and labelled folders that tasks use on the node.
+    pub fn volumes(&self) -> BTreeSet<&str> {
+        let real = self.users.iter().filter(|user| !user.task.id.is_empty());
+        real.flat_map(|user| &user.volumes).map(String::as_str).collect()
+    }
+
+    /// The labelled folders that services use on the node, or may use there because they have no tasks.
+    pub fn folders(&self) -> BTreeSet<&str> {
+        let all = self
+            .users
+            .iter()
+            .flat_map(|user| &user.volumes)
+            .map(String::as_str);
+        all.filter(|volume| folders::is_folder(volume)).collect()
+    }
+
+    /// The names of the services that use this volume on the node.
+    pub fn services_of(&self, volume: &str) -> BTreeSet<&str> {
+        let users = self.users.iter().filter(|user| user.volumes.contains(volume));
+        users.map(|user| user.task.service.name.as_str()).collect()
+    }
+
+    /// Everything that moves with these volumes.
+    pub fn group(&self, seeds: &[String]) -> Group<'a> {
+        let mut volumes: BTreeSet<String> = seeds.iter().cloned().collect();
+        let (mut tasks, mut rest) = (Vec::new(), self.users.iter().collect::<Vec<_>>());
+        while let Some(at) = rest.iter().position(|user| !user.volumes.is_disjoint(&volumes)) {
+            let user = rest.remove(at);
+            volumes.extend(user.volumes.iter().cloned());
+            tasks.push(user.task.clone());
+        }
+        let touches = |user: &&User, folder: &String| {
+            let mut inside = folders::bound(&user.task.spec);
+            let is_inside = inside.any(|source| folders::is_within(source, folder));
+            let is_around = user.volumes.iter().any(|own| folders::is_within(folder, own));
+            (is_inside || is_around) && !user.volumes.contains(folder)
+        };
+        let folders = || volumes.iter().filter(|volume| folders::is_folder(volume));
+        let strangers = self
+            .users
+            .iter()
+            .filter(|user| folders().any(|folder| touches(user, folder)));
+        Group {
+            state: self.state,
+            node_id: self.node_id,
+            strangers: strangers.map(|user| user.task.clone()).collect(),
+            volumes,
+            tasks,
+        }
+    }
+}
+
+/// A task without an id that stands for a service without tasks, such as one that is scaled to 0. Its volumes still belong together.
+fn stand_in(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
+    if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
+        return None;
+    }
+    let task = Task {
+        service_id: service.id.clone(),
+        service: Annotations {
+            name: service.spec.name.clone(),
+            labels: service.spec.labels.clone(),
+        },
+        slot: 1,
+        spec: service.spec.task.clone(),
+        ..Task::default()
+    };
+    let is_elsewhere = volumes::home_of(state, &task).is_some_and(|home| home != node_id);
+    (!is_elsewhere).then(|| Arc::new(task))
+}
+
+impl Group<'_> {
+    /// The names of the services that move with the volumes.
+    pub fn services(&self) -> BTreeSet<&str> {
+        self.tasks.iter().map(|task| task.service.name.as_str()).collect()
+    }
+
+    /// The names of the services that have to stop for the move.
+    pub fn running_services(&self) -> BTreeSet<&str> {
+        let running = self
+            .tasks
+            .iter()
+            .filter(|t| volumes::is_live(t) && t.job_iteration.is_none());
+        running.map(|task| task.service.name.as_str()).collect()
+    }
+
+    /// Why these volumes cannot move to any node.
+    pub fn obstacle(&self) -> Option<String> {
+        if let Some(task) = self.strangers.first() {
+            let (name, label) = (&task.service.name, folders::LABEL);
+            return Some(format!(
+                "service {name} mounts the same files, but its label {label} does not name the same folder"
+            ));
+        }
+        if let Some(reason) = self.volumes.iter().find_map(|volume| self.has_left(volume)) {
+            return Some(reason);
+        }
+        self.tasks.iter().find_map(|task| {
+            let name = &task.service.name;
+            let service = self.state.services.get(&task.service_id)?;
+            let varies = |mount: &Mount| {
+                let mut parts = [".Node", ".Task.ID", ".Task.Name"].into_iter();
+                mount.source.contains("{{") && parts.any(|part| mount.source.contains(part))
+            };
+            if task.preassigned {
+                Some(format!(
+                    "service {name} is global, so its task cannot leave the node"
+                ))
+            } else if service
+                .spec
+                .labels
+                .get(AFFINITY_LABEL)
+                .is_some_and(|value| value == "false")
+            {
+                Some(format!(
+                    "service {name} has the label {AFFINITY_LABEL}=false, so it does not follow its data"
+                ))
+            } else if volumes::mounts_of(task).any(varies) {
+                Some(format!("service {name} names a volume after its node or task"))
+            } else {
+                None
+            }
+        })
+    }
+
+    fn has_left(&self, volume: &str) -> Option<String> {
+        let home = self.state.volume_homes.get(volume)?;
+        let to = self.state.nodes.get(&home.node_id)?;
+        let has_left = home.left.iter().any(|id| id == self.node_id);
+        has_left.then(|| format!("{volume} has moved to {}", node_name(to)))
+    }
+
+    /// Why this node cannot take the volumes and their tasks. `earlier` are other groups that will move to the same node.
+    ///
+    /// A node that has not reported to a new leader yet is not refused. The planner waits for such a node.
+    pub fn misfit(&self, to: &Node, earlier: &[&Group]) -> Option<String> {
+        let (state, name) = (self.state, node_name(to));
+        if to.id == self.node_id {
+            return Some(format!("the data is on {name} already"));
+        }
+        let (users, names) = (
+            Users::on(state, &to.id),
+            Vec::from_iter(self.volumes.iter().cloned()),
+        );
+        let there = users.group(&names);
+        let mut there = there.tasks.iter().chain(&there.strangers);
+        if let Some(task) = there.find(|task| !task.id.is_empty()) {
+            return Some(format!(
+                "service {} uses data of the same name on {name}",
+                task.service.name
+            ));
+        }
+        let before: Vec<Task> = earlier.iter().flat_map(|group| group.successors(to)).collect();
+        let own = self.successors(to);
+        let mut room = room::rooms(state)
+            .into_iter()
+            .find(|room| room.node.id == to.id)?;
+        before.iter().for_each(|task| room.add(task, &[]));
+        let is_silent = to.state() == NodeState::Unknown && to.message.is_empty();
+        let is_silent = is_silent && to.spec.availability() == Availability::Active;
+        let memory = FailureMemory::default();
+        let failures = memory.by_version(0);
+        for task in &own {
+            let ask = Ask::new(state, task, &failures);
+            let counts =
+                |filter: &Filter| *filter != Filter::Move && (*filter != Filter::Ready || !is_silent);
+            let lack = ask.lacks(&room).find(counts);
+            if let Some(filter) = lack {
+                let reason = why::why(state, task, &room, filter).text;
+                let hint = unpin_hint(task, to).filter(|_| filter == Filter::Constraint);
+                let hint = hint.unwrap_or_default();
+                return Some(format!(
+                    "{name} cannot run service {}: {reason}{hint}",
+                    task.service.name
+                ));
+            }
+            room.add(task, &[]);
+        }
+        None
+    }
+
+    /// The tasks that would run on the target, one for each slot.
+    fn successors(&self, to: &Node) -> Vec<Task> {
+        let slots: BTreeMap<(&str, u64), &Arc<Task>> = self
+            .tasks
+            .iter()
+            .map(|task| ((task.service_id.as_str(), task.slot), task))
+            .collect();
+        let successor = |task: &Arc<Task>| {
+            let service = self.state.services.get(&task.service_id)?;
+            Some(Task {
+                service_id: service.id.clone(),
+                service: task.service.clone(),
+                slot: task.slot,
+                spec: service.spec.task.clone(),
+                ports: service.ports.clone(),
+                volume_node: to.id.clone(),
+                ..Task::default()
+            })
+        };
+        slots.into_values().filter_map(successor).collect()
+    }
+}
+
+/// Names the label if only constraints that pin the task keep it from the node.
+fn unpin_hint(task: &Task, to: &Node) -> Option<String> {
+    let constraints = constraint::parse_all(&task.spec.placement.as_ref()?.constraints)?;
+    let is_pinned = constraints.iter().all(|one| one.is_pin() || one.is_met(to));
+    is_pinned
+        .then(|| format!(". With the service label {UNPIN_LABEL}=true, this constraint gives way to a move"))
+}
+
+/// The node's parts in moves. The source has no part in a move that failed.
+pub fn items(state: &ClusterState, node_id: &str) -> Vec<MoveItem> {
+    let item = |of: &VolumeMove| {
+        let is_source = of.from == node_id;
+        let (own, peer_id) = if is_source {
+            (&of.source, &of.to)
+        } else {
+            (&of.target, &of.from)
+        };
+        if !is_source && of.to != node_id || own.is_done || of.phase() == MovePhase::Waiting {
+            return None;
+        }
+        let mut item = MoveItem {
+            id: of.id.clone(),
+            phase: of.phase,
+            is_source,
+            volumes: of.volumes.clone(),
+            created_at: of.meta.created_at,
+            peer: state
+                .nodes
+                .get(peer_id)
+                .map(|node| peer(node))
+                .unwrap_or_default(),
+            target: of.target.clone(),
+            ..MoveItem::default()
+        };
+        if !is_source && of.phase().is_under_way() {
+            add_needs(state, of, &mut item);
+        }
+        Some(item)
+    };
+    state.volume_moves.values().filter_map(|of| item(of)).collect()
+}
+
+fn peer(node: &Node) -> MovePeer {
+    let keys = [&node.key, &node.former_key].into_iter();
+    MovePeer {
+        node_id: node.id.clone(),
+        name: node_name(node).to_string(),
+        address: node.address.clone(),
+        keys: keys.filter(|key| !key.is_empty()).cloned().collect(),
+    }
+}
+
+/// Lists what the tasks need on the target besides their data.
+fn add_needs(state: &ClusterState, of: &VolumeMove, item: &mut MoveItem) {
+    let group = Users::on(state, &of.from).group(&of.volumes);
+    let (mut images, mut paths) = (BTreeSet::new(), BTreeSet::new());
+    for service in group
+        .tasks
+        .iter()
+        .filter_map(|task| state.services.get(&task.service_id))
+    {
+        let container = &service.spec.task.container;
+        images.insert(MoveImage {
+            name: container.image.clone(),
+            auth: container.registry_auth.clone(),
+        });
+        let binds = container.mounts.iter();
+        let binds = binds.filter(|mount| mount.kind() == MountKind::Bind && !mount.bind.create_mountpoint);
+        let moves = |source: &str| of.volumes.iter().any(|folder| folders::is_within(source, folder));
+        let fixed = binds.filter(|mount| !mount.source.contains("{{") && !moves(&mount.source));
+        paths.extend(fixed.map(|mount| mount.source.clone()));
+    }
+    item.images = images.into_iter().collect();
+    item.needed_paths = paths.into_iter().collect();
+}

@@ -1,0 +1,123 @@
+//! Takes each move of volumes through its phases, and decides when a move fails. `core/apply/moves.rs` stores the steps, and
+//! `agent/src/moves/` does the nodes' parts.
+//!
+//! | phase | what happens | ends when |
+//! |---|---|---|
+//! | waiting | nothing | the source has no earlier move under way |
+//! | copying | the source copies while the tasks run | the source has caught up, and no job uses the volumes |
+//! | stopping | the tasks are replaced; the new tasks get no node (`bars` in `core/volumes.rs`) | no task is live on the source |
+//! | sending | the source sends the rest | the target has it all on disk and in place |
+//! | moved | the new tasks go to the target; the source sets its data aside | |
+//! | failed | the new tasks go to the source; the target removes its copy | |
+//!
+//! The planner keeps no memory, so a new leader goes on from the stored phase.
+
+use super::round::Round;
+use super::slot;
+use crate::core::moves::Users;
+use crate::core::state::*;
+use crate::core::volumes;
+use crate::model::*;
+
+pub fn advance(round: &mut Round) {
+    let state = round.state;
+    for of in state.volume_moves.values().filter(|of| !of.phase().is_decided()) {
+        let (phase, error) = match failure(state, of) {
+            Some(error) => (Some(MovePhase::Failed), error),
+            None => (next(state, of), String::new()),
+        };
+        match phase {
+            Some(phase) => round.step(TaskAction::Move(AdvanceMove {
+                id: of.id.clone(),
+                phase: phase as i32,
+                error,
+            })),
+            None if of.phase() == MovePhase::Stopping => stop_tasks(round, of),
+            None => {}
+        }
+    }
+}
+
+fn next(state: &ClusterState, of: &VolumeMove) -> Option<MovePhase> {
+    let is_ready = |id: &String| {
+        state
+            .nodes
+            .get(id)
+            .is_some_and(|node| node.state() == NodeState::Ready)
+    };
+    let mut writers = volumes::writers(state, of);
+    let (is_over, next) = match of.phase() {
+        MovePhase::Waiting => (has_turn(state, of), MovePhase::Copying),
+        MovePhase::Copying => {
+            let has_caught_up = of.source.is_ready && of.target.is_ready && is_ready(&of.to);
+            // A job would lose its work if it were stopped.
+            let is_over = has_caught_up && writers.all(|task| task.job_iteration.is_none());
+            (is_over, MovePhase::Stopping)
+        }
+        MovePhase::Stopping => (writers.next().is_none(), MovePhase::Sending),
+        MovePhase::Sending => (of.target.is_complete && is_ready(&of.to), MovePhase::Moved),
+        MovePhase::Moved | MovePhase::Failed => return None,
+    };
+    is_over.then_some(next)
+}
+
+/// A source sends one move at a time, so that the last pass of each move has the disk and the network to itself.
+fn has_turn(state: &ClusterState, of: &VolumeMove) -> bool {
+    let all = state.volume_moves.values();
+    let open = all.filter(|other| other.from == of.from && !other.phase().is_decided());
+    let first = open.min_by_key(|other| {
+        (
+            other.phase() == MovePhase::Waiting,
+            other.meta.created_at,
+            &other.volumes,
+        )
+    });
+    first.is_some_and(|first| first.id == of.id)
+}
+
+/// Why the move cannot succeed any more.
+fn failure(state: &ClusterState, of: &VolumeMove) -> Option<String> {
+    for (id, status) in [(&of.to, &of.target), (&of.from, &of.source)] {
+        let name = state.name_of_node(id);
+        if !status.error.is_empty() {
+            return Some(format!("{name}: {}", status.error));
+        }
+        // Once the target has everything, the move no longer needs the source.
+        let is_needed = *id == of.to || !of.target.is_complete;
+        if is_needed && !state.may_run(id) {
+            return Some(format!("{name} is down"));
+        }
+    }
+    if of.phase() == MovePhase::Waiting && !has_turn(state, of) {
+        return None;
+    }
+    let group = Users::on(state, &of.from).group(&of.volumes);
+    if let Some(added) = group.volumes.iter().find(|volume| !of.volumes.contains(volume)) {
+        return Some(format!("a service has changed, and now also needs {added}"));
+    }
+    let to = state.nodes.get(&of.to)?;
+    group.obstacle().or_else(|| group.misfit(to, &[]))
+}
+
+/// Replaces each task that uses the volumes, whatever its restart policy says. A job that started just before the phase may finish.
+fn stop_tasks<'a>(round: &mut Round<'a, '_>, of: &'a VolumeMove) {
+    let state = round.state;
+    for task in volumes::writers(state, of).filter(|task| is_wanted(task) && task.job_iteration.is_none()) {
+        let service = state.services.get(&task.service_id);
+        let Some(service) = service.filter(|_| !round.touched.contains(task.id.as_str())) else {
+            continue;
+        };
+        let tasks = state.tasks.values().map(|other| &**other);
+        let slot: Vec<&Task> = tasks
+            .filter(|other| other.service_id == task.service_id && other.slot == task.slot)
+            .collect();
+        round.desire(task, TaskState::Shutdown);
+        // A slot has two wanted tasks during an update with `start-first`. The slot needs only one new task.
+        let has_successor = |other: &&Task| {
+            is_wanted(other) && other.id != task.id && !round.touched.contains(other.id.as_str())
+        };
+        if !slot.iter().any(has_successor) {
+            round.create(slot::new_task(service, place_of(task), true));
+        }
+    }
+}

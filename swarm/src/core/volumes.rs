@@ -1,0 +1,197 @@
+//! Says which local volumes a task uses, which node has their data, and which nodes the task must avoid because of a move. Also
+//! decides when a constraint gives way to moved data (`skep.volume.unpin`). `core/moves.rs` decides what can be moved.
+
+use std::collections::BTreeSet;
+
+use super::state::*;
+use super::template::{TemplateValues, expand};
+use super::{constraint, folders, placement};
+use crate::model::*;
+
+/// The swarm level that moves and their labels need.
+pub const LEVEL: u32 = 5;
+
+/// The swarm level that a service's labels need.
+pub fn needed(spec: &ServiceSpec) -> u32 {
+    let labels = [folders::LABEL, placement::UNPIN_LABEL];
+    let has_label = labels.iter().any(|label| spec.labels.contains_key(*label));
+    if has_label { LEVEL } else { 1 }
+}
+
+/// The service's current labels. If the service was removed, the labels that it had when the task was made.
+fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
+    let service = state.services.get(&task.service_id);
+    service.map_or(&task.service.labels, |service| &service.spec.labels)
+}
+
+/// The labelled folders that the task mounts.
+pub fn folders_of<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterator<Item = &'a str> {
+    let is_bound = |folder: &str| folders::bound(&task.spec).any(|source| folders::is_within(source, folder));
+    folders::named(labels_of(state, task)).filter(move |folder| state.level() >= LEVEL && is_bound(folder))
+}
+
+/// The task's mounts of named local volumes. Their sources may be templates.
+pub fn mounts_of(task: &Task) -> impl Iterator<Item = &Mount> {
+    let mounts = task.spec.container.mounts.iter();
+    mounts.filter(|mount| placement::is_local_volume(mount))
+}
+
+/// The task's local volumes and labelled folders, with templates expanded.
+pub fn of_task(state: &ClusterState, task: &Task) -> BTreeSet<String> {
+    let named = mounts_of(task).map(|mount| expanded(state, task, &mount.source));
+    named.chain(folders_of(state, task).map(str::to_string)).collect()
+}
+
+/// Whether the task uses one of these volumes, on whichever node.
+pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
+    of_task(state, task).iter().any(|volume| volumes.contains(volume))
+}
+
+fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
+    if !source.contains("{{") {
+        return source.to_string();
+    }
+    let node_id = if task.node_id.is_empty() {
+        &task.volume_node
+    } else {
+        &task.node_id
+    };
+    let name = task_name(task);
+    let values = TemplateValues {
+        service_id: &task.service_id,
+        service_name: &task.service.name,
+        service_labels: Some(&task.service.labels),
+        node_id,
+        node_hostname: state.nodes.get(node_id).map_or("", |node| node_name(node)),
+        task_id: &task.id,
+        task_name: &name,
+        task_slot: if task.slot == 0 {
+            node_id.clone()
+        } else {
+            task.slot.to_string()
+        },
+        ..TemplateValues::default()
+    };
+    // A node rejects a task whose template fails, so the unexpanded text matches no volume in use.
+    expand(source, &values, None).unwrap_or_else(|_| source.to_string())
+}
+
+/// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data yet.
+pub fn node_with_data(task: &Task) -> &String {
+    if task.ran_at != 0 && !task.is_data_moved {
+        &task.node_id
+    } else {
+        &task.volume_node
+    }
+}
+
+/// Whether the task's container may exist on its node, and may run there.
+pub fn is_live(task: &Task) -> bool {
+    is_assigned(task) && !has_ended(task)
+}
+
+/// The tasks that may still write to the source's data.
+pub fn writers<'a>(state: &'a ClusterState, of: &'a VolumeMove) -> impl Iterator<Item = &'a Task> {
+    let tasks = state.tasks.values().map(|task| &**task);
+    tasks.filter(move |task| task.node_id == of.from && is_live(task) && uses(state, task, &of.volumes))
+}
+
+/// Whether a move is stopping the task.
+pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
+    let mut moves = state.volume_moves.values();
+    moves.any(|of| {
+        of.phase() == MovePhase::Stopping && of.from == task.node_id && uses(state, task, &of.volumes)
+    })
+}
+
+/// The recorded places of the task's volumes, as far as they apply to the task. They do not apply to replicas that each have a volume
+/// of the same name on their own node.
+fn homes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeHome> {
+    let service = state.services.get(&task.service_id);
+    let service = service.filter(|s| !state.volume_homes.is_empty() && placement::stays_with_data(s));
+    let Some(service) = service.filter(|_| !task.preassigned) else {
+        return Vec::new();
+    };
+    let mut names = of_task(state, task);
+    if replicas_of(&service.spec) > 1 {
+        let own = mounts_of(task).filter(|mount| mount.source.contains(".Task.Slot"));
+        names = own.map(|mount| expanded(state, task, &mount.source)).collect();
+    }
+    let homes = names.iter().filter_map(|name| state.volume_homes.get(name));
+    let homes = homes.map(|home| &**home);
+    homes
+        .filter(|home| state.nodes.contains_key(&home.node_id))
+        .collect()
+}
+
+/// The node for a task whose slot has no history, such as the first task of a stack that was removed and deployed again.
+pub fn home_of<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a String> {
+    let home = homes(state, task).into_iter().find(|home| !home.has_namesakes);
+    home.map(|home| &home.node_id)
+}
+
+/// A node that must not get a task.
+pub struct Bar {
+    pub node_id: String,
+    /// The reason, for users.
+    pub text: String,
+}
+
+/// The nodes where the task would find a half copy, a stale copy, or nothing because its volume has left.
+///
+/// From the stop until the decision, both nodes of a move are barred. After the decision, the node with the invalid copy stays barred
+/// until it reports that the copy is out of the way.
+pub fn bars(state: &ClusterState, task: &Task) -> Vec<Bar> {
+    let mut bars = Vec::new();
+    let mut bar = |node_id: &String, text: String| {
+        let node_id = node_id.clone();
+        bars.push(Bar { node_id, text });
+    };
+    for of in state.volume_moves.values() {
+        let (source, target) = match of.phase() {
+            MovePhase::Waiting => (false, false),
+            MovePhase::Copying => (false, true),
+            MovePhase::Stopping | MovePhase::Sending => (true, true),
+            MovePhase::Moved => (!of.source.is_done, false),
+            MovePhase::Failed => (false, !of.target.is_done),
+        };
+        if !(source || target) || !uses(state, task, &of.volumes) {
+            continue;
+        }
+        let (from, to) = (state.name_of_node(&of.from), state.name_of_node(&of.to));
+        let text = format!(
+            "waiting for the move of {} from {from} to {to}",
+            of.volumes.join(", ")
+        );
+        for (node_id, _) in [(&of.from, source), (&of.to, target)]
+            .iter()
+            .filter(|(_, is)| *is)
+        {
+            bar(node_id, text.clone());
+        }
+    }
+    for home in homes(state, task) {
+        for node_id in &home.left {
+            let (from, to) = (state.name_of_node(node_id), state.name_of_node(&home.node_id));
+            bar(
+                node_id,
+                format!("volume {} has moved from {from} to {to}", home.volume),
+            );
+        }
+    }
+    bars
+}
+
+/// Whether the task may be on this node although the node does not meet all of `constraints`. That takes the label
+/// `skep.volume.unpin`, the task's data on this node, and no unmet constraint except those that name a single node.
+pub fn is_unpinned(
+    state: &ClusterState,
+    task: &Task,
+    constraints: &[constraint::Constraint],
+    node: &Node,
+) -> bool {
+    let label = labels_of(state, task).get(placement::UNPIN_LABEL);
+    label.is_some_and(|value| value == "true")
+        && task.volume_node == node.id
+        && constraints.iter().all(|one| one.is_pin() || one.is_met(node))
+}
