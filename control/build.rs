@@ -42,6 +42,12 @@ const CONTROL: &[Rpc] = &[
         "skep_swarm::model::UpdateAttachment",
         "ProposeReply",
     ),
+    (
+        "Node",
+        "ReportMove",
+        "skep_swarm::model::ReportMove",
+        "ProposeReply",
+    ),
 ];
 const CA: &[Rpc] = &[
     ("Anyone", "GetRoot", "Nothing", "RootReply"),
@@ -60,6 +66,7 @@ const LOGS: &[Rpc] = &[
 const VISITS: &[Rpc] = &[
     ("Manager", "Order", "OrderVisit", "Ordered"),
     ("Node", "Open", "stream VisitPiece", "stream VisitPiece"),
+    ("Node", "Relay", "stream VisitPiece", "stream VisitPiece"),
 ];
 const DISPATCHER: &[Rpc] = &[("Node", "Session", "stream NodeToManager", "stream ManagerToNode")];
 

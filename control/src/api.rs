@@ -70,10 +70,12 @@ use measures::cache::Measures;
 use visits::{Caller, Execs};
 use watch::shown::Watch;
 
+pub use self::core::moves::{MoveRow, Proposal, Proposed};
 pub use logs::container_log;
 pub use measures::measured_by;
 pub use route::is_about_the_swarm;
 pub use visits::Visit;
+pub use volumes::moves::MoveRequest;
 
 /// How long open requests may take to end at shutdown. Streams that follow something never end by themselves.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);

@@ -38,6 +38,11 @@ pub use rpc::client::{
 pub use rpc::hello::{Hello, Reach};
 pub use rpc::wire::{LogOrder, LogPiece, VisitOrder};
 
+// Moves of volumes: the connection between the two nodes, and what `skep volume move` asks and is told.
+pub use api::{MoveRequest, MoveRow, Proposal, Proposed};
+pub use rpc::line::Line;
+pub use rpc::peer::{accept_peer, connect_peer};
+
 // A running manager.
 pub use manager::{Manage, Manager};
 pub use raft::group::{Leader, LogFigures};

@@ -17,6 +17,7 @@ pub mod inbox;
 pub mod line;
 pub mod moves;
 pub mod orders;
+pub mod peer;
 pub mod server;
 pub mod tls;
 pub mod wire;

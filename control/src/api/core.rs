@@ -12,6 +12,7 @@ pub mod latest;
 pub mod live;
 pub mod load;
 pub mod log;
+pub mod moves;
 pub mod names;
 pub mod objects;
 pub mod older;

@@ -74,6 +74,9 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
         (_, ["skep", "volumes", rest @ ..]) => {
             volumes::everywhere::answer(api, &method, rest, &query, uid_of(&call)).await
         }
+        (_, ["skep", "moves", rest @ ..]) => {
+            volumes::moves::answer(api, method.as_str(), rest, call.request.into_body()).await
+        }
         ("POST", ["skep", "metrics"]) => metrics::switch(api, call.request.into_body()).await,
         ("GET", ["skep", "flow"]) => flows::own(api).await,
         ("GET", ["skep", "flows"]) => flows::show(api).await,
@@ -128,7 +131,7 @@ pub fn is_change(method: &Method, target: &str) -> bool {
 }
 
 /// Pages that depend on the swarm, by the word behind `/skep/`.
-const OF_THE_SWARM: [&str; 15] = [
+const OF_THE_SWARM: [&str; 16] = [
     "alert",
     "containers",
     "cron",
@@ -140,6 +143,7 @@ const OF_THE_SWARM: [&str; 15] = [
     "gateway",
     "ingress",
     "measures",
+    "moves",
     "swarm",
     "ui",
     "volumes",

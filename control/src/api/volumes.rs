@@ -2,6 +2,7 @@
 //! Docker Engine would remove them. The Engine answers all other requests. `volumes/everywhere.rs` handles the volumes of all nodes.
 
 pub mod everywhere;
+pub mod moves;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};

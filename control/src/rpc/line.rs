@@ -163,6 +163,15 @@ mod tests {
             Err(Status::unimplemented("not in this test"))
         }
 
+        type RelayStream = Self::OpenStream;
+
+        async fn relay(
+            &self,
+            _: Request<Streaming<VisitPiece>>,
+        ) -> Result<Response<Self::RelayStream>, Status> {
+            Err(Status::unimplemented("not in this test"))
+        }
+
         type OpenStream = Pin<Box<dyn Stream<Item = Result<VisitPiece, Status>> + Send>>;
 
         async fn open(

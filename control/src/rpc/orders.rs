@@ -91,15 +91,24 @@ impl Orders {
         container_id: &str,
         uid: Option<u32>,
     ) -> Result<Option<Line>, ControlError> {
+        let order = VisitOrder {
+            container_id: container_id.to_string(),
+            uid,
+            ..VisitOrder::default()
+        };
+        self.open(node_id, order).await
+    }
+
+    /// Has a node open a connection to this manager. `order` says what for. `None`: the node is not available.
+    pub async fn open(&self, node_id: &str, order: VisitOrder) -> Result<Option<Line>, ControlError> {
         let place = self.visits.wait_for(node_id);
         let request = OrderVisit {
             node_id: node_id.to_string(),
             order: VisitOrder {
                 id: place.id().to_string(),
-                container_id: container_id.to_string(),
                 address: self.own_address(),
                 manager_id: self.group.node_id().to_string(),
-                uid,
+                ..order
             },
         };
         let told = self.tell_node(|leader| {

@@ -472,12 +472,15 @@ pub struct VisitOrder {
     /// The user there who asks; absent if not known.
     #[prost(uint32, optional, tag = "5")]
     pub uid: Option<u32>,
+    /// If set, the connection carries the data of the move with this id instead of an API request. Since level 5.
+    #[prost(string, tag = "6")]
+    pub move_id: String,
 }
 
 /// A piece of either direction of the connection.
 #[derive(Clone, PartialEq, Message)]
 pub struct VisitPiece {
-    /// The order's; in the node's first piece only.
+    /// The order's id, or the move's id for a relay. Only the node's first piece has it.
     #[prost(string, tag = "1")]
     pub id: String,
     #[prost(bytes = "bytes", tag = "2")]

@@ -128,7 +128,7 @@ pub fn is_of_node(method: &str, path: &[&str]) -> bool {
         (method, path),
         (
             "GET",
-            ["skep", "measure" | "flow"] | ["skep", "dns", "answering"] | ["volumes"]
+            ["skep", "measure" | "flow"] | ["skep", "dns", "answering"] | ["skep", "stock", _] | ["volumes"]
         ) | ("GET" | "DELETE", ["volumes", _])
     )
 }

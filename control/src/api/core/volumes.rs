@@ -1,27 +1,63 @@
-//! Builds a volume's row in `skep volume ls`. The row shows the volume's node, and the services that use the volume on that node. Also
-//! builds the `docker events` entry for the removal of a volume on another node.
+//! Builds a volume's row in `skep volume ls`. The row shows the volume's node and size, the services that use the volume on that node,
+//! and why it cannot be moved. Also builds the `docker events` entry for the removal of a volume on another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use skep_swarm::core::folders::is_folder;
+use skep_swarm::core::moves::Users;
 use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::model::stock::Stock;
 use skep_swarm::model::{MountKind, Node, Task, TaskState, Timestamp};
 
 use super::change::Event;
+use super::moves::obstacle;
 
-/// `volume`: as the node's Engine describes it.
-pub fn row(state: &ClusterState, node: &Node, volume: &Value) -> Value {
-    let name = volume["Name"].as_str().unwrap_or("");
+/// The rows for one node. `listed` is the Engine's list of volumes. `stock` is absent if the node did not measure its volumes.
+pub fn rows(
+    state: &ClusterState,
+    node: &Node,
+    users: &Users,
+    listed: &Value,
+    stock: Option<&Stock>,
+) -> Vec<Value> {
+    let used = users.volumes().into_iter().filter(|volume| is_folder(volume));
+    let mut all: Vec<Value> = used
+        .map(|path| json!({"Name": path, "Driver": "folder"}))
+        .collect();
+    all.extend(listed["Volumes"].as_array().into_iter().flatten().cloned());
+    all.sort_by(|one, other| one["Name"].as_str().cmp(&other["Name"].as_str()));
+    let row = |volume: &Value| {
+        let name = volume["Name"].as_str().unwrap_or("");
+        let held = stock.and_then(|stock| stock.volumes.get(name));
+        let mut services = running_services(state, node, name);
+        services.extend(users.services_of(name));
+        let mut moves = state.volume_moves.values();
+        let moving = moves.find(|of| {
+            !of.phase().is_decided()
+                && of.has_part(&node.id)
+                && of.volumes.iter().any(|volume| volume == name)
+        });
+        json!({
+            "node": node_name(node),
+            "name": name,
+            "driver": volume["Driver"],
+            "created": volume["CreatedAt"],
+            "services": services,
+            "bytes": held.and_then(|held| held.bytes),
+            "is_kept_aside": held.is_some_and(|held| held.is_kept_aside),
+            "obstacle": stock.and_then(|stock| obstacle(users, stock, name)),
+            "moving_to": moving.map(|of| state.name_of_node(&of.to)),
+        })
+    };
+    all.iter().map(row).collect()
+}
+
+/// The services whose tasks on the node mount the volume, whatever its driver is.
+fn running_services<'a>(state: &'a ClusterState, node: &Node, volume: &str) -> BTreeSet<&'a str> {
     let tasks = state.tasks.values().filter(|task| task.node_id == node.id);
-    let users = tasks.filter(|task| task.status.state() <= TaskState::Running && mounts(task, name));
-    let services: BTreeSet<&str> = users.map(|task| task.service.name.as_str()).collect();
-    json!({
-        "node": node_name(node),
-        "name": name,
-        "driver": volume["Driver"],
-        "created": volume["CreatedAt"],
-        "services": services,
-    })
+    let users = tasks.filter(|task| task.status.state() <= TaskState::Running && mounts(task, volume));
+    users.map(|task| task.service.name.as_str()).collect()
 }
 
 /// What the manager that was asked tells of it; the volume's node has the Engine's own event. `uid`: of the user who asked, if known.
@@ -82,7 +118,7 @@ mod tests {
             id: "one".to_string(),
             ..Node::default()
         };
-        let services = |name: &str| row(&state, &node, &json!({"Name": name}))["services"].clone();
+        let services = |name: &str| json!(running_services(&state, &node, name));
         assert_eq!(services("data"), json!(["db"]));
         assert_eq!(services("other"), json!([]));
     }

@@ -7,14 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::{Method, StatusCode};
+use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_swarm::core::moves::Users;
 use skep_swarm::core::state::{ClusterState, node_name};
-use skep_swarm::model::{Node, NodeState};
+use skep_swarm::model::stock::{ALL_VOLUMES, Stock};
+use skep_swarm::model::{Change, ForgetVolume, Node, NodeState};
 use tokio::time::timeout;
 
 use crate::api::Api;
 use crate::api::answer::{Answer, bad_request, fail, manager, ok};
-use crate::api::core::query::{Query, encode_name};
+use crate::api::core::query::{Query, encode, encode_name};
 use crate::api::core::{find, volumes};
 use crate::api::events::now;
 use crate::api::io::engine::read;
@@ -23,7 +26,7 @@ use crate::daemon::{ApiError, Membership};
 
 const PATIENCE: Duration = Duration::from_secs(8);
 /// Nodes asked at a time.
-const AT_ONCE: usize = 64;
+pub(super) const AT_ONCE: usize = 64;
 
 /// `uid`: the user who asks, if known.
 pub async fn answer(api: &Api, method: &Method, rest: &[&str], query: &Query, uid: Option<u32>) -> Answer {
@@ -37,19 +40,51 @@ pub async fn answer(api: &Api, method: &Method, rest: &[&str], query: &Query, ui
     }
 }
 
-struct Asked<'a> {
-    api: &'a Api,
-    state: &'a Arc<ClusterState>,
+pub(super) struct Asked<'a> {
+    pub api: &'a Api,
+    pub state: &'a Arc<ClusterState>,
 }
 
-impl Asked<'_> {
+impl<'a> Asked<'a> {
     async fn list(&self) -> Answer {
         let (answers, silent) = self.everywhere("/volumes").await;
-        let rows = answers.iter().flat_map(|(node, answer)| {
-            let found = answer["Volumes"].as_array().into_iter().flatten();
-            found.map(|volume| volumes::row(self.state, node, volume))
+        let measured = answers.iter().map(|(node, answer)| async move {
+            let users = Users::on(self.state, &node.id);
+            // A node with an older version of Skep tells no sizes.
+            let stock = self.whole_stock(node, &users).await.ok();
+            volumes::rows(self.state, node, &users, answer, stock.as_ref())
         });
-        ok(&json!({"volumes": rows.collect::<Vec<_>>(), "silent": silent}))
+        let measured: Vec<_> = measured.collect();
+        let rows = stream::iter(measured).buffered(AT_ONCE).concat().await;
+        ok(&json!({"volumes": rows, "silent": silent}))
+    }
+
+    /// What the node says about all of its Docker volumes, and about the labelled folders that its tasks use.
+    pub async fn whole_stock(&self, node: &Node, users: &Users<'_>) -> Result<Stock, ApiError> {
+        let mut names = vec![ALL_VOLUMES.to_string()];
+        names.extend(users.folders().into_iter().map(str::to_string));
+        self.stock(node, &names).await
+    }
+
+    /// What the node says about these volumes.
+    pub async fn stock(&self, node: &Node, names: &[String]) -> Result<Stock, ApiError> {
+        let (name, names) = (node_name(node), names.join(","));
+        if node.state() == NodeState::Down {
+            return Err(fail(StatusCode::CONFLICT, format!("{name} is down")));
+        }
+        let page = match self.api.manager_id() == node.id {
+            true => self.api.daemon.page(&format!("stock/{names}")).await,
+            false => {
+                let (_, body) = self
+                    .ask(node, Method::GET, &format!("/skep/stock/{}", encode(&names)))
+                    .await?;
+                serde_json::from_slice(&body).ok()
+            }
+        };
+        let page: Value = page.unwrap_or_default();
+        let reason = page["message"].as_str().unwrap_or("its answer cannot be read");
+        let stock = Stock::deserialize(&page["stock"]);
+        stock.map_err(|_| fail(StatusCode::BAD_GATEWAY, format!("node {name}: {reason}")))
     }
 
     /// As Docker describes it, on each node that has one of this name.
@@ -64,6 +99,16 @@ impl Asked<'_> {
 
     /// On the node that `node` names, or on the only one that has it.
     async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> Answer {
+        if let Some(home) = self.state.volume_homes.get(name).filter(|_| query.flag("forget")) {
+            self.forget(name).await?;
+            return ok(&json!({"node": self.state.name_of_node(&home.node_id)}));
+        }
+        if query.flag("forget") {
+            return Err(fail(
+                StatusCode::NOT_FOUND,
+                format!("{name} has never been moved"),
+            ));
+        }
         let node = match query.get("node") {
             "" => match self.places(name).await?.as_slice() {
                 [(node, _)] => *node,
@@ -78,9 +123,22 @@ impl Asked<'_> {
             },
             reference => find::node(self.state, reference)?,
         };
+        let mut moves = self.state.volume_moves.values();
+        if moves.any(|of| of.has_part(&node.id) && of.volumes.iter().any(|volume| volume == name)) {
+            let text = format!("{name} is being moved: see 'skep volume moves'");
+            return Err(fail(StatusCode::CONFLICT, text));
+        }
         let (status, body) = self.ask(node, Method::DELETE, &path(name)?).await?;
         if status.is_success() {
             self.api.events.tell(volumes::removal(node, name, uid, now()));
+            if self
+                .state
+                .volume_homes
+                .get(name)
+                .is_some_and(|home| home.node_id == node.id)
+            {
+                self.forget(name).await?;
+            }
             return ok(&json!({"node": node_name(node)}));
         }
         let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -91,8 +149,17 @@ impl Asked<'_> {
         Err(fail(status, format!("node {}: {reason}", node_name(node))))
     }
 
+    /// Removes the record of where the volume has moved.
+    async fn forget(&self, name: &str) -> Result<(), ApiError> {
+        let change = Change::ForgetVolume(ForgetVolume {
+            volume: name.to_string(),
+        });
+        manager(self.api.daemon.membership())?.propose(change).await?;
+        Ok(())
+    }
+
     /// The nodes that have a volume of this name.
-    async fn places(&self, name: &str) -> Result<Vec<(&Node, Value)>, ApiError> {
+    pub async fn places(&self, name: &str) -> Result<Vec<(&'a Node, Value)>, ApiError> {
         let (answers, silent) = self.everywhere(&path(name)?).await;
         if answers.is_empty() {
             let mut text = format!("no node has a volume {name}");
@@ -105,7 +172,7 @@ impl Asked<'_> {
     }
 
     /// What the Engines answer, and the names of the nodes that do not. Engines that have no such thing are left out.
-    async fn everywhere(&self, path: &str) -> (Vec<(&Node, Value)>, Vec<String>) {
+    async fn everywhere(&self, path: &str) -> (Vec<(&'a Node, Value)>, Vec<String>) {
         let nodes = self.state.nodes.values().map(|node| &**node);
         let members = nodes.filter(|node| !node.has_left);
         let questions = members.map(|node| async move {

@@ -2,6 +2,7 @@
 //! Other calls get an address for a standalone container, send a log, or open a connection to a container. Sets the timeouts, and
 //! returns the error "no manager answered".
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Status, Streaming};
 
 use crate::ca::Identity;
 use crate::ca::authority::{AuthorityError, make_request};
@@ -132,6 +133,15 @@ impl NodeClient {
         accepted(applied.await?)
     }
 
+    /// Reports this node's part in a move of volumes; `node_id` is replaced by the certificate's. The report may be repeated.
+    pub async fn report_move(&self, report: ReportMove) -> Result<(), ClientError> {
+        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
+            let reply = ControlClient::new(channel).report_move(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        accepted(applied.await?).map(|_| ())
+    }
+
     /// A new certificate for the same node, authorised by the old one, which goes on counting until this one was used to ask for
     /// another. The caller lets it [prove](Self::prove) itself, stores it and publishes it.
     pub async fn renew(&self) -> Result<Identity, ClientError> {
@@ -190,18 +200,56 @@ impl NodeClient {
     /// Opens the connection that a manager ordered.
     pub async fn open_visit(&self, order: &VisitOrder) -> Result<Line, ClientError> {
         let mut client = VisitsClient::new(self.to_manager(&order.address, &order.manager_id)?);
+        let open = |pieces: ReceiverStream<VisitPiece>| async move { client.open(pieces).await };
+        self.open_line(&order.address, &order.id, open).await
+    }
+
+    /// Opens a connection through a manager to the target of a move, whose IP address is `target`. If the target is a manager, it is
+    /// asked first, so that the data passes no third node.
+    pub async fn open_relay(&self, move_id: &str, target: &str) -> Result<Line, ClientError> {
+        let mut managers = self.credentials.managers.borrow().addresses.clone();
+        managers.shuffle(&mut rand::rng());
+        managers.sort_by_key(|address| {
+            !address
+                .parse::<SocketAddr>()
+                .is_ok_and(|at| at.ip().to_string() == target)
+        });
+        let mut opened = Err(ClientError::Unreachable {
+            last: "no manager is known".to_string(),
+        });
+        for address in managers {
+            let mut client = VisitsClient::new(self.to_manager(&address, ANY_MANAGER)?);
+            let relay = |pieces: ReceiverStream<VisitPiece>| async move { client.relay(pieces).await };
+            opened = self.open_line(&address, move_id, relay).await;
+            if opened.is_ok() {
+                break;
+            }
+        }
+        opened
+    }
+
+    /// Makes a connection of a call to the manager at `address`. `id` goes into the first piece.
+    async fn open_line<F>(
+        &self,
+        address: &str,
+        id: &str,
+        call: impl FnOnce(ReceiverStream<VisitPiece>) -> F,
+    ) -> Result<Line, ClientError>
+    where
+        F: Future<Output = Result<tonic::Response<Streaming<VisitPiece>>, Status>>,
+    {
         let first = VisitPiece {
-            id: order.id.clone(),
+            id: id.to_string(),
             ..VisitPiece::default()
         };
         let (sender, pieces) = mpsc::channel(PIECES);
         let failed = |reason: String| ClientError::Unreachable {
-            last: format!("{}: {reason}", order.address),
+            last: format!("{address}: {reason}"),
         };
         sender
             .try_send(first)
             .map_err(|error| failed(error.to_string()))?;
-        let opening = self.in_turn(client.open(ReceiverStream::new(pieces)));
+        let opening = self.in_turn(call(ReceiverStream::new(pieces)));
         let answers = tokio::time::timeout(CALL_TIMEOUT, opening)
             .await
             .map_err(|_| failed("no answer in time".to_string()))?

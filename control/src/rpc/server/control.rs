@@ -1,5 +1,5 @@
 //! Handles the writes and reads that other managers forward to the leader. Also handles requests for the overlay addresses of
-//! standalone containers. Refuses commands that the leader's version of Skep does not know.
+//! standalone containers, and reports about moves of volumes. Refuses commands that the leader's version of Skep does not know.
 
 use prost::Message;
 use skep_swarm::model::*;
@@ -11,6 +11,9 @@ use crate::raft::catch_up::copied;
 use crate::raft::propose::ControlError;
 use crate::rpc::wire::service::control_server::Control;
 use crate::rpc::wire::*;
+
+/// In bytes. The swarm's state stores the report.
+const MAX_MOVE_REPORT: usize = 64 << 10;
 
 fn status(error: ControlError) -> Status {
     match error {
@@ -101,6 +104,24 @@ impl Control for Desk {
         let mut create = request.into_inner();
         create.node_id = node_id;
         self.propose_for(Change::CreateAttachment(create)).await
+    }
+
+    async fn report_move(&self, request: Request<ReportMove>) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let report = ReportMove {
+            node_id,
+            ..request.into_inner()
+        };
+        // Only a node that has a part in the move may add to the log.
+        let state = self.group.state().borrow().clone();
+        let of = state.volume_moves.get(&report.id);
+        if !of.is_some_and(|of| of.from == report.node_id || of.to == report.node_id) {
+            return Err(Status::not_found("this node has no part in such a move"));
+        }
+        if report.encoded_len() > MAX_MOVE_REPORT {
+            return Err(Status::invalid_argument("the report is too long"));
+        }
+        self.propose_for(Change::ReportMove(report)).await
     }
 
     async fn update_attachment(

@@ -1,9 +1,12 @@
 //! Asks a node to open a connection for a request about one of its containers, such as a remote `docker exec`. The message to the node
 //! goes through the leader. This file then accepts the node's connection. `rpc/inbox.rs` sets the timeout, and `api/visits.rs` handles
 //! the API request.
+//!
+//! Also relays the data of a move of volumes if the source cannot reach the target (`rpc/peer.rs` encrypts that data).
 
 use std::pin::Pin;
 
+use tokio::io::copy_bidirectional_with_sizes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
@@ -14,6 +17,9 @@ use super::{Desk, first_message};
 use crate::rpc::line::{End, PIECES, line};
 use crate::rpc::wire::service::visits_server::Visits;
 use crate::rpc::wire::*;
+
+/// The bytes that a relay passes on at a time.
+const RELAYED: usize = 64 << 10;
 
 #[tonic::async_trait]
 impl Visits for Desk {
@@ -38,6 +44,40 @@ impl Visits for Desk {
         waiting
             .send(line(End::Called, pieces, sender))
             .map_err(|_| nobody())?;
+        Ok(Response::new(Box::pin(ReceiverStream::new(answers).map(Ok))))
+    }
+
+    type RelayStream = Self::OpenStream;
+
+    async fn relay(
+        &self,
+        request: Request<Streaming<VisitPiece>>,
+    ) -> Result<Response<Self::RelayStream>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let mut pieces = request.into_inner();
+        let move_id = first_message(&mut pieces, "a relay begins with its move")
+            .await?
+            .id;
+        let state = self.group.state().borrow().clone();
+        let of = state.volume_moves.get(&move_id);
+        let of = of.filter(|of| of.from == node_id && of.phase().is_under_way());
+        let of = of.ok_or_else(|| Status::not_found("this node is not the source of such a move"))?;
+        let order = VisitOrder {
+            move_id,
+            ..VisitOrder::default()
+        };
+        let target = self.orders.open(&of.to, order).await;
+        let target = target.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut target = target.ok_or_else(|| Status::unavailable("the target does not answer"))?;
+        let (sender, answers) = mpsc::channel(PIECES);
+        let mut source = line(End::Called, pieces, sender);
+        tokio::spawn(async move {
+            if let Err(error) =
+                copy_bidirectional_with_sizes(&mut source, &mut target, RELAYED, RELAYED).await
+            {
+                tracing::debug!(%error, "a relayed connection of a move broke");
+            }
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(answers).map(Ok))))
     }
 }
