@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_control::{Clock, Credentials, Identity, Manager, NodeClient, Visit};
+use skep_control::{Clock, Credentials, Identity, Manager, NodeClient, Visit, VisitOrder};
 use skep_ebpf_loader::Hook;
 use skep_swarm::core::sockets::Sockets;
 use skep_swarm::model::{Managers, NodeDescription};
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, broadcast, mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -121,6 +121,9 @@ pub struct View {
     pub applied: watch::Sender<u64>,
     /// The node's facts and problems. Every task writes its own, with [`View::note`].
     pub condition: watch::Sender<Condition>,
+    /// Orders to fetch a connection for a move of volumes from a manager. Written by the session. If the queue is full, the oldest
+    /// order is lost, and the source connects again.
+    pub relays: broadcast::Sender<VisitOrder>,
     /// Cancelled when the membership ends.
     pub shutdown: CancellationToken,
     /// Counts writes to the state directory. A node that leaves waits for them before it empties the directory.
@@ -159,6 +162,7 @@ impl View {
             network: watch::Sender::default(),
             applied: watch::Sender::default(),
             condition: watch::Sender::default(),
+            relays: broadcast::Sender::new(16),
             shutdown: CancellationToken::new(),
             writes: TaskTracker::new(),
         }

@@ -12,6 +12,7 @@
 //! - [`common`]: the state and the channels that the agent's parts share.
 //! - [`reconciler`]: runs this node's tasks as containers.
 //! - [`session`]: talks to a manager. [`storage`] saves the assignments. [`logs`] and [`visits`] serve the managers' requests.
+//! - [`moves`]: this node's part in moves of volumes.
 //! - [`faults`]: what this node knows to be wrong in the swarm.
 //! - [`measure`], [`metrics`]: CPU, memory and traffic of this node and its tasks, for `skep stats` and for Prometheus.
 //! - [`certificates`], [`alerts`]: jobs that [`leading`] runs only on the leader. [`ui`]: serves the live page.
@@ -46,6 +47,7 @@ pub mod logs;
 pub mod measure;
 pub mod member;
 pub mod metrics;
+pub mod moves;
 pub mod network;
 pub mod options;
 pub mod passing;

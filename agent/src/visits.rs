@@ -9,6 +9,12 @@ use crate::core::causes::chain;
 
 /// Begins to open a connection, and returns at once.
 pub fn open(view: &View, api: &mpsc::Sender<Visit>, order: VisitOrder) {
+    if !order.move_id.is_empty() {
+        if view.relays.send(order).is_err() {
+            tracing::debug!("a manager relays a move of volumes for which this node is not ready");
+        }
+        return;
+    }
     let (client, api) = (view.client.clone(), api.clone());
     tokio::spawn(view.shutdown.clone().run_until_cancelled_owned(async move {
         match client.open_visit(&order).await {

@@ -12,6 +12,8 @@ mod progress;
 mod reading;
 mod undo;
 
+pub(super) use reading::confirm;
+
 use std::path::PathBuf;
 
 use anyhow::ensure;

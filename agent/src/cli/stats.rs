@@ -115,7 +115,7 @@ fn table(rows: &[Value]) -> String {
     shown.unwrap_or_else(|| "no task runs".to_string())
 }
 
-fn bytes(count: u64) -> String {
+pub(super) fn bytes(count: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB"];
     let mut size = count as f64;
     let mut unit = "B";

@@ -1,4 +1,7 @@
-//! `skep volume`: lists, inspects and removes volumes on all nodes. `docker volume` covers only one node.
+//! `skep volume`: lists, inspects, moves and removes volumes on all nodes. `docker volume` covers only one node.
+
+mod moving;
+mod words;
 
 use clap::Subcommand;
 use hyper::Method;
@@ -7,10 +10,11 @@ use serde_json::{Value, json};
 use super::Output;
 use super::ask::{ask, escape, tell};
 use super::show::{list, rows_of, text};
+use super::stats::bytes;
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// List the volumes of all nodes, and the services whose tasks use them
+    /// List the volumes of all nodes: their sizes, their services, and why they cannot be moved
     Ls(Output),
     /// Describe a volume as Docker does, on each node that has one of this name
     Inspect { volume: String },
@@ -21,6 +25,20 @@ pub enum VolumeCommand {
         #[arg(long)]
         node: Option<String>,
     },
+    /// Move a volume and its tasks to another node, or move all volumes off a node. The tasks stop only for the last changes
+    Move(moving::MoveOptions),
+    /// List the moves that are under way, and the last ones
+    Moves(Output),
+    /// End a move. The data and its tasks stay where they were
+    Cancel {
+        #[arg(required_unless_present = "all")]
+        volume: Option<String>,
+        /// End all moves
+        #[arg(long, conflicts_with = "volume")]
+        all: bool,
+    },
+    /// Forget where a volume has moved, so that new services may use its name on any node. No data is removed
+    Forget { volume: String },
 }
 
 /// # Errors
@@ -41,6 +59,17 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
             let removed = tell(Method::DELETE, &path, None).await?;
             say!("{volume} was removed from {}", text(&removed["node"]));
         }
+        VolumeCommand::Move(options) => moving::start(options).await?,
+        VolumeCommand::Moves(output) => output.output.print(moving::all().await?, words::moves)?,
+        VolumeCommand::Cancel { volume, .. } => moving::cancel(volume.as_deref()).await?,
+        VolumeCommand::Forget { volume } => {
+            let path = format!("volumes/{}?forget=1", escape(volume.trim_end_matches('/')));
+            let forgotten = tell(Method::DELETE, &path, None).await?;
+            say!(
+                "new services no longer look for {volume} on {}",
+                text(&forgotten["node"])
+            );
+        }
     }
     Ok(())
 }
@@ -53,9 +82,16 @@ fn table(mut answer: Value) -> String {
         } else {
             services.join(", ")
         });
+        row["size"] = json!(row["bytes"].as_u64().map_or("-".to_string(), bytes));
+        row["note"] = json!(match (row["moving_to"].as_str(), row["obstacle"].as_str()) {
+            (Some(node), _) => format!("moving to {node}"),
+            (None, Some(reason)) => format!("cannot move: {reason}"),
+            (None, None) if row["is_kept_aside"] == true => "old data, kept aside by a move".to_string(),
+            (None, None) => String::new(),
+        });
     }
-    let header = ["NODE", "VOLUME", "DRIVER", "CREATED", "USED BY"];
-    let keys = ["node", "name", "driver", "created", "services"];
+    let header = ["NODE", "VOLUME", "DRIVER", "SIZE", "USED BY", "NOTE"];
+    let keys = ["node", "name", "driver", "size", "services", "note"];
     let shown = rows_of(&answer["volumes"], &header, &keys);
     let shown = shown.unwrap_or_else(|| "no node has a volume".to_string());
     let silent: Vec<String> = list(&answer["silent"]).iter().map(text).collect();

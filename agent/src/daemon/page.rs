@@ -35,6 +35,7 @@ use crate::ingress::core::shown::shown;
 use crate::io::blocking::in_place;
 use crate::measure::{disks, measure};
 use crate::metrics;
+use crate::moves;
 use crate::ui;
 
 /// How long a page waits for a manager that is starting. Commands wait 15 s for the page.
@@ -71,6 +72,9 @@ pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
                 .unwrap_or_default()
         )),
         "ui" => Some(ui(daemon).await),
+        path if path.starts_with("stock/") => {
+            Some(moves::stock::page(&daemon.common, &path["stock/".len()..]).await)
+        }
         "config" => Some(json!({"settings": daemon.common.settings})),
         _ => None,
     }

@@ -30,6 +30,7 @@ pub mod networks;
 pub mod own_image;
 pub mod pulls;
 mod state;
+pub mod volumes;
 
 use create::{Creation, label};
 

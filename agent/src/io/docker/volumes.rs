@@ -1,0 +1,89 @@
+//! Finds, creates and removes Docker volumes for moves, and finds the running containers that use a folder.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use bollard::models::{ContainerSummary, Volume, VolumeCreateRequest};
+use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
+
+use super::create::label;
+use super::{CHANGE, Engine, EngineError, READ, gone_is_fine, within};
+
+/// A running container that has mounted a folder, or something inside it.
+pub struct Mounter {
+    pub name: String,
+    pub is_task: bool,
+}
+
+impl Engine {
+    pub async fn volumes(&self) -> Result<Vec<Volume>, EngineError> {
+        let docker = self.client("list", "volumes")?;
+        let listed = within(
+            "list",
+            "volumes",
+            READ,
+            docker.list_volumes(None::<ListVolumesOptions>),
+        )
+        .await?;
+        Ok(listed.volumes.unwrap_or_default())
+    }
+
+    /// `None`: there is no such volume.
+    pub async fn volume(&self, name: &str) -> Result<Option<Volume>, EngineError> {
+        let docker = self.client("inspect volume", name)?;
+        match within("inspect volume", name, READ, docker.inspect_volume(name)).await {
+            Err(error) if error.status() == Some(404) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    /// Creates a local volume. If the volume exists, the Engine leaves it as it is.
+    pub async fn create_volume(
+        &self,
+        name: &str,
+        labels: HashMap<String, String>,
+    ) -> Result<Volume, EngineError> {
+        let docker = self.client("create volume", name)?;
+        let request = VolumeCreateRequest {
+            name: Some(name.to_string()),
+            driver: Some("local".to_string()),
+            labels: Some(labels),
+            ..VolumeCreateRequest::default()
+        };
+        within("create volume", name, CHANGE, docker.create_volume(request)).await
+    }
+
+    /// Removes a volume, unless a container refers to it. A stopped container counts, too.
+    pub async fn remove_unused_volume(&self, name: &str) -> Result<(), EngineError> {
+        let docker = self.client("remove volume", name)?;
+        let call = docker.remove_volume(name, None::<RemoveVolumeOptions>);
+        match within("remove volume", name, CHANGE, call).await {
+            Err(error) if error.status() == Some(409) => Ok(()),
+            other => gone_is_fine(other),
+        }
+    }
+
+    pub async fn mounters(&self, folder: &Path) -> Result<Vec<Mounter>, EngineError> {
+        let has_mounted = |container: &ContainerSummary| {
+            let mut sources = container
+                .mounts
+                .iter()
+                .flatten()
+                .filter_map(|mount| mount.source.as_ref());
+            sources.any(|source| Path::new(source).starts_with(folder))
+        };
+        let running = self.list(false, None).await?;
+        let mounters = running.into_iter().filter(has_mounted).map(|container| Mounter {
+            is_task: container
+                .labels
+                .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
+            name: container
+                .names
+                .unwrap_or_default()
+                .concat()
+                .trim_start_matches('/')
+                .to_string(),
+        });
+        Ok(mounters.collect())
+    }
+}

@@ -1,0 +1,101 @@
+//! Does this node's parts in moves of volumes (`skep volume move`). The leader decides the phases (`swarm/src/core/plan/moves.rs`).
+//! This file starts one async task for each move, and reports each task's status to the managers.
+//!
+//! `source.rs` and `target.rs` have the two sides' steps, time limits and retries. They reach the outside world only through `host.rs`,
+//! which uses `link.rs` for connections, `store.rs` for the data's places, and the crate `skep-volume` for the copy itself.
+//! `stock.rs` measures volumes.
+//!
+//! An agent keeps nothing of a move in memory that it cannot find out again. After a restart, it goes on from the phase in its items
+//! and from the files on its disk.
+
+mod fault;
+mod host;
+mod link;
+mod place;
+mod source;
+pub mod stock;
+mod store;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skep_swarm::model::{MoveItem, MoveStatus, ReportMove};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::common::{Common, View};
+use crate::core::causes::chain;
+use crate::publish::publish;
+use host::Host;
+use store::Store;
+
+/// The pause after a report that did not reach the managers.
+const REPORT_AGAIN: Duration = Duration::from_millis(300);
+
+/// Runs while the node is in a swarm.
+pub async fn run(common: Common, view: View) {
+    let mut desired = view.desired.subscribe();
+    let mut parts: BTreeMap<String, (watch::Sender<MoveItem>, AbortOnDropHandle<()>)> = BTreeMap::new();
+    loop {
+        let now = desired.borrow_and_update().clone();
+        // The items from the ledger may show a phase that is long over, so only the managers' items count.
+        if now.complete {
+            parts.retain(|id, _| now.items.moves.contains_key(id));
+            for (id, item) in &now.items.moves {
+                let (channel, _) = parts.entry(id.clone()).or_insert_with(|| {
+                    let (channel, item) = watch::channel(item.clone());
+                    let work = take_part(Store::new(&common), view.clone(), item);
+                    (channel, AbortOnDropHandle::new(tokio::spawn(work)))
+                });
+                publish(channel, item.clone());
+            }
+        }
+        if desired.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn take_part(store: Store, view: View, item: watch::Receiver<MoveItem>) {
+    let MoveItem {
+        id,
+        is_source,
+        volumes,
+        ..
+    } = item.borrow().clone();
+    tracing::info!(id, is_source, ?volumes, "taking part in a move of volumes");
+    let status = watch::Sender::new(MoveStatus::default());
+    let host = Host::new(store, view.clone(), item.clone());
+    let work = async {
+        match is_source {
+            true => source::run(&host, item, &status).await,
+            false => target::run(&host, item, &status).await,
+        }
+    };
+    let send = |status: MoveStatus| {
+        let (id, node_id) = (id.clone(), view.node_id.clone());
+        view.client.report_move(ReportMove { id, node_id, status })
+    };
+    tokio::join!(work, report(status.subscribe(), send));
+}
+
+/// Sends the newest status until the managers have it, and again after each change.
+async fn report<E: std::error::Error + 'static, F: Future<Output = Result<(), E>>>(
+    mut status: watch::Receiver<MoveStatus>,
+    send: impl Fn(MoveStatus) -> F,
+) {
+    loop {
+        let newest = status.borrow_and_update().clone();
+        let failure = send(newest).await.err().map(|error| chain(&error));
+        if let Some(error) = failure {
+            tracing::debug!(error, "report on a move of volumes");
+            sleep(REPORT_AGAIN).await;
+        } else if status.changed().await.is_err() {
+            return;
+        }
+    }
+}

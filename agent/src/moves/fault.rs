@@ -1,0 +1,121 @@
+//! The error of a step in a move, and the steps that both nodes share: giving up, and cleaning up until that succeeds.
+
+use std::time::Duration;
+
+use skep_plumbing::FileError;
+use skep_swarm::model::{MoveItem, MoveStatus};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::core::causes::chain;
+use crate::io::docker::EngineError;
+
+/// How long a node tries again after faults that may pass, such as a broken connection. An agent restarts well within this time.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+/// The pause between two tries.
+pub const RETRY: Duration = Duration::from_secs(1);
+const CLEAN_UP_AGAIN: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// For users.
+    pub text: String,
+    /// Another try may succeed although nobody has repaired anything.
+    pub is_transient: bool,
+}
+
+impl Fault {
+    pub fn lasting(text: impl Into<String>) -> Fault {
+        let text = text.into();
+        Fault {
+            text,
+            is_transient: false,
+        }
+    }
+
+    pub fn transient(text: impl Into<String>) -> Fault {
+        let text = text.into();
+        Fault {
+            text,
+            is_transient: true,
+        }
+    }
+}
+
+impl From<EngineError> for Fault {
+    fn from(error: EngineError) -> Fault {
+        Fault {
+            is_transient: error.status().is_none(),
+            text: chain(&error),
+        }
+    }
+}
+
+impl From<FileError> for Fault {
+    fn from(error: FileError) -> Fault {
+        Fault::lasting(chain(&error))
+    }
+}
+
+impl From<skep_volume::Error> for Fault {
+    fn from(error: skep_volume::Error) -> Fault {
+        Fault {
+            is_transient: error.is_transient(),
+            text: error.to_string(),
+        }
+    }
+}
+
+/// Waits until the item meets a condition. Never ends if the item is gone, because the move's task is then being dropped.
+pub async fn until(item: &watch::Receiver<MoveItem>, condition: impl FnMut(&MoveItem) -> bool) {
+    if item.clone().wait_for(condition).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Runs `work` until the leader has decided the move. If `work` fails, the managers are told, and the leader then ends the move.
+pub async fn until_decided(
+    item: &watch::Receiver<MoveItem>,
+    status: &watch::Sender<MoveStatus>,
+    work: impl Future<Output = Result<(), Fault>>,
+) {
+    let working = async {
+        if let Err(fault) = work.await {
+            tracing::warn!(error = fault.text, "giving up a move of volumes");
+            status.send_modify(|status| status.error = fault.text);
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = until(item, |item| item.phase().is_decided()) => {}
+        () = working => {}
+    }
+}
+
+/// Repeats `step` until it succeeds. Until then, the scheduler keeps the volumes' tasks off this node. `step` returns the names of the
+/// data that was kept aside.
+pub async fn clean_up<F>(status: &watch::Sender<MoveStatus>, step: impl Fn() -> F)
+where
+    F: Future<Output = Result<Vec<String>, Fault>>,
+{
+    loop {
+        match step().await {
+            Ok(kept) => {
+                tracing::info!(?kept, "cleaned up after a move of volumes");
+                return status.send_modify(|status| {
+                    (status.is_done, status.kept, status.error) = (true, kept, String::new());
+                });
+            }
+            Err(fault) => {
+                let note = |status: &mut MoveStatus| {
+                    std::mem::replace(&mut status.error, fault.text.clone()) != fault.text
+                };
+                if status.send_if_modified(note) {
+                    tracing::warn!(error = fault.text, "cannot clean up after a move of volumes");
+                }
+            }
+        }
+        sleep(CLEAN_UP_AGAIN).await;
+    }
+}

@@ -1,0 +1,149 @@
+//! The files of one volume during a move, and the names under which data is kept aside. Every function here blocks.
+//!
+//! The target receives into `.skep-move-ID-N/data` beside the volume's data. A rename then puts the copy in place, so a task never
+//! sees a half copy. Data is never renamed onto other data: `rename(2)` replaces only an empty folder.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use skep_plumbing::{FileContext, FileError, disk, if_found};
+use skep_swarm::model::MoveItem;
+
+/// Why data is kept aside.
+#[derive(Clone, Copy, Debug)]
+pub enum Aside {
+    /// The source's data after a move.
+    Moved,
+    /// What the target had under the same name.
+    Replaced,
+    /// A copy that was in place on the target when the move failed.
+    Unused,
+}
+
+impl Aside {
+    /// The name of the volume or folder that keeps the data, such as `db.moved-20261226-093000`. The time is in UTC.
+    pub fn name(self, volume: &str, item: &MoveItem) -> String {
+        let word = match self {
+            Aside::Moved => "moved",
+            Aside::Replaced => "replaced",
+            Aside::Unused => "unused",
+        };
+        let time = Timestamp::from_nanosecond(item.created_at.into()).unwrap_or_default();
+        format!("{volume}.{word}-{}", time.strftime("%Y%m%d-%H%M%S"))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Place {
+    /// The folder that containers mount.
+    pub live: PathBuf,
+    /// Exists only on the target, and only during the move.
+    pub work: PathBuf,
+}
+
+impl Place {
+    /// `number` is the volume's position in the move.
+    pub fn new(live: PathBuf, move_id: &str, number: usize) -> Place {
+        let work = live.with_file_name(format!(".skep-move-{move_id}-{number}"));
+        Place { live, work }
+    }
+
+    pub fn incoming(&self) -> PathBuf {
+        self.work.join("data")
+    }
+
+    /// This file exists once all volumes of the move have been received.
+    pub fn complete(&self) -> PathBuf {
+        self.work.join("complete")
+    }
+
+    /// This file exists if the move has created the Docker volume.
+    pub fn created(&self) -> PathBuf {
+        self.work.join("created")
+    }
+
+    /// Whether the copy has been put in place.
+    pub fn is_installed(&self) -> Result<bool, FileError> {
+        Ok(exists(&self.complete())? && !exists(&self.incoming())?)
+    }
+}
+
+/// Unlike `Path::exists`, this does not take an error for a missing file.
+pub fn exists(path: &Path) -> Result<bool, FileError> {
+    Ok(if_found(fs::symlink_metadata(path))
+        .on_file("look for", path)?
+        .is_some())
+}
+
+/// Whether the folder exists and is not empty.
+pub fn has_data(folder: &Path) -> Result<bool, FileError> {
+    let entries = if_found(fs::read_dir(folder)).on_file("list", folder)?;
+    Ok(entries.is_some_and(|mut entries| entries.next().is_some()))
+}
+
+/// Fails unless `to` is missing or empty. The change is on disk when this returns.
+pub fn rename(from: &Path, to: &Path) -> Result<(), FileError> {
+    disk::rename(from, to).on_file(&format!("rename {} to", from.display()), to)
+}
+
+/// The folder itself, or its nearest parent that exists.
+pub fn nearest(folder: &Path) -> &Path {
+    let mut parents = folder.ancestors();
+    parents
+        .find(|path| fs::symlink_metadata(path).is_ok())
+        .unwrap_or(folder)
+}
+
+/// The number of the file system that holds or would hold the folder.
+pub fn disk_of(folder: &Path) -> Result<u64, FileError> {
+    let path = nearest(folder);
+    Ok(fs::metadata(path).on_file("look at", path)?.dev())
+}
+
+/// Whether the folder is on another file system than its parent. Such a folder cannot be renamed.
+pub fn is_mount_point(folder: &Path) -> Result<bool, FileError> {
+    Ok(disk_of(folder)? != disk_of(folder.parent().unwrap_or(folder))?)
+}
+
+/// Why a labelled folder must not be moved or replaced, as a text that follows its path. `own` are the folders of Docker and Skep.
+pub fn folder_obstacle(folder: &Path, own: &[&Path]) -> Result<Option<String>, FileError> {
+    let known = nearest(folder);
+    let real = if_found(fs::canonicalize(known)).on_file("resolve", known)?;
+    if real.as_deref() != Some(known) {
+        return Ok(Some("has a symbolic link in its path".to_string()));
+    }
+    if !known.is_dir() {
+        return Ok(Some("is not a folder".to_string()));
+    }
+    let mut own = own
+        .iter()
+        .map(|own| fs::canonicalize(own).unwrap_or_else(|_| own.to_path_buf()));
+    let overlap = own.find(|own| own.starts_with(folder) || folder.starts_with(own));
+    Ok(overlap.map(|own| format!("overlaps with {}, which belongs to Docker or Skep", own.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_files_and_own_folders_are_obstacles() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().canonicalize().unwrap();
+        fs::create_dir_all(root.join("data/docker")).unwrap();
+        fs::write(root.join("file"), "").unwrap();
+        std::os::unix::fs::symlink("/etc", root.join("link")).unwrap();
+        std::os::unix::fs::symlink("/nowhere", root.join("dangling")).unwrap();
+        let obstacle = |path: &str| folder_obstacle(&root.join(path), &[&root.join("data/docker")]).unwrap();
+        assert_eq!((obstacle("data/db"), obstacle("new/db")), (None, None));
+        for path in ["link", "link/ssh", "link/new", "dangling"] {
+            assert!(obstacle(path).unwrap().contains("symbolic link"), "{path}");
+        }
+        assert!(obstacle("file").unwrap().contains("not a folder"));
+        for path in ["data", "data/docker/volumes"] {
+            assert!(obstacle(path).unwrap().contains("belongs to Docker"), "{path}");
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! Finds a volume's data on this node, and changes it for a move: puts a copy in place, keeps old data aside, and undoes that. Data
+//! of a Docker volume is kept in another Docker volume, and data of a folder in a folder beside it.
+//!
+//! Each function may be cut short at any point by a crash, and is then repeated. The only data that is ever deleted is a copy that was
+//! never in place.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bollard::models::Volume;
+use skep_plumbing::{FileContext, disk};
+use skep_swarm::core::folders::{check_path, is_folder};
+use skep_swarm::model::MoveItem;
+
+use super::fault::Fault;
+use super::place::{Aside, Place, exists, folder_obstacle, has_data, is_mount_point, rename};
+use crate::common::Common;
+use crate::io::blocking::{blocking, in_place};
+use crate::io::docker::Engine;
+
+/// A Docker volume with data that was kept aside has this label. The value is the name of the original volume.
+pub const KEPT_LABEL: &str = "skep.volume.kept";
+
+#[derive(Clone)]
+pub struct Store {
+    pub engine: Engine,
+    pub state_dir: PathBuf,
+}
+
+/// A Docker volume that exists, or any folder.
+pub struct Found {
+    pub live: PathBuf,
+    pub labels: HashMap<String, String>,
+    pub is_local: bool,
+}
+
+impl From<Volume> for Found {
+    fn from(volume: Volume) -> Found {
+        Found {
+            is_local: volume.driver == "local" && volume.options.is_empty(),
+            live: PathBuf::from(volume.mountpoint),
+            labels: volume.labels,
+        }
+    }
+}
+
+impl Store {
+    pub fn new(common: &Common) -> Store {
+        Store {
+            engine: common.engine.clone(),
+            state_dir: common.state_dir.clone(),
+        }
+    }
+
+    pub async fn find(&self, volume: &str) -> Result<Option<Found>, Fault> {
+        match is_folder(volume) {
+            true => Ok(Some(Found {
+                live: PathBuf::from(volume),
+                labels: HashMap::new(),
+                is_local: true,
+            })),
+            false => Ok(self.engine.volume(volume).await?.map(Found::from)),
+        }
+    }
+
+    /// Why a move can neither read nor replace the volume. The text follows the volume's name.
+    pub async fn obstacle(&self, volume: &str, found: &Found) -> Result<Option<String>, Fault> {
+        if !found.is_local {
+            return Ok(Some(
+                "has a driver or options that keep its data elsewhere".to_string(),
+            ));
+        }
+        if is_folder(volume) {
+            if check_path(volume).is_err() {
+                return Ok(Some("is not a folder that may be moved".to_string()));
+            }
+            let docker = self.engine.info().await?.data_root;
+            if let Some(reason) = in_place(|| folder_obstacle(&found.live, &[&docker, &self.state_dir]))? {
+                return Ok(Some(reason));
+            }
+        }
+        if in_place(|| is_mount_point(&found.live))? {
+            return Ok(Some(
+                "is a mount point: keep the data in a folder inside it".to_string(),
+            ));
+        }
+        let mounters = self.engine.mounters(&found.live).await?;
+        let plain = mounters.into_iter().find(|mounter| !mounter.is_task);
+        Ok(plain.map(|plain| {
+            format!(
+                "is used by the container {}, which is not a task: stop it",
+                plain.name
+            )
+        }))
+    }
+
+    /// Finds a volume that the move may read or replace.
+    pub async fn checked(&self, volume: &str) -> Result<Option<Found>, Fault> {
+        let Some(found) = self.find(volume).await? else {
+            return Ok(None);
+        };
+        match self.obstacle(volume, &found).await? {
+            Some(reason) => Err(Fault::lasting(format!("{volume} {reason}"))),
+            None => Ok(Some(found)),
+        }
+    }
+
+    /// Fails if any running container has mounted the folder.
+    pub async fn ensure_unused(&self, volume: &str, live: &Path) -> Result<(), Fault> {
+        match self.engine.mounters(live).await?.first() {
+            Some(mounter) => Err(Fault::lasting(format!(
+                "the container {} uses {volume}",
+                mounter.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The move's volumes that this node has.
+    pub async fn places<'a>(&self, item: &'a MoveItem) -> Result<Vec<(&'a str, Place)>, Fault> {
+        let mut places = Vec::new();
+        for (number, volume) in item.volumes.iter().enumerate() {
+            if let Some(found) = self.find(volume).await? {
+                places.push((volume.as_str(), Place::new(found.live, &item.id, number)));
+            }
+        }
+        Ok(places)
+    }
+
+    /// Makes the folder that receives a volume on the target, and returns it. `labels` are for a Docker volume that is new.
+    pub async fn make_room(
+        &self,
+        item: &MoveItem,
+        volume: &str,
+        labels: HashMap<String, String>,
+    ) -> Result<PathBuf, Fault> {
+        let (live, is_new) = match self.checked(volume).await? {
+            Some(found) => (found.live, false),
+            None => (
+                self.engine.create_volume(volume, labels).await?.mountpoint.into(),
+                true,
+            ),
+        };
+        self.ensure_unused(volume, &live).await?;
+        let number = item
+            .volumes
+            .iter()
+            .position(|name| name == volume)
+            .unwrap_or_default();
+        let place = Place::new(live, &item.id, number);
+        in_place(|| {
+            // Parents get the usual mode. Only root may enter the folders that `make_folder` creates.
+            let parent = place.work.parent().unwrap_or(&place.work);
+            fs::create_dir_all(parent).on_file("create", parent)?;
+            disk::make_folder(&place.incoming()).on_file("create", place.incoming())?;
+            if is_new {
+                disk::replace(&place.created(), b"").on_file("write", place.created())?;
+            }
+            Ok(place.incoming())
+        })
+    }
+
+    /// Whether the target has received all volumes.
+    pub async fn has_all(&self, item: &MoveItem) -> Result<bool, Fault> {
+        let mut marked = 0;
+        for (_, place) in self.places(item).await? {
+            marked += usize::from(in_place(|| exists(&place.complete()))?);
+        }
+        Ok(marked == item.volumes.len())
+    }
+
+    /// Puts the received copies in place. All marks are written before the first rename, so [`Store::has_all`] is true from then on.
+    pub async fn install(&self, item: &MoveItem) -> Result<(), Fault> {
+        let places = self.places(item).await?;
+        if places.len() < item.volumes.len() {
+            return Err(Fault::lasting("somebody has removed a volume during the move"));
+        }
+        for (_, place) in &places {
+            in_place(|| disk::replace(&place.complete(), b"")).on_file("write", place.complete())?;
+        }
+        for (volume, place) in &places {
+            if !in_place(|| place.is_installed())? {
+                self.ensure_unused(volume, &place.live).await?;
+                self.keep(volume, &place.live, &Aside::Replaced.name(volume, item))
+                    .await?;
+                in_place(|| rename(&place.incoming(), &place.live))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the target's work folders. After a failed move, first puts back what the target had before.
+    pub async fn clean_up(&self, item: &MoveItem, is_moved: bool) -> Result<Vec<String>, Fault> {
+        for (volume, place) in self.places(item).await? {
+            if !in_place(|| exists(&place.work))? {
+                continue;
+            }
+            if !is_moved {
+                self.undo(item, volume, &place).await?;
+            }
+            let is_needless = !is_moved && in_place(|| exists(&place.created()))?;
+            let work = place.work.clone();
+            blocking(move || disk::remove_folder(&work).on_file("remove", &work)).await?;
+            if is_needless {
+                self.remove_if_empty(volume).await?;
+            }
+        }
+        self.kept(item, &[Aside::Replaced, Aside::Unused]).await
+    }
+
+    async fn undo(&self, item: &MoveItem, volume: &str, place: &Place) -> Result<(), Fault> {
+        // The copy is kept, because a task may have written to it if the managers were restored from an old backup.
+        if in_place(|| place.is_installed())? {
+            self.ensure_unused(volume, &place.live).await?;
+            self.keep(volume, &place.live, &Aside::Unused.name(volume, item))
+                .await?;
+        }
+        in_place(|| disk::remove(&place.complete())).on_file("remove", place.complete())?;
+        let replaced = Aside::Replaced.name(volume, item);
+        if let Some(folder) = self.with_data(&replaced).await? {
+            in_place(|| rename(&folder, &place.live))?;
+        }
+        self.remove_if_empty(&replaced).await?;
+        restore_folder(volume, &place.live)
+    }
+
+    /// Takes the source's data out of the reach of tasks.
+    pub async fn set_aside(&self, item: &MoveItem) -> Result<Vec<String>, Fault> {
+        for (volume, place) in self.places(item).await? {
+            let name = Aside::Moved.name(volume, item);
+            if self.with_data(&name).await?.is_none() {
+                self.ensure_unused(volume, &place.live).await?;
+                self.keep(volume, &place.live, &name).await?;
+            }
+            self.remove_if_empty(volume).await?;
+        }
+        self.kept(item, &[Aside::Moved]).await
+    }
+
+    /// Renames the data in `live`, if there is any, into the volume or folder `name`.
+    async fn keep(&self, volume: &str, live: &Path, name: &str) -> Result<(), Fault> {
+        if !in_place(|| has_data(live))? {
+            return Ok(());
+        }
+        let labels = HashMap::from([(KEPT_LABEL.to_string(), volume.to_string())]);
+        let folder = match is_folder(volume) {
+            true => name.to_string(),
+            false => self.engine.create_volume(name, labels).await?.mountpoint,
+        };
+        Ok(in_place(|| rename(live, Path::new(&folder)))?)
+    }
+
+    /// The folder of this volume, if there is data in it.
+    async fn with_data(&self, volume: &str) -> Result<Option<PathBuf>, Fault> {
+        match self.find(volume).await? {
+            Some(found) if in_place(|| has_data(&found.live))? => Ok(Some(found.live)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Removes an empty Docker volume. The volume stays while the containers of old tasks refer to it, because they hold the logs.
+    async fn remove_if_empty(&self, volume: &str) -> Result<(), Fault> {
+        let Some(found) = self.find(volume).await?.filter(|_| !is_folder(volume)) else {
+            return Ok(());
+        };
+        restore_folder(volume, &found.live)?;
+        if !in_place(|| has_data(&found.live))? {
+            self.engine.remove_unused_volume(volume).await?;
+        }
+        Ok(())
+    }
+
+    async fn kept(&self, item: &MoveItem, reasons: &[Aside]) -> Result<Vec<String>, Fault> {
+        let mut kept = Vec::new();
+        for volume in &item.volumes {
+            for reason in reasons {
+                let name = reason.name(volume, item);
+                kept.extend(self.with_data(&name).await?.map(|_| name));
+            }
+        }
+        Ok(kept)
+    }
+}
+
+/// Docker expects the folder of each of its volumes to exist. A labelled folder stays away, so that a task cannot start on it.
+fn restore_folder(volume: &str, live: &Path) -> Result<(), Fault> {
+    if !is_folder(volume) {
+        in_place(|| fs::create_dir_all(live)).on_file("create", live)?;
+    }
+    Ok(())
+}

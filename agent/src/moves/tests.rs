@@ -1,0 +1,1 @@
+//! Tests the steps of both nodes in a move, with a paused clock and a scripted outside world.
