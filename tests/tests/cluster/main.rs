@@ -9,6 +9,7 @@ mod faults;
 mod life;
 mod limits;
 mod lone;
+mod passing;
 mod points;
 mod reach;
 mod recovery;
@@ -45,7 +46,7 @@ fn main() -> ExitCode {
     // `lone` mostly waits for time-outs.
     let [lone, others] = std::thread::scope(|scope| {
         let lone = scope.spawn(|| suite::run(|| Ok(()), lone::TESTS));
-        let others = suite::run(|| Ok(()), &[life::TESTS, rescue::TESTS].concat());
+        let others = suite::run(|| Ok(()), &[life::TESTS, rescue::TESTS, passing::TESTS].concat());
         [lone.join().unwrap_or(ExitCode::FAILURE), others]
     });
     if [shared, lone, others] == [ExitCode::SUCCESS; 3] {

@@ -1,0 +1,352 @@
+//! Tests how hosts pass published ports on during a move. The first node is a swarm of Skep. The other two are a real Docker swarm,
+//! and their agents run in the small mode. Docker's routing mesh needs IPVS, so a port in host mode stands in for it.
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use skep_tests::client::{Load, count_by_host, replies};
+use skep_tests::cluster::agent_binary;
+use skep_tests::suite::Test;
+use skep_tests::{Cluster, Node, Output, Seen, SessionKind, swarm, until};
+
+use super::PATIENCE;
+
+pub const TESTS: &[Test<()>] = &[("hosts_pass_ports_on", hosts_pass_ports_on)];
+
+/// Moves from Docker Swarm to Skep during the test. Both swarms publish it from the start.
+const MOVING: u16 = 8080;
+/// Ports in host mode, one in each swarm.
+const OF_DOCKER: u16 = 8081;
+const OF_SKEP: u16 = 8082;
+/// A second address of the client, which no rule allows.
+const STRANGER: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 249);
+const SERVICE: &str = "docker service create --quiet --detach --no-resolve-image --mode global --hostname 'old-{{.Node.Hostname}}' \
+    --stop-grace-period 0s";
+
+struct Stage {
+    /// The agents of the hosts in Swarm mode, which end before the cluster.
+    agents: Vec<Load>,
+    cluster: Cluster,
+}
+
+fn hosts_pass_ports_on(_: &()) -> Result<()> {
+    let mut stage = Stage::build()?;
+    stage.rules_become_a_list().context("DOCKER-USER")?;
+    stage
+        .docker_answers_through_skep()
+        .context("from Skep to Docker Swarm")?;
+    stage.a_dead_host_is_skipped().context("a dead host")?;
+    stage.the_port_moves().context("the change of sides")?;
+    stage
+        .skep_answers_through_docker()
+        .context("from Docker Swarm to Skep")?;
+    stage
+        .strangers_stay_out()
+        .context("a client that is not allowed")?;
+    stage.rules_come_back().context("after a loss of all rules")?;
+    stage.nothing_is_left().context("the end")
+}
+
+/// In these scripts, `docker` reaches the node's Engine.
+fn sh(node: &Node, script: &str) -> Result<String> {
+    node.exec(&["sh", "-ec", script])?.ok()
+}
+
+fn publish(port: u16, mode: &str) -> Vec<String> {
+    let option = |protocol| format!("--publish=published={port},target=80,protocol={protocol},mode={mode}");
+    ["tcp", "udp"].map(option).to_vec()
+}
+
+/// The harness would wait for the API, which the small mode does not serve.
+fn start_agent(node: &Node) -> Result<Load> {
+    let (skep, log) = (agent_binary()?, node.log("agent"));
+    let script = format!("exec {} agent >>{} 2>&1", skep.display(), log.display());
+    node.start_program(&["sh", "-c", &script])
+}
+
+/// Gives an order as `skep migrate run` does, and returns the answer.
+fn order(node: &Node, order: &Value) -> Result<Value> {
+    let said = sh(
+        node,
+        &format!("echo '{order}' | {} migrate serve", agent_binary()?.display()),
+    )?;
+    let (_, answer) = said.split_once(": ").with_context(|| said.clone())?;
+    serde_json::from_str::<Result<Value, String>>(answer)?.map_err(anyhow::Error::msg)
+}
+
+fn seen(output: &Output) -> Result<Seen> {
+    replies(output)?.first().context("no request was made")?.seen()
+}
+
+/// The commands of the test client for one TCP request and one datagram.
+fn requests(address: Ipv4Addr, port: u16) -> [[String; 2]; 2] {
+    [
+        ["get".to_string(), format!("http://{address}:{port}/")],
+        ["udp".to_string(), format!("{address}:{port}")],
+    ]
+}
+
+impl Stage {
+    fn build() -> Result<Stage> {
+        let cluster = Cluster::builder("passing").nodes(3).build()?;
+        let [one, two, three] = [1, 2, 3].map(|number| cluster.node(number));
+        let client = cluster.client.address();
+        one.docker_ok(&["swarm", "init", "--advertise-addr", &one.address().to_string()])?;
+        let mut options = [publish(MOVING, "ingress"), publish(OF_SKEP, "host")].concat();
+        options.extend([
+            "--hostname=new".to_string(),
+            format!("--label=skep.ingress.allow={client}"),
+        ]);
+        swarm::create(
+            &cluster,
+            "new",
+            &Vec::from_iter(options.iter().map(String::as_str)),
+            "1/1",
+        )?;
+        for node in [two, three] {
+            node.stop_agent(Signal::SIGTERM)?;
+            sh(
+                node,
+                r#"sed -i 's/"live-restore": true/"live-restore": false/' /etc/docker/daemon.json"#,
+            )?;
+            node.restart_dockerd()?;
+            sh(
+                node,
+                &format!("iptables -I DOCKER-USER -i eth0 ! -s {client} -j DROP"),
+            )?;
+        }
+        sh(
+            two,
+            &format!("docker swarm init --advertise-addr {}", two.address()),
+        )?;
+        let token = sh(two, "docker swarm join-token --quiet worker")?;
+        sh(
+            three,
+            &format!("docker swarm join --token {token} {}", two.address()),
+        )?;
+        // Docker binds only one published port for each port of a task.
+        for (name, port) in [("old", MOVING), ("other", OF_DOCKER)] {
+            let ports = publish(port, "host").join(" ");
+            sh(two, &format!("{SERVICE} --name {name} {ports} skep-test"))?;
+        }
+        let agents = vec![start_agent(two)?, start_agent(three)?];
+        let stage = Stage { agents, cluster };
+        for number in [2, 3] {
+            stage.wait_for(number, MOVING, "old-", client)?;
+            stage.wait_for(number, OF_DOCKER, "old-", client)?;
+        }
+        Ok(stage)
+    }
+
+    fn address(&self, number: usize) -> Ipv4Addr {
+        self.cluster.node(number).address()
+    }
+
+    /// Gives these hosts the table in which the hosts `serving` serve the moving port. Returns their warnings.
+    fn set(&self, numbers: &[usize], serving: &[usize]) -> Result<Vec<Value>> {
+        let addresses =
+            |numbers: &[usize]| Vec::from_iter(numbers.iter().map(|number| self.address(*number)));
+        let (hosts, allowed) = (
+            addresses(&[1, 2, 3]),
+            format!("{}/32", self.cluster.client.address()),
+        );
+        let mut ports = Vec::new();
+        for (number, to) in [(MOVING, serving), (OF_DOCKER, &[2, 3][..]), (OF_SKEP, &[1][..])] {
+            ports.extend(["tcp", "udp"].map(|protocol| {
+                json!({"protocol": protocol, "number": number, "from": hosts, "to": addresses(to), "allowed": [allowed], "needs_address": number != MOVING})
+            }));
+        }
+        let mut warnings = Vec::new();
+        for &number in numbers {
+            let pass =
+                json!({"Pass": {"table": {"hosts": hosts, "ports": ports}, "own": self.address(number)}});
+            let answer = order(self.cluster.node(number), &pass)?;
+            warnings.extend(answer.as_array().context("no list")?.iter().cloned());
+        }
+        Ok(warnings)
+    }
+
+    /// Waits until the client's requests to a port of the node reach a task whose host name begins with `task`, and that task sees
+    /// `source`. Returns the host name.
+    fn wait_for(&self, number: usize, port: u16, task: &str, source: Ipv4Addr) -> Result<String> {
+        let (name, _) = until(&format!("port {port} of node {number}"), PATIENCE, || {
+            let mut name = String::new();
+            for [kind, to] in requests(self.address(number), port) {
+                let seen = seen(
+                    &self
+                        .cluster
+                        .client
+                        .testbox(&[&kind, &to, "--timeout-ms", "1000"])?,
+                )?;
+                ensure!(
+                    seen.hostname.starts_with(task) && seen.client == source.to_string(),
+                    "{kind}: {seen:?}"
+                );
+                name = seen.hostname;
+            }
+            Ok(Some(name))
+        })?;
+        Ok(name)
+    }
+
+    /// The node's processes reach the port on the loopback and on the node's address.
+    fn answers_own_processes(&self, number: usize, port: u16, task: &str) -> Result<()> {
+        let addresses = [Ipv4Addr::LOCALHOST, self.address(number)];
+        for [kind, to] in addresses.into_iter().flat_map(|address| requests(address, port)) {
+            let seen = seen(&self.cluster.node(number).testbox(&[&kind, &to])?)
+                .with_context(|| format!("{kind} {to}"))?;
+            ensure!(seen.hostname.starts_with(task), "{kind} {to}: {seen:?}");
+        }
+        Ok(())
+    }
+
+    fn rules_become_a_list(&self) -> Result<()> {
+        let plan =
+            self.cluster
+                .node(2)
+                .skep(&["migrate", "plan", "/var/lib/docker/swarm", "--with-unconfirmed"])?;
+        let label = format!("old: skep.ingress.allow={}\n", self.cluster.client.address());
+        ensure!(plan.contains(&label) && !plan.contains("UNANSWERED"), "{plan}");
+        Ok(())
+    }
+
+    /// The rules in `DOCKER-USER` do not allow the first node's address.
+    fn docker_answers_through_skep(&self) -> Result<()> {
+        self.set(&[2, 3, 1], &[2, 3])?;
+        self.wait_for(1, MOVING, "old-", self.address(1))?;
+        self.wait_for(1, OF_DOCKER, "old-", self.cluster.client.address())?;
+        self.answers_own_processes(1, MOVING, "old-")?;
+        self.answers_own_processes(1, OF_DOCKER, "old-")
+    }
+
+    fn a_dead_host_is_skipped(&self) -> Result<()> {
+        let task = self.wait_for(1, MOVING, "old-", self.address(1))?;
+        let (dead, other) = if task.ends_with('2') {
+            (2, "old-node3")
+        } else {
+            (3, "old-node2")
+        };
+        // Only the first node misses the host, so Docker Swarm keeps its tasks.
+        let rule = format!("PREROUTING -t raw -s {} -j DROP", self.address(1));
+        sh(self.cluster.node(dead), &format!("iptables -I {rule}"))?;
+        self.wait_for(1, MOVING, other, self.address(1))?;
+        sh(self.cluster.node(dead), &format!("iptables -D {rule}"))?;
+        self.wait_for(1, MOVING, &task, self.address(1)).map(drop)
+    }
+
+    fn the_port_moves(&self) -> Result<()> {
+        let (client, pause) = (&self.cluster.client, Duration::from_millis(50));
+        let mut sessions = Vec::new();
+        // While the two sides change over, the first node and the second pass the port on to each other.
+        for (number, kind) in [
+            (1, SessionKind::Echo),
+            (2, SessionKind::Echo),
+            (2, SessionKind::Udp),
+        ] {
+            let address = format!("{}:{MOVING}", self.address(number));
+            sessions.push(client.start_sessions(&address, kind, 1, PATIENCE * 10, pause)?);
+        }
+        let url = |number: usize| format!("http://{}:{MOVING}/", self.address(number));
+        let loads = [1, 2, 3].map(|number| client.start_get(&url(number), 100_000, pause, PATIENCE));
+        self.set(&[2, 3], &[1])?;
+        self.wait_for(1, MOVING, "old-", self.address(1))?;
+        let through_second = seen(&client.testbox(&["get", &url(2)])?)?;
+        ensure!(through_second.hostname == "new", "{through_second:?}");
+        self.set(&[1], &[1])?;
+        self.wait_for(1, MOVING, "new", client.address())?;
+        for load in loads {
+            count_by_host(&load?.stop()?).context("requests during the change")?;
+        }
+        for sessions in sessions {
+            let session = sessions.stop()?.remove(0);
+            let has_moved = session.changed > 0;
+            ensure!(session.ok && session.task.starts_with("old-"), "{session:?}");
+            ensure!(has_moved == (session.kind == SessionKind::Udp), "{session:?}");
+        }
+        Ok(())
+    }
+
+    /// The service's allow list does not have the second node's address.
+    fn skep_answers_through_docker(&self) -> Result<()> {
+        self.wait_for(2, MOVING, "new", self.address(2))?;
+        self.wait_for(2, OF_SKEP, "new", self.cluster.client.address())?;
+        self.answers_own_processes(2, MOVING, "new")
+    }
+
+    fn strangers_stay_out(&self) -> Result<()> {
+        let client = &self.cluster.client;
+        client
+            .exec(&["ip", "address", "add", &format!("{STRANGER}/24"), "dev", "eth0"])?
+            .ok()?;
+        let route = |verb: &str, number: usize| {
+            let command = format!(
+                "ip route {verb} {}/32 dev eth0 src {STRANGER}",
+                self.address(number)
+            );
+            client.exec(&["sh", "-c", &command])?.ok()
+        };
+        for (number, port) in [(1, OF_DOCKER), (2, MOVING)] {
+            route("add", number)?;
+            for [kind, to] in requests(self.address(number), port) {
+                let replies = replies(&client.testbox(&[&kind, &to, "--timeout-ms", "300"])?)?;
+                ensure!(replies[0].error == "timeout", "{kind} {to}: {replies:?}");
+            }
+            route("delete", number)?;
+        }
+        Ok(())
+    }
+
+    /// Does to the second node what a reboot would do. Then its switch drops foreign addresses, as clouds do.
+    fn rules_come_back(&mut self) -> Result<()> {
+        drop(self.agents.remove(0));
+        let node = self.cluster.node(2);
+        sh(
+            node,
+            "nft delete table ip skep_passing; ip rule flush priority 97; iptables -F DOCKER-USER; iptables -A DOCKER-USER -i eth0 -j DROP",
+        )?;
+        node.filter_sources(true)?;
+        self.agents.push(start_agent(node)?);
+        self.wait_for(2, MOVING, "new", self.address(2))?;
+        let warnings = Value::from(self.set(&[2], &[1])?).to_string();
+        ensure!(warnings.contains("port 8082/tcp is not passed on"), "{warnings}");
+        let replies = self
+            .cluster
+            .client
+            .get(&format!("http://{}:{OF_SKEP}/", self.address(2)), 1)?;
+        ensure!(replies[0].error == "refused", "{replies:?}");
+        node.filter_sources(false)
+    }
+
+    /// Ends the passing with an agent, without one, and by a purge. The third node also shows that the small mode ends with Swarm mode.
+    fn nothing_is_left(&mut self) -> Result<()> {
+        drop(self.agents.pop());
+        let three = self.cluster.node(3);
+        until("the small mode", PATIENCE, || {
+            Ok((!three.docker(&["info"])?.success()).then_some(()))
+        })?;
+        sh(three, "docker swarm leave")?;
+        until("the full agent", PATIENCE, || {
+            Ok(three.docker(&["info"])?.success().then_some(()))
+        })?;
+        self.agents.clear();
+        for number in [1, 3] {
+            order(self.cluster.node(number), &json!("EndPassing"))?;
+        }
+        // These are the commands of `apt remove` and `apt purge`.
+        self.cluster.node(2).skep(&["uninstall", "--keep"])?;
+        sh(self.cluster.node(2), "/var/lib/skep/uninstall/skep uninstall")?;
+        for node in &self.cluster.nodes {
+            let left = sh(
+                node,
+                "nft list tables; iptables -S; ip rule; ip route show table all; ls /var/lib/skep/network",
+            )?;
+            for word in ["passing", "skep-move", "proto 115"] {
+                ensure!(!left.contains(word), "{}: {left}", node.name());
+            }
+        }
+        Ok(())
+    }
+}
