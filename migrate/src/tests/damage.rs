@@ -27,6 +27,23 @@ fn a_locked_manager_needs_its_unlock_key() {
     );
 }
 
+/// `recorded/fips.py` has sealed these files with another implementation of Fernet.
+#[test]
+fn a_swarm_in_fips_mode_gives_the_same_objects() {
+    let [fips, usual, other] =
+        ["fips", "debian-12", "debian-13"].map(|engine| Recording::of(engine, "two-locked"));
+    let (store, expected) = (
+        fips.open(&fips.files()).unwrap(),
+        usual.open(&usual.files()).unwrap(),
+    );
+    assert!(store.objects == expected.objects);
+    assert_eq!(store.doubts, expected.doubts);
+    assert_eq!(
+        other.open(&fips.files()).err(),
+        Some(KeyError::WrongUnlockKey.into())
+    );
+}
+
 #[test]
 fn records_may_be_sealed_with_the_pending_key() {
     let (recording, other) = (
@@ -121,7 +138,10 @@ impl Dice {
 #[test]
 fn damaged_files_give_an_error_or_a_doubt_or_the_same_swarm() {
     let (mut refused, mut doubted) = (0, 0);
-    for (number, recording) in Recording::all().enumerate() {
+    for (number, recording) in Recording::all()
+        .chain([Recording::of("fips", "two-locked")])
+        .enumerate()
+    {
         let (files, mut dice) = (recording.files(), Dice(number as u64));
         let whole = recording.open(&files).unwrap();
         for round in 0..25 {
