@@ -1,7 +1,5 @@
 //! Tests `skep migrate run`, `status` and `undo` on a machine that is a one-node Docker swarm: rules in `DOCKER-USER` block the move,
-//! leftovers of Docker's Swarm mode and a power cut in the middle do no harm, and the way back works.
-
-use std::time::Instant;
+//! leftovers of Docker's Swarm mode and a power cut in the middle do no harm, and the way back takes later changes along.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::machines::Machines;
@@ -19,11 +17,38 @@ const OLD_SWARM: &str = "docker swarm init
 printf swordfish | docker secret create key -
 docker network create --driver overlay shop
 docker run --detach --init --name plain busybox sleep 100000
+printf old | docker secret create token -
+docker network create --driver overlay jobs
+docker service create --quiet --detach --name gone --replicas 0 busybox
+docker service create --quiet --detach --name worker --init --secret token --network jobs busybox sleep 100000
 docker service create --quiet --name shop --init --secret key --network shop --restart-delay 1s \
     --mount type=volume,source=shop,target=/data --publish published=8090,target=80,mode=host --publish 8080:80 \
     busybox httpd -f -h /run/secrets
 docker exec $(docker ps --quiet --filter name=shop.1) sh -c 'echo kept >/data/file'
 iptables -I DOCKER-USER -p tcp --sport 1:1023 -j DROP";
+
+/// Deployments on Skep. A secret and a network return with their old names and other contents.
+const CHANGES: &str = r#"docker service rm gone worker
+docker secret rm token; printf opensesame | docker secret create token -
+until docker network rm jobs; do sleep 0.2; done; docker network create --driver overlay --subnet 10.77.0.0/24 jobs
+printf on | docker config create --label a=b mode -
+docker service create --quiet --detach --name worker --init --secret token --network jobs busybox sleep 100001
+mkdir -p /root/login; echo '{"auths": {"registry.invalid": {"auth": "dXNlcjpwYXNzd29yZA=="}}}' >/root/login/config.json
+DOCKER_CONFIG=/root/login docker service create --quiet --detach --no-resolve-image --with-registry-auth --name new --replicas 0 \
+    --config mode --network host --label skep.cron.schedule=@daily registry.invalid/new
+docker service update --quiet --detach --label-add a=b shop
+docker node update --label-add zone=a $(hostname)
+docker swarm update --task-history-limit 3"#;
+/// What the API shows of these changes.
+const CHANGED: &str = "docker service ls --format '{{.Name}}' | sort
+docker service inspect --format '{{.Spec.TaskTemplate.ContainerSpec.Args}} {{.Spec.Labels}}' worker shop
+docker network inspect --format '{{(index .IPAM.Config 0).Subnet}}' jobs
+docker config inspect --format '{{.Spec.Labels}} {{json .Spec.Data}}' mode
+docker node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}}' self
+docker info --format '{{.Swarm.Cluster.Spec.Orchestration.TaskHistoryRetentionLimit}}'";
+const UNDO: &str = "skep migrate undo --yes --accept-losses";
+/// Skep's state while the host goes back, and its key.
+const PARCEL: &str = "/var/lib/docker/swarm.from-skep /etc/skep/migrate-undo.key";
 
 /// What dockerd leaves behind when it exits too early, which happens only on some runs.
 const LEFT_NAMESPACE: &str = "left=/run/docker/netns/1-leftbehind
@@ -38,7 +63,7 @@ iptables -t nat -I DOCKER-INGRESS -p tcp --dport 8080 -j DNAT --to-destination 1
 const IDS: &str = "docker info --format '{{.Swarm.Cluster.ID}} {{.Swarm.NodeID}}'";
 const RUN: &str = "skep migrate run --yes --allow all";
 const EVIDENCE: &str = "exec 2>&1; set +e
-docker service ps --no-trunc shop; docker ps --all; ls /run/docker/netns
+docker service ps --no-trunc shop worker; docker ps --all; ls /run/docker/netns
 for unit in skep docker; do journalctl --unit $unit --lines 30 --no-pager | cut -c 1-300; done";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -61,7 +86,7 @@ fn steps(machines: &Machines) -> Result<()> {
     let ids = machine.sh(IDS)?;
     let said = install(machine, "/root/skep.deb")?;
     ensure!(
-        said.contains("`skep migrate plan` shows how to move it"),
+        said.contains("This host is in a Docker swarm. `skep migrate plan` shows how to move it."),
         "{said}"
     );
     let refusal = machine.run(&["skep", "migrate", "run", "--yes"])?;
@@ -72,20 +97,25 @@ fn steps(machines: &Machines) -> Result<()> {
     works(machines, &ids, Swarm::Docker).context("after the refusal")?;
 
     machine.sh(LEFT_NAMESPACE)?;
-    let begin = Instant::now();
     let said = machine.sh(RUN)?;
     answers(machines, Swarm::Skep).with_context(|| format!("after the move, which said: {said}"))?;
-    println!(
-        "    the move in place paused the service for at most {:.1?}",
-        begin.elapsed()
-    );
+    let pause = said
+        .lines()
+        .find(|line| line.starts_with("The pause until all tasks ran was"));
+    println!("    {}", pause.with_context(|| said.clone())?);
+    let counts = "Services: 3. Secrets: 2. Configs: 0. Tasks that run: 2.";
     ensure!(
-        said.contains("Services: 1. Secrets: 1.") && said.contains("1-leftbehind"),
+        said.matches(counts).count() == 2 && said.contains("1-leftbehind"),
+        "{said}"
+    );
+    // httpd and sleep would ignore the signal, but their init passes it on.
+    ensure!(
+        said.contains("the containers stop") && said.contains("as at its last start"),
         "{said}"
     );
     works(machines, &ids, Swarm::Skep).context("after the move")?;
 
-    machine.sh("skep migrate undo --yes")?;
+    go_back_with_changes(machine)?;
     works(machines, &ids, Swarm::Docker).context("after undo")?;
 
     cut_power_in_the_middle(machine)?;
@@ -93,6 +123,36 @@ fn steps(machines: &Machines) -> Result<()> {
     let rules = machine.sh("iptables -t nat -S DOCKER-INGRESS")?;
     ensure!(!rules.contains("DNAT"), "a stale rule is left: {rules}");
     works(machines, &ids, Swarm::Skep).context("after the power cut")
+}
+
+/// The first `undo` is killed while it writes into the Docker swarm.
+fn go_back_with_changes(machine: &Machine) -> Result<()> {
+    machine.sh(CHANGES)?;
+    let changed = machine.sh(CHANGED)?;
+    let refusal = machine.run(&["skep", "migrate", "undo", "--yes"])?;
+    ensure!(
+        refusal.code == 1
+            && refusal
+                .stdout
+                .contains("service new: it no longer runs by the schedule"),
+        "{refusal}"
+    );
+    machine.sh(&format!(
+        "mkfifo /root/lines; {UNDO} >/root/lines & exec 3</root/lines
+        grep --quiet '^stop service' <&3; kill -9 $!
+        ls {PARCEL}; if grep opensesame {PARCEL}; then exit 1; fi"
+    ))?;
+    let said = machine.sh(UNDO)?;
+    ensure!(said.contains("Docker has taken all changes"), "{said}");
+    let now = machine.sh(CHANGED)?;
+    ensure!(now == changed, "Skep had:\n{changed}\nDocker has:\n{now}");
+    machine.sh(&format!("for file in {PARCEL}; do test ! -e $file; done"))?;
+    until("the worker has the new secret", PATIENCE, || {
+        let token =
+            machine.sh("docker exec $(docker ps --quiet --filter name=worker.1) cat /run/secrets/token")?;
+        Ok((token == "opensesame").then_some(()))
+    })?;
+    Ok(())
 }
 
 /// The command is killed as soon as it has set the old swarm aside.
