@@ -18,6 +18,8 @@ mod api;
 mod ca;
 mod clock;
 mod daemon;
+#[cfg(test)]
+mod fuzz;
 mod leader;
 mod manager;
 mod raft;

@@ -18,6 +18,8 @@
 
 pub mod core;
 mod counts;
+#[cfg(test)]
+mod fuzz;
 mod io;
 pub mod outside;
 pub mod server;

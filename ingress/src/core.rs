@@ -28,4 +28,4 @@ pub mod supported;
 pub mod table;
 pub mod target;
 #[cfg(test)]
-mod trial;
+pub(crate) mod trial;

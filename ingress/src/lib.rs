@@ -9,4 +9,6 @@
 
 pub mod core;
 pub mod feed;
+#[cfg(test)]
+mod fuzz;
 pub mod io;

@@ -16,6 +16,8 @@
 //!   and reports each result to the [`Sink`] first.
 
 pub mod core;
+#[cfg(test)]
+mod fuzz;
 pub mod io;
 #[cfg(test)]
 mod simulation;

@@ -5,6 +5,7 @@ mod cli;
 mod clients;
 mod engine_stub;
 mod errors;
+mod fuzz;
 mod golden;
 mod ingress;
 mod join_tokens;

@@ -43,6 +43,8 @@ const UNSAFE: &[&str] = &[
     "agent/src/io/memory.rs",
     "agent/src/network/io/readable.rs",
     "probe/src/io/priority.rs",
+    "tests/fuzz/src/coverage.rs",
+    "tests/fuzz/src/memory.rs",
     "tunnel/src/io/tun.rs",
 ];
 

@@ -23,6 +23,7 @@ use crate::daemon::{
     Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member, Membership, NodeDaemon,
     ReconnectRequest, RestoreRequest,
 };
+use crate::fuzz::world::World;
 use crate::manager::{Manage, Manager};
 use crate::raft::group::{Leader, LogFigures};
 use crate::raft::propose::{ControlError, LOSS_OF_QUORUM};
@@ -44,6 +45,8 @@ pub struct SwarmStub {
 struct Inner {
     state: ClusterState,
     ids: u8,
+    /// If present, this swarm takes the place of `state`.
+    fuzzed: Option<World>,
 }
 
 impl Inner {
@@ -126,6 +129,7 @@ impl SwarmStub {
         let mut inner = Inner {
             state: ClusterState::default(),
             ids: 0,
+            fuzzed: None,
         };
         let applied = inner.apply(Change::InitCluster(first_command()));
         assert_eq!(applied.refused, None);
@@ -146,10 +150,21 @@ impl SwarmStub {
 
     pub fn commit(&self, change: Change) -> Applied {
         let mut inner = self.inner.lock();
+        if let Some(world) = &mut inner.fuzzed {
+            let applied = world.commit(change);
+            self.sender.send_replace(Arc::new(world.state.clone()));
+            return applied;
+        }
         let applied = inner.apply(change);
         inner.settle();
         self.sender.send_replace(Arc::new(inner.state.clone()));
         applied
+    }
+
+    /// From now on, changes go to the fuzzers' swarm. Returns the swarm that had this role before.
+    pub fn fuzz(&self, world: World) -> Option<World> {
+        self.sender.send_replace(Arc::new(world.state.clone()));
+        self.inner.lock().fuzzed.replace(world)
     }
 
     /// From now on nobody leads.

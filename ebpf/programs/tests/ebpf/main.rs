@@ -8,6 +8,7 @@ mod cases;
 mod encrypted;
 mod figures;
 mod forgery;
+mod fuzz;
 mod ingress;
 mod ingress_cases;
 mod ipv6;

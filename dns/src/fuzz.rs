@@ -1,0 +1,202 @@
+//! Fuzzes the DNS servers. Each input is sent as a query by containers and by a client outside the swarm. It is also read as the
+//! answer of an upstream server, which is cached and passed on to a container.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hickory_proto::op::{Message, MessageType, ResponseCode};
+use hickory_proto::rr::RData;
+use skep_fuzz::{Format, Run, Target, reach};
+
+use crate::core::cache::Cache;
+use crate::core::message::{
+    MAX_QUERY, Request, Step, Transport, UDP_PAYLOAD, ask_by_tcp, respond, respond_outside, says_malformed,
+};
+use crate::core::replies::Replies;
+use crate::table::{Client, Table, Zone};
+use crate::zones::{Entry, Port, SERVER, Zones};
+
+const OPEN: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 1, 5));
+const INTERNAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 5));
+const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 9));
+/// The address of `db`. Only [`INTERNAL`] is on that network.
+const HIDDEN: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
+
+fn target() -> Target {
+    Target {
+        name: "dns",
+        format: Format::Bytes,
+        samples: Vec::new(),
+        words: [
+            "\x03web",
+            "\x02db\0",
+            "\x04back\0",
+            "\x03app\0",
+            "\x05tasks",
+            "\x05swarm\x03lan\0",
+        ]
+        .map(String::from)
+        .to_vec(),
+        inputs_per_seed: 200,
+        seeds: 8,
+        memory: 1 << 20,
+        reaches: &["answered", "truncated", "forwarded", "cached", "malformed"],
+        start,
+    }
+}
+
+#[test]
+fn search_fuzz_dns() {
+    target().search();
+}
+
+/// The bug: a client without EDNS gets replies of more than 512 bytes.
+#[test]
+fn fuzzing_finds_a_planted_bug() {
+    target().find_planted_bug("too long");
+}
+
+fn start() -> Run {
+    let (table, zones) = (Arc::new(table()), zones());
+    let query = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\x03com\0\0\x01\0\x01";
+    let Step::Forward(request) = respond(&table, OPEN, query, Transport::Udp, 0) else {
+        panic!("example.com is forwarded");
+    };
+    Box::new(move |input| {
+        let input = &input[..input.len().min(MAX_QUERY)];
+        ask_from_inside(&table, input);
+        ask_from_outside(&zones, input);
+        let answer = Message::from_vec(input).ok();
+        if let Some(answer) = answer.filter(|answer| answer.metadata.message_type == MessageType::Response) {
+            pass_on(&request, query, &answer);
+        }
+    })
+}
+
+fn many_addresses() -> Vec<IpAddr> {
+    let v4 = (10..50).map(|last| IpAddr::from([10, 0, 1, last]));
+    v4.chain([IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1))])
+        .collect()
+}
+
+fn table() -> Table {
+    let zone = |name: &str, service: &str, address: IpAddr| Zone {
+        name: name.to_string(),
+        names: BTreeMap::from([
+            (service.to_string(), vec![address]),
+            (format!("tasks.{service}"), many_addresses()),
+        ]),
+        reverse: BTreeMap::from([(address, service.to_string())]),
+    };
+    let client = |network: &str, internal_only| Client {
+        networks: vec![network.to_string()],
+        internal_only,
+        ..Client::default()
+    };
+    Table {
+        clients: BTreeMap::from([(OPEN, client("1", false)), (INTERNAL, client("2", true))]),
+        networks: BTreeMap::from([
+            ("1".to_string(), zone("app", "web", [10, 0, 1, 2].into())),
+            ("2".to_string(), zone("back", "db", HIDDEN)),
+        ]),
+    }
+}
+
+fn zones() -> Zones {
+    let mut zones = Zones::default();
+    zones.add_zone("swarm.lan");
+    let entry = |addresses, ports| Entry { addresses, ports };
+    let host = "web".to_string();
+    zones.add("swarm.lan", "web", entry(many_addresses(), Vec::new()));
+    zones.add("swarm.lan", SERVER, entry(vec![STRANGER], Vec::new()));
+    zones.add(
+        "swarm.lan",
+        "_80._tcp.web",
+        entry(Vec::new(), vec![Port { host, number: 8080 }]),
+    );
+    zones
+}
+
+fn ask_from_inside(table: &Arc<Table>, query: &[u8]) {
+    for (client, transport) in [
+        (OPEN, Transport::Udp),
+        (INTERNAL, Transport::Tcp),
+        (STRANGER, Transport::Udp),
+    ] {
+        match respond(table, client, query, transport, 1) {
+            Step::Ignore => {}
+            Step::Forward(request) => {
+                assert_eq!(client, OPEN, "a query leaves the node");
+                let upstream = request.for_upstream(7, request.query().name().clone());
+                upstream.to_vec().expect("a forwarded query can be written");
+                check_reply(query, &request.refuse(ResponseCode::ServFail), transport);
+                reach("forwarded");
+            }
+            Step::Reply(bytes) => {
+                let reply = check_reply(query, &bytes, transport);
+                let is_hidden = |data: &RData| data.ip_addr() == Some(HIDDEN);
+                assert!(client == INTERNAL || !reply.answers.iter().any(|record| is_hidden(&record.data)));
+                assert!(
+                    client != STRANGER || reply.answers.is_empty(),
+                    "a stranger is answered"
+                );
+                let mut replies = Replies::default();
+                replies.put(table, client, query, &bytes);
+                assert!(replies.get(table, client, query).is_none_or(|kept| kept == bytes));
+            }
+        }
+    }
+}
+
+fn ask_from_outside(zones: &Zones, query: &[u8]) {
+    if let Some(bytes) = respond_outside(zones, query, Transport::Udp, 1) {
+        let reply = check_reply(query, &bytes, Transport::Udp);
+        assert!(
+            !reply.metadata.recursion_available,
+            "recursion is offered outside"
+        );
+    }
+    if let Some(bytes) = ask_by_tcp(query) {
+        check_reply(query, &bytes, Transport::Udp);
+        assert!(bytes.len() <= query.len(), "a flood would be amplified");
+    }
+}
+
+fn pass_on(request: &Request, query: &[u8], answer: &Message) {
+    check_reply(query, &request.relay(answer), Transport::Udp);
+    let mut cache = Cache::new(1);
+    cache.put(request.query(), answer, Duration::ZERO);
+    if let Some(kept) = cache.get(request.query(), Duration::from_secs(1)) {
+        check_reply(query, &request.relay(&kept), Transport::Udp);
+        reach("cached");
+    }
+    assert!(cache.get(request.query(), Duration::from_secs(30)).is_none());
+}
+
+/// Checks what holds for every reply.
+fn check_reply(query: &[u8], bytes: &[u8], transport: Transport) -> Message {
+    assert_eq!(query[2] & 0x80, 0, "a reply is answered");
+    assert_eq!(bytes[..2], query[..2], "the id differs");
+    let reply = Message::from_vec(bytes).expect("a reply can be read");
+    assert_eq!(reply.metadata.message_type, MessageType::Response);
+    let limit = if reply.edns.is_some() { UDP_PAYLOAD } else { 512 };
+    assert!(
+        transport == Transport::Tcp || bytes.len() <= usize::from(limit),
+        "the reply is too long"
+    );
+    for (is_so, place) in [
+        (!reply.answers.is_empty(), "answered"),
+        (
+            reply.metadata.truncation && !reply.answers.is_empty(),
+            "truncated",
+        ),
+        (says_malformed(bytes), "malformed"),
+    ] {
+        if is_so {
+            reach(place);
+        }
+    }
+    reply
+}
