@@ -1,5 +1,6 @@
 //! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's own rules
-//! (`lint/tidy.rs`), crate dependencies (`lint/arrows.rs`) and import cycles (`lint/circles.rs`). It works offline after `setup`.
+//! (`lint/tidy.rs`), crate dependencies (`lint/arrows.rs`), import cycles (`lint/circles.rs`), and security advisories
+//! (`advisories.rs`). It works offline after `setup`.
 
 mod arrows;
 mod circles;
@@ -8,7 +9,7 @@ mod tidy;
 use anyhow::{Result, bail};
 
 use crate::setup::Purpose;
-use crate::{build_ebpf, files, setup, step};
+use crate::{advisories, build_ebpf, files, setup, step};
 
 /// Runs every check, the later ones also when an earlier one failed, and fails if one did. With `is_quick`, runs only the checks that
 /// compile nothing.
@@ -36,6 +37,7 @@ fn check_sources() -> Vec<Result<()>> {
     vec![
         step::timed("tidy", tidy::run),
         step::timed("arrows", arrows::run),
+        step::timed("advisories", advisories::check),
         step::timed("circles", || {
             circles::run(skep_tests::workspace(), &files::tracked()?)
         }),

@@ -1,6 +1,7 @@
 //! Defines the commands of `cargo xtask` and their options. All building and testing goes through these commands. Each command is
 //! implemented in the file of the same name.
 
+mod advisories;
 mod ahead;
 mod architecture;
 mod bench;
@@ -49,6 +50,12 @@ enum Command {
         /// Only the checks that compile nothing. They take seconds.
         #[arg(long)]
         quick: bool,
+    },
+    /// Refreshes the snapshot of security advisories, and checks the dependencies against it.
+    Advisories {
+        /// A copy of the RustSec advisory database. Without it, git fetches one.
+        #[arg(long, value_name = "FOLDER")]
+        from: Option<std::path::PathBuf>,
     },
     /// Makes the Debian package, and an archive for other distributions.
     Package(package::Options),
@@ -107,6 +114,7 @@ fn main() -> ExitCode {
         Command::BuildEbpf => build_ebpf::run(),
         Command::Files { words } => files::run(&words),
         Command::Lint { quick } => lint::run(quick),
+        Command::Advisories { from } => advisories::refresh(from.as_deref()),
         Command::Package(options) => package::run(&options),
         Command::Release(options) => release::run(&options),
         Command::Test(options) => test::run(&options),
