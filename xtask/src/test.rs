@@ -59,6 +59,8 @@ pub enum Layer {
     Machines,
     /// A search: crashes and write errors on simulated disks. The layer `unit` runs its first seeds.
     Disks,
+    /// A search: random input for everything that reads what others send. The layers `unit` and `ebpf` run its first seeds.
+    Fuzz,
 }
 
 /// The order of the layers. Each stage has two lanes that run side by side, because their tests mostly wait. `Unit` needs much CPU, so
@@ -80,6 +82,7 @@ impl Layer {
     fn topic(self) -> Option<&'static str> {
         match self {
             Layer::Disks => Some("disks"),
+            Layer::Fuzz => Some("fuzz"),
             _ => None,
         }
     }
@@ -94,6 +97,7 @@ impl Layer {
     fn targets(self) -> &'static [&'static str] {
         match self {
             Layer::Unit | Layer::Disks => &["--lib", "--bins", "--test", "loopback", "--test", "gateway"],
+            Layer::Fuzz => &["--lib", "--test", "ebpf"],
             Layer::Pages => &["--test", "pages", "--test", "browser"],
             Layer::Ebpf => &["--test", "ebpf"],
             Layer::Node => &[
