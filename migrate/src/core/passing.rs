@@ -13,6 +13,9 @@ use skep_swarm::core::ingress::ADDRESS_LABEL;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{PortConfig, Protocol, PublishMode, Service, Word};
 
+use super::clients::Clients;
+use super::firewall::rule::addresses;
+
 /// The table for all hosts of a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passing {
@@ -128,6 +131,30 @@ fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static
     }
 }
 
+/// Whether `service` is a Traefik with a route that admits the hosts' addresses, but not the addresses of Docker's routing mesh. That
+/// route was closed in Docker Swarm. In Skep, it would be open to every client of a host that passes the port on with its own address.
+pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
+    if !service.spec.task.container.image.contains("traefik") {
+        return false;
+    }
+    let of = |texts: Vec<&str>| {
+        texts
+            .into_iter()
+            .filter_map(|text| addresses(text.trim()))
+            .fold(Clients::default(), |all, more| all.or(&more))
+    };
+    let hosts = of(state.nodes.values().map(|node| node.address.as_str()).collect());
+    let subnets = state.ingress().into_iter().flat_map(|network| &network.ipam);
+    let mesh = of(subnets.map(|ipam| ipam.subnet.as_str()).collect());
+    let mut labels = state.services.values().flat_map(|service| &service.spec.labels);
+    labels.any(|(key, value)| {
+        key.to_lowercase().ends_with("list.sourcerange") && {
+            let admitted = of(value.split(',').collect());
+            !admitted.and(&hosts).is_empty() && admitted.and(&mesh).is_empty()
+        }
+    })
+}
+
 /// Lines for the plan: the ports that are not passed on, or only in some networks.
 pub fn remarks(state: &ClusterState) -> Vec<String> {
     let mut lines = Vec::new();
@@ -138,6 +165,9 @@ pub fn remarks(state: &ClusterState) -> Vec<String> {
                 Ok(_) if port.publish_mode() == PublishMode::Host => {
                     "sees clients' addresses, so it is passed on only between hosts in one layer-2 network"
                         .to_string()
+                }
+                Ok(_) if would_trust_hosts(state, service) => {
+                    "is not passed on once the service runs in Skep, because a route would take all clients for a host that it admits".to_string()
                 }
                 Ok(_) => continue,
             };
@@ -169,5 +199,41 @@ mod networks {
             .iter()
             .map(|text| text.parse().map_err(D::Error::custom))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skep_swarm::model::Node;
+
+    use super::*;
+
+    #[test]
+    fn a_route_that_admits_the_hosts_is_not_opened() {
+        let remarks_for = |range: &str| {
+            let mut service = Service::default();
+            service.spec.name = "proxy".to_string();
+            service.spec.task.container.image = "traefik:v3".to_string();
+            let key = "traefik.http.middlewares.lan.ipAllowList.sourceRange";
+            service.spec.labels.insert(key.to_string(), range.to_string());
+            service.ports.push(PortConfig {
+                published_port: 443,
+                ..PortConfig::default()
+            });
+            let node = Node {
+                address: "192.168.1.5".to_string(),
+                ..Node::default()
+            };
+            let mut state = ClusterState::default();
+            state.nodes.insert("n".to_string(), Arc::new(node));
+            state.services.insert("s".to_string(), Arc::new(service));
+            remarks(&state).concat()
+        };
+        assert!(
+            remarks_for("127.0.0.1/32, 192.168.0.0/16").starts_with("proxy: port 443/tcp is not passed on")
+        );
+        assert_eq!(remarks_for("203.0.113.7"), "");
     }
 }

@@ -10,7 +10,7 @@ use skep_swarm::model::*;
 use super::groups::groups;
 use super::needs::{can_run_on, is_global, on_both_sides};
 use super::old::OldSwarm;
-use super::passing::{PassedPort, Passing, ports_of};
+use super::passing::{PassedPort, Passing, ports_of, would_trust_hosts};
 
 type Ids = BTreeSet<String>;
 /// The ids of the nodes on which a service has a running task, by the service's id.
@@ -112,7 +112,11 @@ pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side,
         } else {
             vec![side]
         };
-        for port in ports_of(side.state, &side.state.services[id]) {
+        let service = &side.state.services[id];
+        let must_not_hide = !staying.contains(id) && would_trust_hosts(side.state, service);
+        let mut passed = ports_of(side.state, service);
+        passed.retain(|port| port.needs_address || !must_not_hide);
+        for port in passed {
             let to: Ids = sides.iter().flat_map(|side| side.serving(id, &port)).collect();
             let from = if port.needs_address {
                 before.get(id)
