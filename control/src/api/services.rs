@@ -8,7 +8,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use serde_json::json;
 use skep_swarm::core::overview::Counted;
 use skep_swarm::core::state::mode_of;
-use skep_swarm::core::{defaults, gateway, validate, zones};
+use skep_swarm::core::{allow, defaults, gateway, validate, zones};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{self, Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
 
@@ -133,6 +133,7 @@ pub async fn update(
     let manager = manager(api.daemon.membership())?;
     let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
     let mut spec = checked(api, &manager, spec).await?;
+    allow::keep(&service.spec.labels, &mut spec.labels);
     spec.task.container.registry_auth = match registry_auth(&parts.headers) {
         Some(given) => Some(given),
         None => kept_auth(&service, query.get("registryAuthFrom"))?,

@@ -58,7 +58,7 @@ pub struct Firewall {
 /// Combines the rules of `hosts` with the user's `answers`. No service becomes more open than it was on any host, unless an answer
 /// says so. An answer without a service replaces the whole translation.
 ///
-/// The swarm's default admits only clients that all services admit, because a deployment can remove a service's label.
+/// The swarm's default admits only clients that all services admit, because a service that is made again has no label.
 pub fn combine(old: &OldSwarm, hosts: &[HostRules], answers: &[Allowed]) -> Firewall {
     let hosts: Vec<Host<'_>> = hosts.iter().map(Host::read).collect();
     let mut firewall = Firewall {
@@ -162,7 +162,7 @@ impl Firewall {
         let default = labels.get(&None).copied().unwrap_or(allow::ALL);
         if labels.values().any(|networks| *networks != default) {
             lines.push(
-                "Put the labels that differ from the default into your stack files, or the next deployment removes them.".to_string(),
+                "Deployments keep these labels, but a service that is removed and made again gets the default: put them into your stack files.".to_string(),
             );
         }
         if labels.is_empty() && !lines.is_empty() {

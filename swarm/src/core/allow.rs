@@ -13,6 +13,8 @@ use crate::model::*;
 
 /// This label can be set on a service or on the swarm.
 pub const LABEL: &str = "skep.ingress.allow";
+/// A service with this label keeps its [`LABEL`] through deployments that do not know it. `skep migrate` sets both labels.
+pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 /// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
 /// The swarm level that [`LABEL`] needs. Nodes with an older version of Skep would let everybody connect.
@@ -87,6 +89,17 @@ pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     match asked.get(LABEL) {
         Some(text) if Some(text) != had => LEVEL,
         _ => 1,
+    }
+}
+
+/// Carries the list over from a service's `old` labels to the `new` ones of an update, if [`KEEP_LABEL`] asks for that. An update that
+/// has one of the two labels was made by somebody who knows them, and stays as it is.
+pub fn keep(old: &Labels, new: &mut Labels) {
+    let keys = [LABEL, KEEP_LABEL];
+    let is_asked = old.get(KEEP_LABEL).is_some_and(|value| value == "true") && old.contains_key(LABEL);
+    if is_asked && !keys.iter().any(|key| new.contains_key(*key)) {
+        let kept = old.iter().filter(|(key, _)| keys.contains(&key.as_str()));
+        new.extend(kept.map(|(key, value)| (key.clone(), value.clone())));
     }
 }
 
@@ -243,6 +256,26 @@ mod tests {
         );
         assert_eq!(texts("0.0.0.0/0,::1"), ["0.0.0.0/0", "::1/128"]);
         assert!(texts("all").is_empty());
+    }
+
+    #[test]
+    fn a_kept_list_outlives_only_updates_that_do_not_know_it() {
+        let labels = |pairs: &[(&str, &str)]| -> Labels {
+            pairs
+                .iter()
+                .map(|(key, value)| (key.to_string(), value.to_string()))
+                .collect()
+        };
+        let after = |old: &Labels, mut new: Labels| {
+            keep(old, &mut new);
+            new
+        };
+        let kept = labels(&[(LABEL, "all"), (KEEP_LABEL, "true")]);
+        assert_eq!(after(&kept, Labels::new()), kept);
+        assert!(after(&labels(&[(LABEL, "all")]), Labels::new()).is_empty());
+        for knowing in [labels(&[(LABEL, "10.0.0.0/8")]), labels(&[(KEEP_LABEL, "true")])] {
+            assert_eq!(after(&kept, knowing.clone()), knowing);
+        }
     }
 
     #[test]

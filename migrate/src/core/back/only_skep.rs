@@ -11,7 +11,12 @@ use crate::core::notes::Notes;
 use crate::core::old::OldSwarm;
 
 /// Labels of services that get a note of their own.
-const NAMED_ELSEWHERE: [&str; 3] = [allow::LABEL, placement::AFFINITY_LABEL, cron::SCHEDULE];
+const NAMED_ELSEWHERE: [&str; 4] = [
+    allow::LABEL,
+    allow::KEEP_LABEL,
+    placement::AFFINITY_LABEL,
+    cron::SCHEDULE,
+];
 
 pub fn is_label(key: &str) -> bool {
     key.starts_with("skep.")

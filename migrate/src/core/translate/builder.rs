@@ -63,6 +63,8 @@ impl Builder<'_> {
         let mut all = self.allowed.iter();
         if let Some(allowed) = all.rfind(|allowed| allowed.service.as_deref() == service) {
             labels.insert(allow::LABEL.to_string(), allowed.networks.clone());
+            // The service's stack file does not have the label.
+            labels.extend(service.map(|_| (allow::KEEP_LABEL.to_string(), "true".to_string())));
         }
     }
 }
