@@ -1,5 +1,5 @@
-//! Builds the test images `busybox` and `skep-test` without a registry. Also fills the folder from which the test registry serves
-//! images.
+//! Builds the test images `busybox`, `skep-test` and `databases` without a registry. Also fills the folder from which the test
+//! registry serves images.
 //!
 //! `busybox:latest` contains Debian's static busybox with all its applets. `skep-test:latest` adds skep-testbox, which serves port 80.
 
@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use crate::node::Node;
 use crate::{command, target_dir};
 
 const BUSYBOX: &str = "/bin/busybox";
@@ -40,6 +41,42 @@ pub fn archive(testbox: &Path) -> Result<PathBuf> {
     });
     fs::remove_dir_all(&work).with_context(|| format!("remove {}", work.display()))?;
     result.map(|()| archive)
+}
+
+/// Gives the nodes the image `databases`: busybox with this machine's PostgreSQL, SQLite and Redis. `images/databases.sh` is its program.
+pub fn import_databases(nodes: &[Node]) -> Result<()> {
+    let work = target_dir().join(format!("images/databases-{}", std::process::id()));
+    let result = make_databases(&work).and_then(|archive| {
+        let archive = archive.to_string_lossy();
+        let import = [
+            "import",
+            "--change",
+            "ENV PATH=/bin",
+            "--change",
+            "USER nobody",
+            &archive,
+            "databases",
+        ];
+        nodes
+            .iter()
+            .try_for_each(|node| node.engine(&import)?.ok().map(drop))
+    });
+    fs::remove_dir_all(&work).with_context(|| format!("remove {}", work.display()))?;
+    result
+}
+
+fn make_databases(work: &Path) -> Result<PathBuf> {
+    let (root, archive) = (work.join("root"), work.join("databases.tar"));
+    base_files(&root)?;
+    let program = root.join("bin/databases");
+    fs::write(&program, include_str!("images/databases.sh"))?;
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
+    let mut pack = Command::new("sh");
+    pack.args(["-c", include_str!("images/pack-databases.sh"), "sh"])
+        .arg(&root);
+    command::run(&mut pack, Duration::from_secs(60))?.ok()?;
+    tar(&root, &archive)?;
+    Ok(archive)
 }
 
 fn is_newer(made: &Path, source: &Path) -> bool {

@@ -9,6 +9,7 @@ mod faults;
 mod life;
 mod limits;
 mod lone;
+mod moves;
 mod passing;
 mod points;
 mod reach;
@@ -44,12 +45,13 @@ fn main() -> ExitCode {
     .concat();
     let shared = suite::run(build, &tests);
     // `lone` mostly waits for time-outs.
-    let [lone, others] = std::thread::scope(|scope| {
+    let [lone, others, moves] = std::thread::scope(|scope| {
         let lone = scope.spawn(|| suite::run(|| Ok(()), lone::TESTS));
         let others = suite::run(|| Ok(()), &[life::TESTS, rescue::TESTS, passing::TESTS].concat());
-        [lone.join().unwrap_or(ExitCode::FAILURE), others]
+        let moves = suite::run_mended(moves::Site::build, moves::Site::mend, moves::TESTS);
+        [lone.join().unwrap_or(ExitCode::FAILURE), others, moves]
     });
-    if [shared, lone, others] == [ExitCode::SUCCESS; 3] {
+    if [shared, lone, others, moves] == [ExitCode::SUCCESS; 4] {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

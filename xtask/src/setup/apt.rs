@@ -12,7 +12,7 @@ use crate::step;
 
 const POLICY: &str = "/usr/sbin/policy-rc.d";
 /// Packages that would start a daemon at each boot: the program by which one sees that it is there already, and its units.
-const DAEMONS: [(&str, &str, &[&str]); 4] = [
+const DAEMONS: [(&str, &str, &[&str]); 5] = [
     (
         "docker.io",
         "dockerd",
@@ -21,6 +21,7 @@ const DAEMONS: [(&str, &str, &[&str]); 4] = [
     ("haproxy", "haproxy", &["haproxy.service"]),
     ("nginx", "nginx", &["nginx.service"]),
     ("caddy", "caddy", &["caddy.service"]),
+    ("postgresql", "pg_ctlcluster", &["postgresql.service"]),
 ];
 
 pub fn refresh_package_lists() -> Result<()> {

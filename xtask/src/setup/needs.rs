@@ -184,6 +184,20 @@ pub const NEEDS: &[Need] = &[
         },
     },
     Need {
+        purpose: Purpose::Tests,
+        what: "PostgreSQL, SQLite and Redis",
+        why: "tests move their data between nodes",
+        source: Source::Packages(&["postgresql", "sqlite3", "redis-tools"]),
+        is_there: || installed("postgresql") && in_path("sqlite3") && in_path("redis-check-aof"),
+    },
+    Need {
+        purpose: Purpose::Benches,
+        what: "rsync and mkfs for ext4 and XFS",
+        why: "a move of data is measured on both file systems, beside rsync",
+        source: Source::Packages(&["rsync", "e2fsprogs", "xfsprogs"]),
+        is_there: || ["rsync", "mkfs.ext4", "mkfs.xfs"].into_iter().all(in_path),
+    },
+    Need {
         purpose: Purpose::Certificates,
         what: "pebble and curl",
         why: "the ACME server that tests and a demo order certificates from, and a client",

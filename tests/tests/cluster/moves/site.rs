@@ -1,0 +1,323 @@
+//! Three managers with the service `db`, which has one volume for each database. Holds a move at a step, and checks the data.
+//!
+//! All nodes share the folder `witness`, where the service notes each commit that a database has confirmed (see
+//! `tests/src/images/databases.sh`). Each commit takes the next number from its own database. So a number appears twice in that list if
+//! a commit was lost, if a task started without its data, or if two tasks ran at once.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use serde::Deserialize;
+use skep_tests::{Cluster, Node, images, swarm, wait};
+
+pub const DATABASES: [&str; 4] = ["postgres", "sqlite", "redis", "counter"];
+const PATIENCE: Duration = Duration::from_secs(120);
+const PAUSE: Duration = Duration::from_millis(200);
+/// The table of nft with the rule that holds a move.
+const TABLE: &str = "inet hold-move";
+
+/// Where a move is when a fault happens.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Step {
+    /// The managers have just accepted the move.
+    Accepted,
+    /// A part of the first pass has arrived.
+    Copying,
+    /// The task has been told to stop, and still writes.
+    Stopping,
+    /// The task has ended, and the last pass has not arrived.
+    Sending,
+    /// The move has just been decided.
+    Moved,
+}
+
+impl Step {
+    pub const ALL: [Step; 5] = [
+        Step::Accepted,
+        Step::Copying,
+        Step::Stopping,
+        Step::Sending,
+        Step::Moved,
+    ];
+}
+
+/// A line of `skep volume moves`.
+#[derive(Debug, Deserialize)]
+pub struct Move {
+    pub phase: String,
+    pub error: String,
+    pub is_finished: bool,
+    pub kept: Vec<serde_json::Value>,
+    sent_bytes: u64,
+}
+
+impl Move {
+    pub fn is_decided(&self) -> bool {
+        self.phase == "moved" || self.phase == "failed"
+    }
+}
+
+pub struct Site {
+    cluster: Cluster,
+    witness: PathBuf,
+}
+
+impl Site {
+    pub fn build() -> Result<Site> {
+        let cluster = Cluster::builder("moves").nodes(3).build()?;
+        println!("three nodes for moves, logs in {}", cluster.logs().display());
+        images::import_databases(&cluster.nodes)?;
+        swarm::form(&cluster)?;
+        // Not among the logs, which other test runs remove.
+        let witness = PathBuf::from("/var/lib")
+            .join(cluster.directory().strip_prefix("/run")?)
+            .join("witness");
+        fs::create_dir_all(&witness)?;
+        fs::set_permissions(&witness, fs::Permissions::from_mode(0o777))?;
+        let mut create = "service create --detach --quiet --no-resolve-image --name db --stop-grace-period 5m --restart-delay 1s".to_string();
+        for name in DATABASES {
+            create += &format!(" --mount src={name},dst=/data/{name}");
+        }
+        create += &format!(
+            " --mount type=bind,src={},dst=/witness databases databases run",
+            witness.display()
+        );
+        cluster
+            .node(1)
+            .docker_ok(&create.split(' ').collect::<Vec<_>>())?;
+        let site = Site { cluster, witness };
+        site.check_service(site.source_and_target()?.0)?;
+        Ok(site)
+    }
+
+    /// Brings all nodes back after a failure, and ends a move that is still under way.
+    pub fn mend(&self) -> Result<()> {
+        for node in &self.cluster.nodes {
+            if !node.is_alive() {
+                node.revive()?;
+            } else if node.agent().is_err() {
+                node.start_agent()?;
+            }
+            self.release(node)?;
+        }
+        swarm::wait_for_nodes(self.cluster.node(1), 3, PATIENCE)?;
+        // This command fails if no move is under way.
+        self.cluster.node(1).skep_output(&["volume", "cancel", "--all"])?;
+        Ok(())
+    }
+
+    pub fn leader(&self) -> Result<&Node> {
+        swarm::wait_for_nodes(self.cluster.node(1), 3, PATIENCE)?;
+        let rows = swarm::nodes(self.cluster.node(1))?;
+        let [name, ..] = rows
+            .iter()
+            .find(|[.., role]| role == "Leader")
+            .context("no leader")?;
+        self.cluster
+            .nodes
+            .iter()
+            .find(|node| node.name() == name)
+            .context("an unknown leader")
+    }
+
+    /// The node with the task, and another node that is not the leader.
+    pub fn source_and_target(&self) -> Result<(&Node, &Node)> {
+        let source = self.cluster.node(self.task()?.node);
+        let taken = [source.number(), self.leader()?.number()];
+        let target = self
+            .cluster
+            .nodes
+            .iter()
+            .find(|node| !taken.contains(&node.number()));
+        Ok((source, target.context("no third node")?))
+    }
+
+    /// Restarts the leader's agent until the leader is not the node with the task.
+    pub fn part_leader_from_data(&self) -> Result<()> {
+        let source = self.cluster.node(self.task()?.node);
+        for _ in 0..10 {
+            if self.leader()?.number() != source.number() {
+                return Ok(());
+            }
+            source.restart_agent()?;
+        }
+        bail!("{} stays the leader", source.name())
+    }
+
+    /// Starts a move, and returns when it has reached the step. Before `Moved`, the move cannot end until [`Site::release`].
+    pub fn begin(&self, target: &Node, step: Step) -> Result<()> {
+        match step {
+            Step::Accepted | Step::Copying => drop_packets(target, "quota over 4 mbytes")?,
+            Step::Stopping | Step::Sending => fs::write(self.witness.join("hold"), "")?,
+            Step::Moved => {}
+        }
+        target.skep(&[
+            "volume",
+            "move",
+            "postgres",
+            "--to",
+            target.name(),
+            "--yes",
+            "--detach",
+        ])?;
+        let reach = |phase: &str, bytes: u64| {
+            let now = self.wait_for(phase, |of| {
+                of.phase == phase && of.sent_bytes >= bytes || of.is_decided()
+            })?;
+            ensure!(now.phase == phase, "the move did not stay at {phase}: {now:?}");
+            Ok(())
+        };
+        match step {
+            Step::Accepted => Ok(()),
+            Step::Copying => reach("copying", 4 << 20),
+            Step::Stopping => reach("stopping", 0),
+            Step::Sending => {
+                reach("stopping", 0)?;
+                drop_packets(target, "")?;
+                fs::remove_file(self.witness.join("hold"))?;
+                reach("sending", 0)
+            }
+            Step::Moved => reach("moved", 0),
+        }
+    }
+
+    pub fn release(&self, target: &Node) -> Result<()> {
+        if self.witness.join("hold").exists() {
+            fs::remove_file(self.witness.join("hold"))?;
+        }
+        if target.is_alive() {
+            target
+                .exec(&["nft", &format!("add table {TABLE}; delete table {TABLE}")])?
+                .ok()?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the newest move meets the condition.
+    pub fn wait_for(&self, what: &str, condition: impl Fn(&Move) -> bool) -> Result<Move> {
+        let found = wait::every(PAUSE / 2, what, PATIENCE, || {
+            let asked = self.cluster.living().next().context("all nodes are off")?;
+            let mut all: Vec<serde_json::Value> =
+                serde_json::from_str(&asked.skep(&["volume", "moves", "-o", "json"])?)?;
+            let row = all.pop().context("there is no move")?;
+            let newest = Move::deserialize(&row)?;
+            ensure!(condition(&newest), "{row}");
+            Ok(Some(newest))
+        });
+        Ok(found.map_err(|error| self.with_tasks(&error))?.0)
+    }
+
+    /// Checks that the service commits on this node, that each database passes its own check, and that no commit is lost.
+    pub fn check_service(&self, home: &Node) -> Result<()> {
+        let commits = wait::every(PAUSE, "new commits", PATIENCE, || {
+            let task = self.task()?;
+            ensure!(task.node == home.number(), "the task is on node{}", task.node);
+            let before = self.last_confirmed("counter")?;
+            wait::until("a commit", 10 * PAUSE, || {
+                Ok((self.last_confirmed("counter")? > before).then_some(()))
+            })?;
+            Ok(Some(task))
+        });
+        let (task, _) = commits.map_err(|error| self.with_tasks(&error))?;
+        let confirmed: Vec<u64> = DATABASES
+            .iter()
+            .map(|name| self.last_confirmed(name))
+            .collect::<Result<_>>()?;
+        let report = home.engine(&["exec", &task.id, "databases", "check"])?.ok()?;
+        for (name, confirmed) in DATABASES.into_iter().zip(confirmed) {
+            let count = report
+                .lines()
+                .find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
+            ensure!(
+                count >= Some(confirmed),
+                "{name} has confirmed {confirmed} commits:\n{report}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that no other node has data that a task could start on, and that no work folder is left. Removes what was kept aside.
+    pub fn check_leftovers(&self, home: &Node) -> Result<()> {
+        for node in &self.cluster.nodes {
+            let find = "cd /var/lib/docker/volumes; find . -mindepth 2 -maxdepth 3";
+            let paths = node.exec(&["sh", "-ec", find])?.ok()?;
+            let is_stale = |path: &str| {
+                DATABASES
+                    .iter()
+                    .any(|name| path.starts_with(&format!("./{name}/_data/")))
+            };
+            let wrong = paths
+                .lines()
+                .find(|path| path.contains(".skep-") || node.number() != home.number() && is_stale(path));
+            ensure!(wrong.is_none(), "{} still has {wrong:?}", node.name());
+            let kept = node
+                .engine(&["volume", "ls", "--quiet", "--filter", "label=skep.volume.kept"])?
+                .ok()?;
+            if !kept.is_empty() {
+                let remove: Vec<&str> = ["volume", "rm"].into_iter().chain(kept.lines()).collect();
+                node.engine(&remove)?.ok()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of the database's last confirmed commit. Fails if the numbers do not rise.
+    fn last_confirmed(&self, database: &str) -> Result<u64> {
+        let path = self.witness.join(database);
+        let text = if path.exists() {
+            fs::read_to_string(path)?
+        } else {
+            String::new()
+        };
+        let mut last = 0;
+        for line in text
+            .split_inclusive('\n')
+            .filter_map(|line| line.strip_suffix('\n'))
+        {
+            let number = line
+                .parse()
+                .with_context(|| format!("{database} answered {line:?}"))?;
+            ensure!(
+                number > last,
+                "{database} confirmed commit {number} after commit {last}"
+            );
+            last = number;
+        }
+        Ok(last)
+    }
+
+    /// Waits until exactly one container of the service runs.
+    fn task(&self) -> Result<swarm::TaskContainer> {
+        let found = wait::every(PAUSE, "one running task", PATIENCE, || {
+            let mut all = swarm::containers(&self.cluster, "db")?;
+            ensure!(all.len() == 1, "{all:?}");
+            Ok(all.pop())
+        });
+        Ok(found.map_err(|error| self.with_tasks(&error))?.0)
+    }
+
+    fn with_tasks(&self, error: &anyhow::Error) -> anyhow::Error {
+        let show = |arguments: &[&str]| match self.cluster.living().next().map(|node| node.docker(arguments))
+        {
+            Some(Ok(output)) => output.to_string(),
+            other => format!("{other:?}"),
+        };
+        let (tasks, logs) = (
+            show(&["service", "ps", "--no-trunc", "db"]),
+            show(&["service", "logs", "--tail", "8", "db"]),
+        );
+        anyhow!("{error:#}\n{tasks}\n{logs}")
+    }
+}
+
+/// Makes the target drop those packets of a move that also match `condition`.
+fn drop_packets(target: &Node, condition: &str) -> Result<()> {
+    let rules = format!(
+        "add table {TABLE}; add chain {TABLE} input {{ type filter hook input priority -50; }}; \
+         add rule {TABLE} input tcp dport 7947 {condition} drop"
+    );
+    target.exec(&["nft", &rules])?.ok().map(drop)
+}
