@@ -5,6 +5,7 @@
 mod agent;
 mod awake;
 pub mod control;
+pub mod data;
 pub mod gateway;
 mod goal;
 pub mod ingress;

@@ -106,6 +106,8 @@ enum BenchOf {
     Gateway(bench::gateway::Options),
     /// What the way between two containers costs, beside Docker's own overlay and the kernel's bridge and VXLAN.
     Net(bench::net::Options),
+    /// How long a service is silent while its data moves, and how much is sent, beside two passes of rsync.
+    Data(bench::data::Options),
 }
 
 fn main() -> ExitCode {
@@ -126,6 +128,7 @@ fn main() -> ExitCode {
             Some(BenchOf::Control(options)) => bench::control::run(&options),
             Some(BenchOf::Gateway(options)) => bench::gateway::run(&options),
             Some(BenchOf::Net(options)) => bench::net::run(&options),
+            Some(BenchOf::Data(options)) => bench::data::run(&options),
         },
         Command::Demo { down: true, .. } => demo::down(),
         Command::Demo { trace: true, .. } => demo::trace::run(),
