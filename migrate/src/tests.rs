@@ -4,6 +4,7 @@ mod back;
 mod damage;
 mod planners;
 mod settings;
+mod steps;
 
 use std::path::{Path, PathBuf};
 

@@ -8,7 +8,7 @@ use skep_swarm::model::*;
 
 use super::*;
 
-fn apply(state: &mut ClusterState, change: Change) -> Applied {
+pub fn apply(state: &mut ClusterState, change: Change) -> Applied {
     let command = Command {
         now: NOW + 1_000_000_000,
         change: Some(change),
@@ -18,7 +18,7 @@ fn apply(state: &mut ClusterState, change: Change) -> Applied {
 }
 
 /// Lets the planners finish. Returns `service@host` for each task that is to run, and `service@` for one that has no node.
-fn settle(state: &mut ClusterState) -> Vec<String> {
+pub fn settle(state: &mut ClusterState) -> Vec<String> {
     for round in 0.. {
         let (index, mut count) = (state.index, 0);
         let mut new_id = || {

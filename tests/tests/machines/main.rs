@@ -1,4 +1,4 @@
-//! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow docs/move.md and run in order. First, a
+//! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow the manuals and run in order. First, a
 //! host moves from Docker Swarm to Skep (`moving`). Then a swarm goes through restarts, upgrades and power cuts (`living`). Finally,
 //! Skep is removed (`moving` again). `skep migrate run` is tested at the same time, on a fourth machine (`in_place`) and on
 //! three more (`hosts`).

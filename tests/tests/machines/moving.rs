@@ -1,5 +1,5 @@
-//! Tests moving from Docker Swarm to Skep and back, with the commands in docs/move.md. Nothing may change before the user asks for it.
-//! Secrets, configs and volume data must survive. Purging the package must leave nothing behind.
+//! Tests moving from Docker Swarm to Skep and back, with the commands in docs/move-by-hand.md. Nothing may change before the user asks
+//! for it. Secrets, configs and volume data must survive. Purging the package must leave nothing behind.
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
@@ -20,13 +20,13 @@ pub const BACK: &[Test<Stage>] = &[
 ];
 
 /// The page that users follow.
-const PAGE: &str = include_str!("../../../docs/move.md");
+const PAGE: &str = include_str!("../../../docs/move-by-hand.md");
 
 /// The commands of one step of the page, as a script.
 fn step(heading: &str) -> Result<String> {
     let begin = PAGE
         .find(heading)
-        .with_context(|| format!("docs/move.md has no {heading:?}"))?;
+        .with_context(|| format!("docs/move-by-hand.md has no {heading:?}"))?;
     let section = PAGE[begin + heading.len()..]
         .split("\n## ")
         .next()
