@@ -12,7 +12,7 @@ mod wanted;
 
 use std::collections::BTreeSet;
 
-use skep_swarm::core::state::{ClusterState, is_job, mode_of, node_name};
+use skep_swarm::core::state::{ClusterState, is_job, mode_of, node_name, replicas_of};
 use skep_swarm::model::*;
 
 use self::named::{Named, Part, comparable, held, is_same_network, stopped};
@@ -192,7 +192,9 @@ impl Comparison<'_> {
             return;
         };
         let (before, after) = (comparable(own, &spec), comparable(&spec, &spec));
-        let was_stopped = must_stop || before.task != after.task || before.endpoint != after.endpoint;
+        let is_scaled_to_zero = replicas_of(own) > 0 && replicas_of(&spec) == 0;
+        let was_stopped =
+            must_stop || is_scaled_to_zero || before.task != after.task || before.endpoint != after.endpoint;
         steps.extend(was_stopped.then(|| Step::StopService(stopped(own))));
         steps.push(Step::UpdateService { spec, was_stopped });
     }

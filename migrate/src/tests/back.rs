@@ -180,7 +180,13 @@ fn a_service_stays_with_its_volume_and_its_node() {
     assert_eq!(constraints(&difference, "db"), ["node.hostname==host1"]);
     assert_eq!(constraints(&difference, "blog_app"), ["node.id == joined-again"]);
     assert!(!steps(&difference).contains(&"update service far".to_string()));
-    assert!(matches!(difference.steps.last(), Some(Step::UpdateNode { id, .. }) if id == "joined-again"));
+    let at = |step: &str| steps(&difference).iter().position(|own| own == step).unwrap();
+    assert!(
+        at("stop service db") < at("update node host4") && at("update node host4") < at("update service db")
+    );
+    assert!(
+        matches!(&difference.steps[at("update node host4")], Step::UpdateNode { id, .. } if id == "joined-again")
+    );
 }
 
 #[test]

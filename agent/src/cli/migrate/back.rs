@@ -9,7 +9,7 @@ use skep_migrate::core::back::{Difference, Step, network_body};
 use skep_swarm::core::backup::{Backup, BackupKey};
 use skep_swarm::core::level;
 use skep_swarm::model::{ClusterSpec, PayloadKind, ServiceSpec};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::engine_api::{Api, Refusal};
 use crate::cli::ask::post_slowly;
@@ -20,6 +20,8 @@ const LOOK: Duration = Duration::from_millis(100);
 const TRIES: u32 = 10;
 /// How long Docker may refuse a network because the containers of its predecessor are still being removed.
 const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
+/// How long Docker is given to create and schedule tasks.
+const SCHEDULING: Duration = Duration::from_secs(1);
 /// How long tasks may take to stop, in addition to their grace period.
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -58,7 +60,37 @@ pub async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()>
         "Docker has refused these steps:\n  {}",
         failures.join("\n  ")
     );
+    forget_stops(Api(socket), difference).await
+}
+
+/// Updates each service that was stopped once more, without a change. Otherwise `docker service rollback` would stop the service again.
+/// Leaves out a service with pending tasks, because Docker would never schedule those tasks after an update.
+async fn forget_stops(api: Api<'_>, difference: &Difference) -> anyhow::Result<()> {
+    let end = Instant::now() + SCHEDULING;
+    for step in &difference.steps {
+        let Step::UpdateService {
+            spec,
+            was_stopped: true,
+        } = step
+        else {
+            continue;
+        };
+        sleep_until(end).await;
+        let is_pending = |task: &Value| {
+            task["DesiredState"] == "running"
+                && matches!(task["Status"]["State"].as_str(), Some("new" | "pending"))
+        };
+        if !tasks(api, &spec.name).await?.iter().any(is_pending) {
+            update(api, &path_of(api, "/services", &spec.name).await?, None, |_| {}).await?;
+        }
+    }
     Ok(())
+}
+
+async fn tasks(api: Api<'_>, service: &str) -> anyhow::Result<Vec<Value>> {
+    let id = id_of(api, "/services", service).await?;
+    let id = id.with_context(|| format!("{service} was removed meanwhile"))?;
+    api.filtered("/tasks", "service", &id).await
 }
 
 async fn carry_out(api: Api<'_>, step: &Step) -> anyhow::Result<()> {
@@ -82,14 +114,7 @@ async fn carry_out(api: Api<'_>, step: &Step) -> anyhow::Result<()> {
             update(api, &path, None, |own| own["Labels"] = json!(spec.labels)).await
         }
         Step::UpdateSwarm(spec) => update(api, "/swarm", None, |own| set_settings(own, spec)).await,
-        Step::UpdateService { spec, was_stopped } => {
-            update_service(api, spec, 0).await?;
-            // Otherwise `docker service rollback` would return to the stopped service.
-            match was_stopped {
-                true => update_service(api, spec, 0).await,
-                false => Ok(()),
-            }
-        }
+        Step::UpdateService { spec, .. } => update_service(api, spec, 0).await,
         Step::CreateService(spec) => {
             let login = spec.task.container.registry_auth.as_deref();
             api.post("/services/create", &with_ids(api, spec).await?, login)
@@ -178,10 +203,7 @@ async fn wait_until_stopped(api: Api<'_>, spec: &ServiceSpec) -> anyhow::Result<
         matches!(task["DesiredState"].as_str(), Some("ready" | "running"))
             || task["Status"]["State"] == "running"
     };
-    let id = id_of(api, "/services", &spec.name)
-        .await?
-        .context("the service is gone")?;
-    while api.filtered("/tasks", "service", &id).await?.iter().any(is_left) {
+    while tasks(api, &spec.name).await?.iter().any(is_left) {
         if Instant::now() >= end {
             say!("  some of its tasks have not stopped yet");
             break;

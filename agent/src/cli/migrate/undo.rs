@@ -67,6 +67,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         (false, true) => Some(back::skep_state().await?),
         (false, false) => parcel.load()?,
     };
+    // The way back of several hosts was interrupted in its last moment. Its parcel lacks the services that had never moved.
+    if !is_away && skep.as_ref().is_some_and(|skep| skep.state.nodes.len() > 1) {
+        say!("All hosts are in their Docker swarm already.");
+        return parcel.delete();
+    }
     let source = if is_away { &saved } else { &folder };
     let mut changes = skep.map(|skep| Changes::find(reader, skep, source)).transpose()?;
     agree(changes.as_ref(), &options, is_away)?;
@@ -102,8 +107,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 fn is_alone_in_skep(info: &Value) -> anyhow::Result<bool> {
     ensure!(
         !is_member(info) || info["Swarm"]["Nodes"] == 1,
-        "Skep's swarm is locked, or has other nodes now. Unlock it, or remove the other nodes. To give that swarm up on this host, \
-         with all changes since the move, run `docker swarm leave --force`. Then repeat this command"
+        "Skep's swarm is locked, or has other nodes. If several hosts have moved, run this command on the host where the move began. \
+         Otherwise unlock the swarm, or remove its other nodes. `docker swarm leave --force` gives it up on this host, with all \
+         changes since the move"
     );
     Ok(is_member(info))
 }
@@ -160,7 +166,7 @@ impl Changes {
                 .await
                 .context("unlock the Docker swarm")?;
         }
-        // An old version of a service must not start on the data of a new version. The last step ends the drain.
+        // An old version of a service must not start on the data of a new version. The step for the node ends the drain.
         if has_just_started && self.difference.steps.iter().any(Step::changes_service) {
             let path = format!("/nodes/{}", self.docker.read_from);
             let drained = back::update(api, &path, None, |spec| spec["Availability"] = json!("drain"));

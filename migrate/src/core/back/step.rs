@@ -35,16 +35,16 @@ pub enum Step {
 }
 
 impl Step {
-    /// Names, ports and subnets become free before other objects take them. Nodes come last, so that a drained node gets no task of an
-    /// outdated service.
+    /// Outdated services stop before a drained node takes tasks again. Names, ports and subnets become free before other objects take
+    /// them. Nodes come before the updates of services: Docker never schedules a task that was pending during an update of its service
+    /// (swarmkit manager/scheduler/scheduler.go, `noSuitableNode`).
     pub(super) fn rank(&self) -> u8 {
         match self {
             Step::RemoveService(_) | Step::StopService(_) => 0,
-            Step::RemovePayload(..) | Step::RemoveNetwork(_) => 1,
-            Step::CreateNetwork(_) | Step::CreatePayload(..) | Step::LabelPayload(..) => 2,
-            Step::UpdateSwarm(_) => 3,
+            Step::UpdateSwarm(_) | Step::UpdateNode { .. } => 1,
+            Step::RemovePayload(..) | Step::RemoveNetwork(_) => 2,
+            Step::CreateNetwork(_) | Step::CreatePayload(..) | Step::LabelPayload(..) => 3,
             Step::UpdateService { .. } | Step::CreateService(_) => 4,
-            Step::UpdateNode { .. } => 5,
         }
     }
 
