@@ -17,7 +17,7 @@ use crate::space::Space;
 use crate::{images, network, target_dir, testbox};
 
 /// How many runs' logs stay under target/clusters.
-const LOGS_KEPT: usize = 10;
+const LOGS_KEPT: usize = 50;
 
 /// What to build.
 pub struct Builder {

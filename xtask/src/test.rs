@@ -63,19 +63,22 @@ pub enum Layer {
     Fuzz,
 }
 
-/// The order of the layers. Each stage has two lanes that run side by side, because their tests mostly wait. `Unit` needs much CPU, so
-/// it runs beside `Oracle`, which needs little.
-const STAGES: [[&[Layer]; 2]; 3] = [
-    [
-        &[Layer::Ebpf, Layer::Unit, Layer::Node],
-        &[Layer::Pages, Layer::Oracle],
+/// Layers that run one after the other.
+type Lane = &'static [Layer];
+
+/// The order of the layers. The lanes of a stage run side by side, because their tests mostly wait. `Ebpf` and `Unit` need much CPU.
+/// They come late in their lane, because lint needs the CPU first in CI.
+const STAGES: [&[Lane]; 2] = [
+    &[
+        &[Layer::Swarm],
+        &[Layer::Cluster, Layer::Web],
+        &[Layer::Pages, Layer::Oracle, Layer::Node, Layer::Ebpf, Layer::Unit],
     ],
-    [&[Layer::Swarm], &[Layer::Web, Layer::Cluster]],
     MEASURING,
 ];
 
-/// These layers measure how long connections are interrupted. They run alone and last: in CI, lint runs beside the other stages.
-const MEASURING: [&[Layer]; 2] = [&[Layer::Ingress, Layer::Machines], &[]];
+/// These layers measure how long connections are interrupted. They run alone and last: in CI, lint runs beside the first stage.
+const MEASURING: &[Lane] = &[&[Layer::Ingress, Layer::Machines]];
 
 impl Layer {
     /// The topic of a search. A search runs only if it is named.
@@ -190,8 +193,9 @@ pub fn run(options: &Options) -> Result<()> {
         if let Some(lock) = options.measure_after.as_ref().filter(|_| stage == MEASURING) {
             wait_for_lock(lock)?;
         }
-        let [shown, aside] = lanes(stage, layers);
-        results.extend(test_stage(&shown, &aside, &subject)?);
+        if let Some((shown, aside)) = lanes(stage, layers).split_first() {
+            results.extend(test_stage(shown, aside, &subject)?);
+        }
     }
     summary(&results)
 }
@@ -203,34 +207,36 @@ fn wait_for_lock(path: &Path) -> Result<()> {
     })
 }
 
-/// The wanted layers of a stage. The second lane moves to the first place if the first lane is empty.
-fn lanes(stage: [&[Layer]; 2], wanted: &[Layer]) -> [Vec<Layer>; 2] {
-    let mut lanes =
-        stage.map(|lane| Vec::from_iter(lane.iter().copied().filter(|layer| wanted.contains(layer))));
-    lanes.sort_by_key(Vec::is_empty);
-    lanes
+/// The wanted layers of a stage, without the lanes that have none.
+fn lanes(stage: &[Lane], wanted: &[Layer]) -> Vec<Vec<Layer>> {
+    let chosen = |lane: &Lane| Vec::from_iter(lane.iter().copied().filter(|layer| wanted.contains(layer)));
+    stage.iter().map(chosen).filter(|lane| !lane.is_empty()).collect()
 }
 
-/// Runs two lanes side by side. The output of `shown` appears at once, and the output of `aside` when both lanes have ended.
-fn test_stage(shown: &[Layer], aside: &[Layer], subject: &Subject) -> Result<Vec<Outcome>> {
+/// Runs lanes side by side. The output of `shown` appears at once, and the output of `aside` when all lanes have ended.
+fn test_stage(shown: &[Layer], aside: &[Vec<Layer>], subject: &Subject) -> Result<Vec<Outcome>> {
     let log = |layer: &Layer| skep_tests::target_dir().join(format!("test-{}.log", layer.name()));
-    let others = || -> Vec<Outcome> {
-        let run = |layer: &Layer| {
-            test(*layer, subject, |command| {
-                step::aside(&layer.name(), command, &log(layer))
-            })
-        };
-        aside.iter().map(run).collect()
+    let run_aside = |layer: &Layer| {
+        test(*layer, subject, |command| {
+            step::aside(&layer.name(), command, &log(layer))
+        })
     };
     let outcomes = std::thread::scope(|scope| {
-        let others = scope.spawn(others);
+        let others: Vec<_> = aside
+            .iter()
+            .map(|lane| scope.spawn(|| Vec::from_iter(lane.iter().map(&run_aside))))
+            .collect();
         let run = |layer: &Layer| test(*layer, subject, |command| step::loud("tests", command));
         let mut outcomes: Vec<Outcome> = shown.iter().map(run).collect();
-        let others = others.join();
-        outcomes.extend(others.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        for lane in others {
+            outcomes.extend(
+                lane.join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            );
+        }
         outcomes
     });
-    for layer in aside {
+    for layer in aside.iter().flatten() {
         let log = log(layer);
         let output = fs::read_to_string(&log).with_context(|| log.display().to_string())?;
         println!("\n==> what {} printed meanwhile\n{output}", layer.name());
@@ -330,11 +336,9 @@ mod tests {
 
     #[test]
     fn each_layer_runs_once_and_is_shown_if_it_runs_alone() {
-        for layer in &Layer::usual() {
-            let stages = STAGES.map(|stage| lanes(stage, &[*layer]));
-            let shown: Vec<&Layer> = stages.iter().flat_map(|[shown, _]| shown).collect();
-            assert_eq!(shown, [layer]);
-            assert!(stages.iter().all(|[_, aside]| aside.is_empty()));
+        for layer in Layer::usual() {
+            let lanes: Vec<Vec<Layer>> = STAGES.iter().flat_map(|stage| lanes(stage, &[layer])).collect();
+            assert_eq!(lanes, [[layer]]);
         }
     }
 
