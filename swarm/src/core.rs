@@ -44,6 +44,7 @@ pub mod refusal;
 pub mod restore;
 pub mod rollout;
 pub mod root;
+pub mod size;
 pub mod snapshot;
 pub mod sockets;
 pub mod state;

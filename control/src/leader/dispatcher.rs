@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skep_swarm::core::assign::{assign, withdrawn};
+use skep_swarm::core::size;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::*;
 use tokio::sync::{Notify, mpsc, watch};
@@ -18,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::progress::{Progress, release};
 use crate::clock::SwarmClock;
 use crate::rpc::hello::Hello;
-use crate::rpc::wire::{ManagerWord, NodeWord, Ordered, Redirect, Welcome};
+use crate::rpc::wire::{ManagerWord, NodeWord, Ordered, Redirect, Report, Welcome};
 
 /// Messages that may wait for a slow node; when they do, it gets nothing more until it took one, and then the
 /// difference to the newest state.
@@ -235,11 +236,16 @@ impl Dispatcher {
         };
         let news = match word {
             NodeWord::Heartbeat(_) | NodeWord::Applied(_) => return,
-            NodeWord::Report(report) => News::Tasks {
-                node_id: node_id.to_string(),
-                session: id,
-                reports: report.reports,
-            },
+            NodeWord::Report(Report { mut reports }) => {
+                reports
+                    .iter_mut()
+                    .for_each(|report| size::clip_status(&mut report.status));
+                News::Tasks {
+                    node_id: node_id.to_string(),
+                    session: id,
+                    reports,
+                }
+            }
             NodeWord::Hello(hello) => News::Node(Box::new(hello.report(node_id))),
         };
         // News that waits for room in the queue must not outlive its session.
@@ -312,7 +318,7 @@ impl Dispatcher {
             heard: inner.heard.get(node_id).copied(),
             said: inner.sessions.get(node_id).map(|session| Said {
                 state: session.hello.state(),
-                message: session.hello.message.clone(),
+                message: session.hello.problems(),
             }),
         }
     }

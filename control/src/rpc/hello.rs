@@ -1,6 +1,7 @@
 //! The greeting message in which a node describes itself to the leader. The swarm's state records part of the greeting. The leader's
 //! loops can read the rest from the node's session (`leader/dispatcher.rs`). Protobuf tags must never change.
 
+use skep_swarm::core::size;
 use skep_swarm::model::*;
 
 /// What a node says of itself when a session opens, and again when it changes.
@@ -58,6 +59,13 @@ impl Hello {
         }
     }
 
+    /// `message`, shortened so that it can be stored.
+    pub(crate) fn problems(&self) -> String {
+        let mut message = self.message.clone();
+        size::clip(&mut message);
+        message
+    }
+
     /// The change that records this greeting in the swarm's state.
     pub(crate) fn report(&self, node_id: &str) -> ReportNode {
         let told = |text: &String| (!text.is_empty()).then(|| text.clone());
@@ -69,7 +77,7 @@ impl Hello {
         ReportNode {
             id: node_id.to_string(),
             state: Some(self.state() as i32),
-            message: Some(self.message.clone()),
+            message: Some(self.problems()),
             description: self.description.clone(),
             address: told(&self.address),
             data_path_address: told(&self.data_path_address),

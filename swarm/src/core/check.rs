@@ -1,5 +1,5 @@
 //! Refuses invalid requests before they are written to the Raft log. `core/validate.rs` checks services, `core/payload.rs` checks
-//! secrets and configs, and `core/check/` checks networks and ingress addresses.
+//! secrets and configs, and `core/check/` checks networks and ingress addresses. `core/size.rs` refuses what is too large.
 //!
 //! These checks need no state. They never run in `apply`, because a later version may have stricter checks. That version must still
 //! compute the same state from an old log as the other managers.
@@ -8,12 +8,13 @@ mod ingress;
 mod network;
 
 use super::refusal::invalid;
-use super::{cron, encryption, payload, validate};
+use super::{cron, encryption, payload, size, validate};
 use crate::model::*;
 
 /// # Errors
 /// The command is invalid. The message tells the user why.
 pub fn change(change: &Change) -> Result<(), Refused> {
+    size::check(change)?;
     match change {
         Change::InitCluster(c) => cluster(&c.cluster.spec),
         Change::UpdateCluster(c) => c.spec.as_ref().map_or(Ok(()), cluster),
@@ -38,6 +39,7 @@ fn cluster(spec: &ClusterSpec) -> Result<(), Refused> {
 
 fn service(spec: &ServiceSpec) -> Result<(), Refused> {
     validate::service(spec)?;
+    size::check_service(spec)?;
     cron::check(spec)?;
     ingress::labels(spec)
 }

@@ -17,6 +17,8 @@ const MIN_NANO_CPUS: i64 = 1_000_000;
 /// The smallest memory limit or reservation, in bytes.
 const MIN_MEMORY: i64 = 4 * 1024 * 1024;
 const MAX_NAME: usize = 63;
+/// The scheduler recurses once for each `--placement-pref`, so their number must not exhaust the leader's stack.
+const MAX_PREFERENCES: usize = 32;
 
 /// Checks a service or network name. It must match `^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$` and have at most 63 characters (swarmkit
 /// manager/controlapi/common.go).
@@ -141,6 +143,11 @@ fn restart(policy: &RestartPolicy) -> Result<(), Refused> {
 }
 
 fn placement(placement: &Placement) -> Result<(), Refused> {
+    if placement.preferences.len() > MAX_PREFERENCES {
+        return Err(invalid(format!(
+            "a service can have at most {MAX_PREFERENCES} placement preferences"
+        )));
+    }
     for text in &placement.constraints {
         constraint::parse(text).map_err(invalid)?;
     }
