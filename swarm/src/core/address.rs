@@ -221,15 +221,16 @@ fn pools(state: &ClusterState, family: Family) -> (Vec<IpNet>, u8) {
 /// over each overlapping network, so its cost depends on the number of networks, not on the size of a pool.
 fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> {
     for pool in pools {
-        let step = 1_u128 << pool.max_prefix_len().saturating_sub(prefix_len);
-        let end = number(pool.broadcast()) + 1;
-        let mut at = number(pool.network());
-        while at + step <= end {
+        // Only last addresses are compared: the number after an IPv6 network that a node names may not fit into 128 bits.
+        let host_bits = (1_u128 << pool.max_prefix_len().saturating_sub(prefix_len)) - 1;
+        let fits = |at: &u128| at.saturating_add(host_bits) <= number(pool.broadcast());
+        let mut next = Some(number(pool.network()));
+        while let Some(at) = next.filter(fits) {
             let start = numbered(Family::of(pool.addr()), at)?;
             let candidate = IpNet::new(start, prefix_len).ok()?;
             match avoid.iter().find(|other| overlap(&candidate, other)) {
                 None => return Some(candidate),
-                Some(other) => at = (number(other.broadcast()) + 1).div_ceil(step) * step,
+                Some(other) => next = (number(other.broadcast()) | host_bits).checked_add(1),
             }
         }
     }

@@ -96,7 +96,7 @@ impl Stock {
     pub fn take(&mut self, given: &[GenericResource]) {
         for resource in given {
             match (self.0.get_mut(&resource.kind), &resource.name) {
-                (Some(Left::Amount(left)), None) => *left -= resource.amount,
+                (Some(Left::Amount(left)), None) => *left = left.saturating_sub(resource.amount),
                 (Some(Left::Names(names)), Some(name)) => names.retain(|n| n != name),
                 _ => {}
             }

@@ -46,7 +46,7 @@ pub fn deadline(service: &Service) -> Nanos {
     match label(&service.spec, DEADLINE_LABEL).ok().flatten() {
         Some(0) => Nanos::MAX,
         Some(deadline) => deadline,
-        None => DEFAULT_DEADLINE + health.map_or(0, |h| h.start_period),
+        None => DEFAULT_DEADLINE.saturating_add(health.map_or(0, |h| h.start_period)),
     }
 }
 

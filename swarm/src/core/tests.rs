@@ -5,6 +5,7 @@ mod answers;
 mod bytes;
 mod cron;
 mod encryption;
+mod extremes;
 mod gateway;
 mod golden;
 mod ingress;

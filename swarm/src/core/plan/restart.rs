@@ -71,7 +71,7 @@ pub fn start_not_before(round: &Round, task: &Task, leaving: Leaving) -> Timesta
     let delay = task.spec.restart.as_ref().and_then(|p| p.delay);
     match (leaving, delay.unwrap_or(RESTART_DELAY)) {
         (Leaving::NodeLost | Leaving::Outdated, _) | (Leaving::Ended, 0) => 0,
-        (Leaving::Ended, delay) => round.now + delay,
+        (Leaving::Ended, delay) => round.now.saturating_add(delay),
     }
 }
 

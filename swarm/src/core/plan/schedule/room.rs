@@ -49,8 +49,9 @@ impl<'a> Room<'a> {
     /// Adds a task to the node's totals. A stopping task still holds its reservations and ports, but is not counted for spreading.
     pub fn add(&mut self, task: &'a Task, generic: &[GenericResource]) {
         let (nano_cpus, memory) = reserved(&task.spec);
-        self.nano_cpus -= nano_cpus;
-        self.memory -= memory;
+        // A node may report any capacity.
+        self.nano_cpus = self.nano_cpus.saturating_sub(nano_cpus);
+        self.memory = self.memory.saturating_sub(memory);
         self.generic.take(generic);
         self.host_ports.extend(host_ports(task));
         if is_wanted(task) {
