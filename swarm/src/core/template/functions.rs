@@ -55,6 +55,9 @@ pub fn call(
         ("join", _) => {
             let texts = texts(name, &arguments)?;
             let (separator, texts) = texts.split_first().ok_or_else(|| called("no separator".into()))?;
+            if separator.len().saturating_mul(texts.len()) > MAX_OUTPUT {
+                return Err(called("the text is too large".into()));
+            }
             Value::Text(texts.join(separator))
         }
         ("secret" | "config" | "env", Some(functions)) => {
@@ -289,14 +292,15 @@ fn formatted(verb: char, value: &Value, precision: Option<&str>) -> String {
     }
 }
 
+/// `format!` is not used, because it panics at a width above 65,535.
 fn padded(text: &str, width: usize, flags: &str) -> String {
+    let missing = width.saturating_sub(text.chars().count());
     if flags.contains('-') {
-        format!("{text:<width$}")
+        [text, &" ".repeat(missing)].concat()
     } else if flags.contains('0') {
         let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
-        let width = width.saturating_sub(sign.len());
-        format!("{sign}{digits:0>width$}")
+        [sign, &"0".repeat(missing), digits].concat()
     } else {
-        format!("{text:>width$}")
+        " ".repeat(missing) + text
     }
 }

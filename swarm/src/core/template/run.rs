@@ -9,6 +9,8 @@ use super::value::{MAX_OUTPUT, Value};
 /// The maximum number of syntax tree nodes that one expansion visits. The work needs a limit, because managers expand templates from
 /// users.
 const MAX_STEPS: usize = 20_000;
+/// The most bytes that all values of one expansion may have together. This limits the memory, and the time for copying.
+const MAX_COPIED: usize = 8 * MAX_OUTPUT;
 
 pub fn run(
     text: &str,
@@ -22,6 +24,7 @@ pub fn run(
         variables: vec![("$".to_string(), root.clone())],
         out: String::new(),
         steps: 0,
+        copied: 0,
     };
     run.list(nodes, &root)?;
     Ok(run.out)
@@ -33,6 +36,7 @@ struct Run<'a> {
     variables: Vec<(String, Value)>,
     out: String,
     steps: usize,
+    copied: usize,
 }
 
 impl Run<'_> {
@@ -173,7 +177,7 @@ impl Run<'_> {
         };
         let source = source_of(std::slice::from_ref(command));
         let mut arguments = Vec::new();
-        let mut size = 0;
+        let mut size = piped.as_ref().map_or(0, Value::size);
         for operand in &command.operands[1..] {
             let value = self.operand(operand, dot)?;
             size += value.size();
@@ -205,7 +209,8 @@ impl Run<'_> {
                 let known = known.ok_or_else(|| {
                     self.fail(operand.at, &operand.source, format!("undefined variable: {name}"))
                 });
-                return self.fields(operand, &known?.1);
+                let value = known?.1.clone();
+                return self.fields(operand, &value);
             }
             Base::Function(name) => {
                 let value = call(name, Vec::new(), self.functions);
@@ -219,7 +224,17 @@ impl Run<'_> {
         self.fields(operand, &value)
     }
 
-    fn fields(&self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
+    /// Follows the operand's fields. Every operand and every result passes here, and is counted.
+    fn fields(&mut self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
+        let value = self.follow(operand, value)?;
+        self.copied += value.size();
+        if self.copied > MAX_COPIED || value.size() > MAX_OUTPUT {
+            return Err(self.fail(operand.at, &operand.source, "the values are too large"));
+        }
+        Ok(value)
+    }
+
+    fn follow(&self, operand: &Operand, value: &Value) -> Result<Value, TemplateError> {
         let fail = |reason: String| self.fail(operand.at, &operand.source, reason);
         let no_field =
             |name: &str, of: &Value| fail(format!("can't evaluate field {name} in type {}", of.type_name()));

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use super::lex::fail;
+use super::value::MAX_OUTPUT;
 use super::{TemplateError, TemplateValues, expand};
 use crate::model::{ContainerSpec, Mount, ServiceSpec};
 
@@ -26,40 +28,65 @@ fn in_context(context: impl Into<String>) -> impl FnOnce(TemplateError) -> Expan
 /// [`ExpandError`] if a template cannot be expanded. The task is rejected with this error.
 pub fn expand_spec(spec: &ContainerSpec, values: &TemplateValues) -> Result<ContainerSpec, ExpandError> {
     let mut spec = spec.clone();
+    let mut expander = Expander { values, growth: 0 };
     for variable in &mut spec.env {
         let Some((name, value)) = variable.split_once('=') else {
             continue;
         };
         let context = format!("expanding env failed: expanding env {variable:?}");
-        let value = expand(value, values, None).map_err(in_context(context))?;
+        let value = expander.expand(value).map_err(in_context(context))?;
         *variable = format!("{name}={value}");
     }
     for mount in &mut spec.mounts {
-        expand_mount(mount, values)?;
+        expand_mount(mount, &mut expander)?;
     }
-    spec.hostname = expand(&spec.hostname, values, None).map_err(in_context("expanding hostname failed"))?;
+    spec.hostname = expander
+        .expand(&spec.hostname)
+        .map_err(in_context("expanding hostname failed"))?;
     Ok(spec)
 }
 
-fn expand_mount(mount: &mut Mount, values: &TemplateValues) -> Result<(), ExpandError> {
+/// Expands the templates of one spec, and limits how much they grow together. Each template also has a limit of its own.
+struct Expander<'a> {
+    values: &'a TemplateValues<'a>,
+    /// By how many bytes the texts have grown so far.
+    growth: usize,
+}
+
+impl Expander<'_> {
+    fn expand(&mut self, text: &str) -> Result<String, TemplateError> {
+        let expanded = expand(text, self.values, None)?;
+        self.growth += expanded.len().saturating_sub(text.len());
+        match self.growth {
+            0..=MAX_OUTPUT => Ok(expanded),
+            _ => Err(fail(
+                text,
+                0,
+                "the templates of the service are too large together",
+            )),
+        }
+    }
+}
+
+fn expand_mount(mount: &mut Mount, expander: &mut Expander) -> Result<(), ExpandError> {
     for (name, text) in [("source", &mut mount.source), ("target", &mut mount.target)] {
         let context = format!("expanding mounts failed: expanding mount {name} {text:?}");
-        *text = expand(text, values, None).map_err(in_context(context))?;
+        *text = expander.expand(text).map_err(in_context(context))?;
     }
     let context = "expanding mounts failed: expanding volume labels";
-    expand_map(&mut mount.volume.labels, values, context)?;
+    expand_map(&mut mount.volume.labels, expander, context)?;
     let context = "expanding mounts failed: expanding volume driver config";
-    expand_map(&mut mount.volume.driver.options, values, context)
+    expand_map(&mut mount.volume.driver.options, expander, context)
 }
 
 fn expand_map(
     map: &mut BTreeMap<String, String>,
-    values: &TemplateValues,
+    expander: &mut Expander,
     context: &str,
 ) -> Result<(), ExpandError> {
     for (key, value) in map {
         let context = format!("{context}: expanding map entry {key:?}={value:?}");
-        *value = expand(value, values, None).map_err(in_context(context))?;
+        *value = expander.expand(value).map_err(in_context(context))?;
     }
     Ok(())
 }

@@ -42,6 +42,31 @@ fn expanded(text: &str, functions: Option<&dyn PayloadFunctions>) -> Result<Stri
 }
 
 #[test]
+fn a_small_template_cannot_take_much_memory() {
+    assert_eq!(
+        expanded(r#"{{printf "%70000d" 1 | len}}"#, None).unwrap(),
+        "70000"
+    );
+    let large = r#"{{$a := printf "%2000000d" 1}}"#;
+    let bombs = [
+        format!(r#"{{{{"\\"{}}}}}"#, " | js".repeat(60)),
+        format!("{large}{{{{join $a{}}}}}", r#" """#.repeat(10_000)),
+        format!("{large}{}", "{{$b := $a}}".repeat(10_000)),
+    ];
+    for bomb in bombs {
+        assert!(expanded(&bomb, None).unwrap_err().ends_with("too large"));
+    }
+    let mut service = crate::model::ServiceSpec::default();
+    service.task.container.env = vec![format!("A={large}{{{{$a}}}}"); 10_000];
+    assert!(
+        spec::on_some_node(&service)
+            .unwrap_err()
+            .to_string()
+            .ends_with("too large together")
+    );
+}
+
+#[test]
 fn templates_come_to_what_go_makes_of_them() {
     let cases = [
         ("plain } text {", "plain } text {"),

@@ -31,7 +31,8 @@ impl Value {
         match self {
             Value::Text(text) => text.len(),
             Value::Map(map) => map.iter().map(|(key, value)| key.len() + value.len()).sum(),
-            Value::Number(_) | Value::Bool(_) | Value::Struct(..) => 0,
+            Value::Struct(_, fields) => fields.iter().map(|(_, value)| value.size()).sum(),
+            Value::Number(_) | Value::Bool(_) => 0,
         }
     }
 
