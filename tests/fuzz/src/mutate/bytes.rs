@@ -26,7 +26,8 @@ pub fn change(source: &mut Source<'_>, input: &mut Vec<u8>, donor: &[u8]) {
         // A packet of the same kind has the same field at this place.
         5..=7 => overwrite(input, at, donor.get(at..end).unwrap_or_default()),
         8 | 9 => overwrite(input, at, &[source.below(256) as u8]),
-        10 | 11 => {
+        10 => overwrite(input, at, &[0xff; 8]),
+        11 => {
             if let Some(byte) = input.get_mut(at) {
                 *byte ^= 1 << source.below(8);
             }
