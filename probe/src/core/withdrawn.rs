@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::message::Part;
 use super::message::part::MAX_HASHES;
 
+/// The most pieces of one list, which is enough for 7,680 tasks. The probes' thread must never be busy for long with what one node says.
+const MAX_PIECES: u16 = 64;
+
 /// This node's own list, and those of the others.
 #[derive(Debug, Default)]
 pub struct Withdrawn {
@@ -41,8 +44,8 @@ impl Withdrawn {
         if lists.is_empty() {
             lists.push(&[]);
         }
-        // More tasks of one node than fit in 65535 pieces do not exist.
-        let pieces = u16::try_from(lists.len()).unwrap_or(u16::MAX);
+        // Other nodes hear of any further tasks from the managers.
+        let pieces = u16::try_from(lists.len()).unwrap_or(u16::MAX).min(MAX_PIECES);
         let piece = |(hashes, piece): (&&[u64], u16)| Part::Withdrawn {
             generation: self.generation,
             piece,
@@ -64,6 +67,9 @@ impl Withdrawn {
         else {
             return false;
         };
+        if *piece >= *pieces || *pieces > MAX_PIECES {
+            return false;
+        }
         let told = self.others.entry(from).or_default();
         if (told.boot, told.generation) != (boot, *generation) {
             told.boot = boot;
@@ -124,6 +130,27 @@ mod tests {
         assert_eq!(hearer.others(), BTreeMap::from([(7, BTreeSet::from([3]))]));
         assert!(hearer.retain(&BTreeSet::new()));
         assert_eq!(hearer.others(), BTreeMap::new());
+    }
+
+    #[test]
+    fn a_list_has_a_limited_length() {
+        let (mut hearer, parts) = (Withdrawn::default(), told(&(0..10_000).collect()).parts());
+        assert_eq!(parts.iter().filter(|part| hearer.receive(7, 1, part)).count(), 1);
+        assert_eq!(hearer.others()[&7].len(), usize::from(MAX_PIECES) * MAX_HASHES);
+        for (piece, pieces) in [(100, 1), (100, u16::MAX)] {
+            let (generation, hashes) = (1, vec![1]);
+            hearer.receive(
+                7,
+                1,
+                &Part::Withdrawn {
+                    generation,
+                    piece,
+                    pieces,
+                    hashes,
+                },
+            );
+        }
+        assert_eq!(hearer.others[&7].pieces.len(), usize::from(MAX_PIECES));
     }
 
     proptest! {

@@ -202,7 +202,7 @@ impl Address {
                 self.owner.avoid(before, now);
             }
             // Above all that a majority has heard of.
-            let term = self.known.term.max(self.owner.seen_term) + 1;
+            let term = self.known.term.max(self.owner.seen_term).saturating_add(1);
             self.known
                 .begin(self.me, term, handed_by, around.world.unix_ms(), now);
             // Told at once.
@@ -243,7 +243,7 @@ impl Address {
             };
             if !is_taker && !yields {
                 if tenure.term >= self.known.term {
-                    self.known.term = tenure.term + 1;
+                    self.known.term = tenure.term.saturating_add(1);
                     self.owner.next = now;
                     self.changed = true;
                 }
