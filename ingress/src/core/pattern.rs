@@ -69,12 +69,14 @@ fn escape(rest: &mut Peekable<Chars<'_>>, translated: &mut String, is_in_class: 
 
 /// `\Q...\E`
 fn quoted(rest: &mut Peekable<Chars<'_>>, translated: &mut String) {
-    let text: String = rest.clone().collect();
-    let length = text
-        .find("\\E")
-        .map_or(text.chars().count(), |end| text[..end].chars().count() + 2);
-    translated.push_str(&regex::escape(text.split("\\E").next().unwrap_or_default()));
-    rest.by_ref().take(length).for_each(drop);
+    let mut text = String::new();
+    while let Some(character) = rest.next() {
+        if character == '\\' && rest.next_if_eq(&'E').is_some() {
+            break;
+        }
+        text.push(character);
+    }
+    translated.push_str(&regex::escape(&text));
 }
 
 /// Translates what follows `[`. Unlike Go, the crate `regex` knows nested classes, and the operators `&&`, `--` and `~~`.
@@ -105,16 +107,14 @@ fn class(rest: &mut Peekable<Chars<'_>>, translated: &mut String) {
 }
 
 /// Whether `3}`, `3,}` or `3,5}` follows.
-fn is_repetition(rest: Peekable<Chars<'_>>) -> bool {
-    let inside: String = rest.clone().take_while(|character| *character != '}').collect();
-    let is_closed = rest.count() > inside.chars().count();
-    let mut numbers = inside.splitn(2, ',');
-    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    is_closed
-        && numbers.next().is_some_and(is_number)
-        && numbers
-            .next()
-            .is_none_or(|last| last.is_empty() || is_number(last))
+fn is_repetition(mut rest: Peekable<Chars<'_>>) -> bool {
+    let digits =
+        |rest: &mut Peekable<Chars<'_>>| std::iter::from_fn(|| rest.next_if(char::is_ascii_digit)).count();
+    let has_least = digits(&mut rest) > 0;
+    if rest.next_if_eq(&',').is_some() {
+        digits(&mut rest);
+    }
+    has_least && rest.next() == Some('}')
 }
 
 #[cfg(test)]
@@ -163,5 +163,11 @@ mod tests {
                 .unwrap_err()
                 .ends_with("too large")
         );
+    }
+
+    /// In quadratic time, this would take hours.
+    #[test]
+    fn a_long_pattern_is_translated_in_linear_time() {
+        assert_eq!(translate(&r"{\Q.\E".repeat(100_000)), r"\{\.".repeat(100_000));
     }
 }

@@ -64,6 +64,10 @@ pub fn find(key: &str) -> Option<Found<'_>> {
 pub fn nearest(key: &str) -> Option<String> {
     let body = without_prefix(key);
     let kind = pattern(body);
+    // No label is near such a long key, and the comparison would take seconds.
+    if kind.len() > 256 {
+        return None;
+    }
     let known = LABELS
         .iter()
         .filter(|label| !label.key.contains("**") && label.support != Support::V1);
