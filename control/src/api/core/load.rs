@@ -27,7 +27,7 @@ pub struct Load {
 pub fn load(before: &All, now: &All, told: Option<&Load>) -> Load {
     let both = now.iter().filter_map(|(id, new)| {
         let old = before.get(id).filter(|old| new.at > old.at)?;
-        Some((id, old, new, (new.at - old.at) as f64 / SECOND))
+        Some((id, old, new, new.at.abs_diff(old.at) as f64 / SECOND))
     });
     let nodes = both
         .clone()

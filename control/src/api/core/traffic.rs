@@ -52,9 +52,11 @@ impl Traffic {
         }
         let edge = self.0.entry(ends).or_default();
         edge.silent = 0;
-        edge.bytes += flow.bytes;
+        // Other nodes send these numbers, so they may have any size.
+        edge.bytes = edge.bytes.saturating_add(flow.bytes);
         if !flow.dropped.is_empty() {
-            *edge.dropped.entry(flow.dropped).or_default() += flow.packets;
+            let packets = edge.dropped.entry(flow.dropped).or_default();
+            *packets = packets.saturating_add(flow.packets);
         }
     }
 
@@ -80,7 +82,10 @@ impl Edge {
     fn settle(&mut self) {
         let dropped = std::mem::take(&mut self.dropped);
         self.mean_bytes = mean(self.mean_bytes, std::mem::take(&mut self.bytes));
-        self.mean_dropped = mean(self.mean_dropped, dropped.values().sum());
+        self.mean_dropped = mean(
+            self.mean_dropped,
+            dropped.values().copied().fold(0, u64::saturating_add),
+        );
         let worst = dropped.into_iter().max_by_key(|(_, packets)| *packets);
         match worst {
             Some((reason, _)) => self.reason = reason,
@@ -95,7 +100,7 @@ impl Edge {
 fn mean(old: u64, new: u64) -> u64 {
     match old {
         0 => new,
-        _ => (3 * old + new) / 4,
+        _ => old.saturating_mul(3).saturating_add(new) / 4,
     }
 }
 
@@ -161,5 +166,16 @@ mod tests {
         assert_eq!(change(&first, &second), None);
         let ended = (0..SILENCE).fold(second, |told, _| traffic.look(&told));
         assert_eq!(ended.len(), 0);
+    }
+
+    #[test]
+    fn the_largest_counts_do_not_overflow() {
+        let flow = |dropped| json!({"node": "n1", "from": {"service": "web", "node": "n1"}, "to": {"service": "db", "node": "n2"}, "packets": u64::MAX, "bytes": u64::MAX, "dropped": dropped});
+        let lines = ["Invalid", "Invalid", "Other"].map(|dropped| flow(dropped).to_string());
+        let mut traffic = Traffic::default();
+        for _ in 0..2 {
+            traffic.add(lines.join("\n").as_bytes());
+            assert_eq!(traffic.look(&Objects::new()).len(), 1);
+        }
     }
 }
