@@ -11,6 +11,7 @@ mod golden;
 mod ingress;
 mod joining;
 mod level;
+mod moves;
 mod pools;
 mod ports;
 mod probe_key;

@@ -23,12 +23,16 @@
 //! secret|config add|label|rm NAME [DATA|K=V]
 //! ingress add CIDR [--interface I] [--nodes CONSTRAINT]
 //! ingress rm|move ADDRESS [NODE]
+//! move start ID VOLUME FROM TO
+//! move report ID NODE ready|complete|done|ERROR
+//! move cancel ID
 //! explain SERVICE|TASK
 //! advance SECONDS
 //! plan | step | obey | settle
-//! show tasks|services|runs|updates|networks|ingress|assignments NODE
+//! show tasks|services|runs|updates|networks|ingress|moves|assignments NODE
 //! ```
 
+pub mod moves;
 mod service;
 mod show;
 
@@ -147,6 +151,10 @@ fn answer(world: &mut World, line: &str) -> String {
             String::new()
         }
         ["settle"] => wake(world.settle(), world.now),
+        ["move", words @ ..] => {
+            moves::change(world, words).map_or_else(|reason| reason, |change| said(world, change))
+        }
+        ["show", "moves"] => moves::show(world),
         ["show", what @ ..] => show(world, what),
         ["explain", name] => explained(world, name),
         _ => panic!("unknown command: {line}"),
@@ -312,6 +320,7 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
     let change = match verb {
         "add" => {
             let mut node = node(name);
+            node.newest_level = world.state.level();
             for (option, value) in options(words) {
                 match (option, value.split_once('=')) {
                     ("label", Some((k, v))) => {

@@ -55,10 +55,14 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
         "secret" => task.container.secrets.push(payload_reference(value)),
         "config" => task.container.configs.push(payload_reference(value)),
         "no-secret" => task.container.secrets.retain(|s| s.name != value),
-        "volume" => task.container.mounts.push(Mount {
-            kind: MountKind::Volume as i32,
+        "volume" | "bind" => task.container.mounts.push(Mount {
+            kind: if option == "bind" {
+                MountKind::Bind
+            } else {
+                MountKind::Volume
+            } as i32,
             source: value.into(),
-            target: "/data".into(),
+            target: format!("/{value}"),
             ..Default::default()
         }),
         "order" | "parallelism" | "every" | "on-failure" | "monitor" | "ratio" => {
