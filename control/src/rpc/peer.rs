@@ -54,3 +54,66 @@ fn check(
         ))),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use skep_swarm::model::{Moment, Subject};
+
+    use super::*;
+    use crate::ca::authority::{Authority, KeyRequest, NODE_LIFE, make_request};
+
+    /// A worker's identity, and how the swarm's state describes the worker.
+    fn worker(authority: &Authority, node_id: &str) -> (Identity, MovePeer) {
+        let (key_pem, csr_pem) = make_request().unwrap();
+        let request = KeyRequest::read(&csr_pem).unwrap();
+        let subject = Subject {
+            node_id: node_id.into(),
+            cluster_id: "swarm".into(),
+            raft_id: 0,
+            since: Moment::default(),
+        };
+        let cert_pem = authority
+            .sign(&request, &subject, 1_800_000_000, NODE_LIFE)
+            .unwrap();
+        let peer = MovePeer {
+            node_id: node_id.into(),
+            keys: vec![request.key()],
+            ..MovePeer::default()
+        };
+        (
+            Identity::from_pem(cert_pem, key_pem, authority.root_pem.clone()).unwrap(),
+            peer,
+        )
+    }
+
+    #[tokio::test]
+    async fn only_the_two_named_nodes_with_their_keys_meet() {
+        let (authority, foreign) = (Authority::make().unwrap(), Authority::make().unwrap());
+        let ((source, as_source), (target, as_target)) =
+            (worker(&authority, "one"), worker(&authority, "two"));
+        let meet = async |source: &Identity, target: &Identity| {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let (connected, accepted) = tokio::join!(
+                connect_peer(Box::new(near), source, &as_target),
+                accept_peer(Box::new(far), target, &as_source)
+            );
+            (connected.is_ok(), accepted.is_ok())
+        };
+        assert_eq!(meet(&source, &target).await, (true, true));
+        // Another node, the same node with a key that was replaced, and a node of another swarm.
+        for (signer, name) in [(&authority, "three"), (&authority, "one"), (&foreign, "one")] {
+            assert!(!meet(&worker(signer, name).0, &target).await.1, "{name}");
+        }
+        for (signer, name) in [(&authority, "three"), (&authority, "two"), (&foreign, "two")] {
+            assert!(!meet(&source, &worker(signer, name).0).await.0, "{name}");
+        }
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let anonymous = TlsConnector::from(Arc::new(tls::pinned(&authority.root_pem).unwrap()));
+        let connecting = anonymous.connect(ServerName::try_from("two").unwrap(), near);
+        assert!(
+            tokio::join!(connecting, accept_peer(Box::new(far), &target, &as_source))
+                .1
+                .is_err()
+        );
+    }
+}

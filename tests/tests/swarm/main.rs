@@ -15,6 +15,7 @@ mod isolation;
 mod load;
 mod members;
 mod modes;
+mod moves;
 mod names;
 mod networks;
 mod nodes;
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         export::TESTS,
         options::TESTS,
         placement::TESTS,
+        moves::TESTS,
         networks::TESTS,
         names::TESTS,
         flows::TESTS,

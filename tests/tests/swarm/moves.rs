@@ -1,0 +1,210 @@
+//! Tests `skep volume move` without faults: its refusals, a move of a volume and a folder under a writer, and the way back through a
+//! firewall.
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use skep_tests::suite::Test;
+use skep_tests::{Node, swarm};
+
+use super::PATIENCE;
+use super::stage::Stage;
+
+pub const TESTS: &[Test<Stage>] = &[("data_moves_with_its_task", data_moves_with_its_task)];
+
+const FOLDER: &str = "/srv/moved/files";
+/// Appends the next number to a file in the volume and in the folder, and ends only between two numbers.
+const WRITER: &str = "trap 'exit 0' TERM; touch /data/log; n=$(wc -l </data/log); \
+    while :; do n=$((n+1)); echo $n >>/data/log; echo $n >>/files/log; sleep 0.05; done";
+const FIREWALL: &str = "nft add table inet moves; nft add chain inet moves in '{ type filter hook input priority 0; }'; \
+    nft add rule inet moves in tcp dport 7947 drop";
+
+fn sh(node: &Node, script: &str) -> Result<String> {
+    node.exec(&["sh", "-ec", script])?.ok()
+}
+
+fn folder_of(node: &Node, volume: &str) -> Result<String> {
+    node.docker_ok(&["volume", "inspect", "--format", "{{.Mountpoint}}", volume])
+}
+
+fn words(text: &str) -> Vec<&str> {
+    text.split_whitespace().collect()
+}
+
+fn has_all(text: &str, parts: &[&str]) -> Result<()> {
+    ensure!(
+        parts.iter().all(|part| text.contains(part)),
+        "expected {parts:?} in:\n{text}"
+    );
+    Ok(())
+}
+
+fn data_moves_with_its_task(stage: &Stage) -> Result<()> {
+    // The nodes share the host's files, so each needs a /srv of its own.
+    for node in &stage.cluster.nodes {
+        sh(node, "mount -t tmpfs -o size=1g moves /srv")?;
+    }
+    let moved = set_up(stage)
+        .and_then(|()| refusals(stage))
+        .and_then(|()| there(stage))
+        .and_then(|()| back_through_a_firewall(stage));
+    let removed = stage.remove(&["db"]);
+    for node in &stage.cluster.nodes {
+        sh(
+            node,
+            "umount -l /srv; nft add table inet moves; nft delete table inet moves",
+        )?;
+        for volume in node
+            .docker_ok(&words("volume ls --quiet --filter name=moves-data"))?
+            .lines()
+        {
+            node.docker_ok(&["volume", "rm", volume])?;
+        }
+    }
+    moved.and(removed)?;
+    for volume in ["moves-data", FOLDER] {
+        stage.node(1).skep(&["volume", "forget", volume])?;
+    }
+    Ok(())
+}
+
+fn set_up(stage: &Stage) -> Result<()> {
+    sh(
+        stage.node(2),
+        &format!("mkdir -p {FOLDER}; chown 7:8 {FOLDER}; chmod 750 {FOLDER}"),
+    )?;
+    let create = format!(
+        "service create --quiet --detach --no-resolve-image --name db --constraint node.hostname==node2 \
+         --label skep.volume.folders={FOLDER} --mount type=bind,source={FOLDER},target=/files \
+         --mount type=volume,source=moves-data,target=/data,volume-label=stack=shop busybox sh -c"
+    );
+    stage.docker(&[&words(&create)[..], &[WRITER]].concat())?;
+    swarm::wait_for_replicas(stage.node(1), "db", "1/1", PATIENCE)?;
+    sh(
+        stage.node(3),
+        &format!("mkdir -p {FOLDER}; echo other >{FOLDER}/other"),
+    )?;
+    Ok(())
+}
+
+fn refusals(stage: &Stage) -> Result<()> {
+    let refused = |command: &str| stage.node(1).skep_output(&words(command))?.refused();
+    let error = refused("volume move moves-data --to node3 --yes")?;
+    has_all(&error, &["node.hostname==node2", "skep.volume.unpin=true"])?;
+    has_all(
+        &refused("volume move moves-data --to node2 --yes")?,
+        &["on node2 already"],
+    )?;
+    has_all(
+        &refused("volume move nothing --to node3 --yes")?,
+        &["no node has a volume nothing"],
+    )?;
+    has_all(&refused("volume cancel moves-data")?, &["no such move"])?;
+    let system = "service create --name system --label skep.volume.folders=/etc/ssh \
+        --mount type=bind,source=/etc/ssh,target=/x --no-resolve-image busybox";
+    has_all(
+        &stage.refused(&words(system))?,
+        &["/etc/ssh belongs to the system"],
+    )?;
+    stage.docker(&words(
+        "service update --detach --label-add skep.volume.unpin=true db",
+    ))?;
+    has_all(
+        &refused("volume move moves-data --to node3")?,
+        &["nothing was changed"],
+    )?;
+    let plain = stage
+        .node(2)
+        .docker_ok(&words("run --detach --volume moves-data:/data busybox sleep 999"))?;
+    let (listed, error) = (
+        stage.node(1).skep(&["volume", "ls"]),
+        refused("volume move moves-data --to node3 --yes"),
+    );
+    stage.node(2).docker_ok(&["rm", "--force", &plain])?;
+    has_all(
+        &listed?,
+        &[FOLDER, "KiB", "cannot move: moves-data is used by the container"],
+    )?;
+    has_all(&error?, &["which is not a task"])
+}
+
+/// The task runs on the node, and both files count from 1 without a gap, past what the data that was kept aside has.
+fn goes_on(stage: &Stage, from: usize, to: usize) -> Result<Value> {
+    let tasks = swarm::containers(&stage.cluster, "db")?;
+    ensure!(tasks.len() == 1 && tasks[0].node == to, "{tasks:?}");
+    let moves: Vec<Value> = serde_json::from_str(&stage.node(1).skep(&words("volume moves --output json"))?)?;
+    let last = moves.last().cloned().unwrap_or_default();
+    let kept = last["kept"].as_array().into_iter().flatten();
+    let kept = kept.filter(|kept| kept["node"] == stage.node(from).name());
+    let kept: Vec<&str> = kept.filter_map(|kept| kept["name"].as_str()).collect();
+    ensure!(kept.len() == 2 && last["is_finished"] == true, "{last}");
+    let (from, to) = (stage.node(from), stage.node(to));
+    let places = [
+        (kept[0].to_string(), FOLDER.to_string()),
+        (folder_of(from, kept[1])?, folder_of(to, "moves-data")?),
+    ];
+    for (old, new) in places {
+        let (old, new) = (
+            sh(from, &format!("cat {old}/log"))?,
+            sh(to, &format!("cat {new}/log"))?,
+        );
+        ensure!(
+            !old.is_empty() && new.starts_with(&old),
+            "{old:?} is not the beginning of {new:?}"
+        );
+        ensure!(
+            new.lines()
+                .zip(1..)
+                .all(|(line, number)| line == number.to_string()),
+            "{new}"
+        );
+    }
+    let left = sh(
+        from,
+        &format!("test ! -e {FOLDER}; ls -A {}", folder_of(from, "moves-data")?),
+    )?;
+    ensure!(left.is_empty(), "the source still has {left}");
+    Ok(last)
+}
+
+fn there(stage: &Stage) -> Result<()> {
+    let said = stage
+        .node(1)
+        .skep(&words("volume move moves-data --to node3 --yes"))?;
+    println!("{said}");
+    has_all(
+        &said,
+        &[
+            "node2 -> node3",
+            "Stops db",
+            "node3 has other data",
+            "moved to node3",
+        ],
+    )?;
+    let last = goes_on(stage, 2, 3)?;
+    ensure!(last["is_relayed"] == false, "{last}");
+    let seen = sh(
+        stage.node(3),
+        &format!("stat -c %u:%g:%a {FOLDER}; ls {FOLDER}; cat {FOLDER}.replaced-*/other"),
+    )?;
+    ensure!(seen == "7:8:750\nlog\nother", "{seen}");
+    let label = stage
+        .node(3)
+        .docker_ok(&words("volume inspect --format {{.Labels.stack}} moves-data"))?;
+    ensure!(label == "shop", "{label}");
+    let listed = stage.node(2).skep(&["volume", "ls"])?;
+    has_all(&listed, &["moves-data has moved to node3", "kept aside"])
+}
+
+fn back_through_a_firewall(stage: &Stage) -> Result<()> {
+    sh(stage.node(2), FIREWALL)?;
+    let said = stage
+        .node(3)
+        .skep(&["volume", "move", FOLDER, "--to", "node2", "--yes"])?;
+    println!("{said}");
+    let last = goes_on(stage, 3, 2)?;
+    ensure!(last["is_relayed"] == true, "{last}");
+    let asked = stage.node(1).skep_output(&words("volume move --from node2"))?;
+    has_all(&asked.stdout, &["moves-data", "stay free", "takes a few seconds"])?;
+    ensure!(!asked.stdout.contains("moves-data.moved"), "{}", asked.stdout);
+    Ok(())
+}
