@@ -76,6 +76,7 @@ async fn held(
 ) -> Result<Option<(String, Held)>, Fault> {
     let mut held = Held {
         obstacle: store.obstacle(&name, &found).await?,
+        is_empty: !found.is_local,
         is_kept_aside: found.labels.contains_key(KEPT_LABEL),
         ..Held::default()
     };

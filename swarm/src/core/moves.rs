@@ -175,6 +175,20 @@ impl Group<'_> {
         if let Some(reason) = self.volumes.iter().find_map(|volume| self.has_left(volume)) {
             return Some(reason);
         }
+        // A folder that has moved before had the label then. Its services may be gone now.
+        let is_unnamed =
+            |volume: &&String| folders::is_folder(volume) && !self.state.volume_homes.contains_key(*volume);
+        if let Some(folder) = self
+            .volumes
+            .iter()
+            .find(is_unnamed)
+            .filter(|_| self.tasks.is_empty())
+        {
+            return Some(format!(
+                "no service on the node names {folder} in the label {}",
+                folders::LABEL
+            ));
+        }
         self.tasks.iter().find_map(|task| {
             let name = &task.service.name;
             let service = self.state.services.get(&task.service_id)?;

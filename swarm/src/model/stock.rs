@@ -24,6 +24,7 @@ pub struct Stock {
 pub struct Held {
     /// The size on disk. `None` if measuring took too long, or if the data is not local.
     pub bytes: Option<u64>,
+    /// The node itself has no data in the volume.
     pub is_empty: bool,
     /// The volume holds data that a move has kept aside.
     pub is_kept_aside: bool,

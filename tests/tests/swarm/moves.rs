@@ -1,10 +1,15 @@
-//! Tests `skep volume move` without faults: its refusals, a move of a volume and a folder under a writer, and the way back through a
-//! firewall.
+//! Tests `skep volume move` without faults: its refusals, Ctrl-C and cancelling, a move of a volume and a folder under a writer, and
+//! the way back through a firewall.
+
+use std::os::unix::process::CommandExt;
+use std::process::Stdio;
 
 use anyhow::{Result, ensure};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use serde_json::Value;
 use skep_tests::suite::Test;
-use skep_tests::{Node, swarm};
+use skep_tests::{Node, swarm, until};
 
 use super::PATIENCE;
 use super::stage::Stage;
@@ -45,6 +50,7 @@ fn data_moves_with_its_task(stage: &Stage) -> Result<()> {
     }
     let moved = set_up(stage)
         .and_then(|()| refusals(stage))
+        .and_then(|()| outlives_its_command_until_cancelled(stage))
         .and_then(|()| there(stage))
         .and_then(|()| back_through_a_firewall(stage));
     let removed = stage.remove(&["db"]);
@@ -125,6 +131,56 @@ fn refusals(stage: &Stage) -> Result<()> {
         &[FOLDER, "KiB", "cannot move: moves-data is used by the container"],
     )?;
     has_all(&error?, &["which is not a task"])
+}
+
+/// A job that uses the volume keeps the move in the phase `copying`.
+fn outlives_its_command_until_cancelled(stage: &Stage) -> Result<()> {
+    let (asked, before) = (stage.node(1), swarm::containers(&stage.cluster, "db")?);
+    stage.docker(&words(
+        "service create --quiet --detach --no-resolve-image --name dump --mode replicated-job --stop-signal KILL \
+         --constraint node.hostname==node2 --label skep.volume.unpin=true --mount source=moves-data,target=/data busybox sleep 999",
+    ))?;
+    until("the job", PATIENCE, || {
+        Ok(swarm::containers(&stage.cluster, "dump")?.pop())
+    })?;
+    let mut command = asked.skep_command(&words("volume move moves-data --to node3 --yes"))?;
+    let command = command
+        .process_group(0)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let shows = |text: &str| {
+        until(text, PATIENCE, || {
+            has_all(&asked.skep(&["volume", "moves"])?, &[text]).map(Some)
+        })
+    };
+    let waits = shows("waiting for job dump to end");
+    killpg(Pid::from_raw(i32::try_from(command.id())?), Signal::SIGINT)?;
+    let said = command.wait_with_output()?.stderr;
+    waits?;
+    has_all(&String::from_utf8_lossy(&said), &["the move goes on"])?;
+    has_all(
+        &asked.skep(&words("volume cancel moves-data"))?,
+        &["stays on node2"],
+    )?;
+    until("the target to clean up", PATIENCE, || {
+        let shown = asked.skep(&["volume", "moves"])?;
+        ensure!(
+            shown.contains("was cancelled") && !shown.contains("waiting"),
+            "{shown}"
+        );
+        Ok(Some(()))
+    })?;
+    let left = sh(stage.node(3), "ls -A /srv/moved")?;
+    ensure!(
+        left == "files" && folder_of(stage.node(3), "moves-data").is_err(),
+        "{left}"
+    );
+    ensure!(
+        swarm::containers(&stage.cluster, "db")? == before,
+        "the task was replaced"
+    );
+    stage.remove(&["dump"])
 }
 
 /// The task runs on the node, and both files count from 1 without a gap, past what the data that was kept aside has.
