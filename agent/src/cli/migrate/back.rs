@@ -253,3 +253,6 @@ async fn id_of(api: Api<'_>, kind: &str, name: &str) -> anyhow::Result<Option<St
     };
     Ok(api.filtered(kind, "name", name).await?.iter().find_map(id))
 }
+
+#[cfg(test)]
+mod tests;

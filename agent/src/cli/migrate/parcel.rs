@@ -77,3 +77,31 @@ impl Parcel {
         key.transpose().with_context(reading)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_state_opens_only_with_its_key_and_both_are_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let parcel = Parcel {
+            file: folder.path().join("state"),
+            key: folder.path().join("etc/key"),
+        };
+        assert!(parcel.load().unwrap().is_none());
+        let backup = Backup {
+            made_at: 1,
+            node_id: "swordfish".to_string(),
+            state: Default::default(),
+        };
+        parcel.store(&backup).unwrap();
+        assert!(!String::from_utf8_lossy(&disk::read(&parcel.file).unwrap()).contains("swordfish"));
+        assert_eq!(parcel.load().unwrap().unwrap().node_id, "swordfish");
+        disk::remove(&parcel.key).unwrap();
+        assert!(parcel.load().err().unwrap().to_string().contains("is missing"));
+        parcel.store(&backup).unwrap();
+        parcel.delete().unwrap();
+        assert!(!parcel.exists() && !parcel.key.exists());
+    }
+}
