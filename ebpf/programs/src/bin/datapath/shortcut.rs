@@ -168,6 +168,10 @@ pub fn unpack(context: &TcContext) -> Code {
     let (remote, destination_be) = (frame.double_be(L3 + 12).to_be(), frame.double_be(L3 + 16));
     let vni = frame.double_be(L3 + 32).to_be() >> 8;
     let macs: [u8; 12] = core::array::from_fn(|at| frame.byte(L3 + 36 + at));
+    // The kernel would drop a packet from the node's own address. The node is in its own table of peers, so `from_overlay` would not.
+    if remote.to_be() == destination_be {
+        return drop(DropReason::UnknownPeer);
+    }
     if destination_be != own_underlay_be() || skb.unwrap(WRAPPING).is_err() {
         return PASS;
     }
