@@ -25,7 +25,7 @@ docker service create --quiet --name shop --init --secret key --network shop --r
     --mount type=volume,source=shop,target=/data --publish published=8090,target=80,mode=host --publish 8080:80 \
     busybox httpd -f -h /run/secrets
 docker exec $(docker ps --quiet --filter name=shop.1) sh -c 'echo kept >/data/file'
-iptables -I DOCKER-USER -p tcp --sport 1:1023 -j DROP";
+iptables -I DOCKER-USER -p tcp --sport 999 -j DROP";
 
 /// Deployments on Skep. A secret and a network return with their old names and other contents.
 const CHANGES: &str = r#"docker service rm gone worker
