@@ -60,7 +60,13 @@ impl<'a> Users<'a> {
         let rests_here =
             |task: &&Arc<Task>| !volumes::is_live(task) && volumes::node_with_data(task) == node_id;
         tasks.extend(newest.values().copied().filter(rests_here).cloned());
-        let active: BTreeSet<&str> = newest.keys().map(|(service_id, _)| *service_id).collect();
+        let has_node =
+            |task: &&&Arc<Task>| volumes::is_live(task) || !volumes::node_with_data(task).is_empty();
+        let active: BTreeSet<&str> = newest
+            .values()
+            .filter(has_node)
+            .map(|task| task.service_id.as_str())
+            .collect();
         let idle = state
             .services
             .values()
@@ -130,7 +136,8 @@ impl<'a> Users<'a> {
     }
 }
 
-/// A task without an id that stands for a service without tasks, such as one that is scaled to 0. Its volumes still belong together.
+/// A task without an id that stands for a service whose data could be on any node, because it is scaled to 0 or has never run. Its
+/// volumes still belong together.
 fn stand_in(state: &ClusterState, service: &Service, node_id: &str) -> Option<Arc<Task>> {
     if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
         return None;

@@ -1,5 +1,5 @@
 //! Tests `skep volume move` without faults: its refusals, Ctrl-C and cancelling, a move of a volume and a folder under a writer, and
-//! the way back through a firewall.
+//! the way back with `--from` through a firewall.
 
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
@@ -67,7 +67,7 @@ fn data_moves_with_its_task(stage: &Stage) -> Result<()> {
         }
     }
     moved.and(removed)?;
-    for volume in ["moves-data", FOLDER] {
+    for volume in ["moves-data", "moves-data-idle", FOLDER] {
         stage.node(1).skep(&["volume", "forget", volume])?;
     }
     Ok(())
@@ -188,7 +188,10 @@ fn goes_on(stage: &Stage, from: usize, to: usize) -> Result<Value> {
     let tasks = swarm::containers(&stage.cluster, "db")?;
     ensure!(tasks.len() == 1 && tasks[0].node == to, "{tasks:?}");
     let moves: Vec<Value> = serde_json::from_str(&stage.node(1).skep(&words("volume moves --output json"))?)?;
-    let last = moves.last().cloned().unwrap_or_default();
+    let last = moves
+        .into_iter()
+        .rfind(|row| row["volumes"][0] == FOLDER)
+        .unwrap_or_default();
     let kept = last["kept"].as_array().into_iter().flatten();
     let kept = kept.filter(|kept| kept["node"] == stage.node(from).name());
     let kept: Vec<&str> = kept.filter_map(|kept| kept["name"].as_str()).collect();
@@ -251,16 +254,31 @@ fn there(stage: &Stage) -> Result<()> {
     has_all(&listed, &["moves-data has moved to node3", "kept aside"])
 }
 
+/// Empties the third node, which also has a volume that no service uses.
 fn back_through_a_firewall(stage: &Stage) -> Result<()> {
-    sh(stage.node(2), FIREWALL)?;
-    let said = stage
-        .node(3)
-        .skep(&["volume", "move", FOLDER, "--to", "node2", "--yes"])?;
+    let (from, to) = (stage.node(3), stage.node(2));
+    // Earlier tests may have left volumes.
+    for volume in from
+        .docker_ok(&words("volume ls --quiet --filter dangling=true"))?
+        .lines()
+    {
+        from.docker_ok(&["volume", "rm", volume])?;
+    }
+    from.docker_ok(&words("volume create moves-data-idle"))?;
+    sh(
+        from,
+        &format!("echo idle >{}/file", folder_of(from, "moves-data-idle")?),
+    )?;
+    sh(to, FIREWALL)?;
+    let said = from.skep(&words("volume move --from node3 --to node2 --yes"))?;
     println!("{said}");
+    has_all(&said, &["stay free", "takes a few seconds", "No service stops"])?;
     let last = goes_on(stage, 3, 2)?;
     ensure!(last["is_relayed"] == true, "{last}");
-    let asked = stage.node(1).skep_output(&words("volume move --from node2"))?;
-    has_all(&asked.stdout, &["moves-data", "stay free", "takes a few seconds"])?;
-    ensure!(!asked.stdout.contains("moves-data.moved"), "{}", asked.stdout);
-    Ok(())
+    let idle = sh(to, &format!("cat {}/file", folder_of(to, "moves-data-idle")?))?;
+    ensure!(idle == "idle", "{idle}");
+    has_all(
+        &to.skep(&words("volume move --from node3"))?,
+        &["node3 has no data to move"],
+    )
 }

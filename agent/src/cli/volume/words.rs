@@ -79,7 +79,7 @@ pub fn progress(row: &MoveRow) -> String {
     let share = format!("{} of {}", bytes(row.done_bytes), bytes(row.total_bytes));
     let way = if row.is_relayed { ", through a manager" } else { "" };
     let mut parts = vec![match row.phase.as_str() {
-        "waiting" => format!("waiting for an earlier move from {}", row.from),
+        "waiting" => "waiting for its turn".to_string(),
         "copying" if row.pass == 0 => "copying".to_string(),
         "copying" => format!("copying, pass {}: {share}{way}", row.pass),
         "stopping" => format!("stopping {}", row.services.join(", "))

@@ -185,6 +185,17 @@ fn hold(state: &mut ClusterState, of: &VolumeMove) {
         };
         state.volume_homes.entry(volume.clone()).or_insert(Arc::new(home));
     }
+    // A task that has waited for a node since before the move learns only now where its data is.
+    let is_adrift = |task: &&Arc<Task>| task.volume_node.is_empty() && task.node_id.is_empty();
+    let adrift = state.tasks.values().filter(is_adrift);
+    let found: Vec<(String, String)> = adrift
+        .filter_map(|task| Some((task.id.clone(), volumes::home_of(state, task)?.clone())))
+        .collect();
+    for (id, home) in found {
+        if let Some(task) = state.tasks.get_mut(&id) {
+            Arc::make_mut(task).volume_node = home;
+        }
+    }
 }
 
 fn has_namesakes(state: &ClusterState, of: &VolumeMove, volume: &str) -> bool {

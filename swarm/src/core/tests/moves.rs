@@ -398,3 +398,20 @@ fn a_move_without_faults_succeeds() {
     );
     assert_eq!(trial.hosts["n2"].disk["a"], trial.truth["a"]);
 }
+
+#[test]
+fn a_task_that_has_never_had_a_node_follows_all_of_its_volumes() {
+    let mut trial = Trial::new();
+    for event in [
+        Event::Drain("n1"),
+        Event::CreateAgain(0),
+        Event::Turn,
+        Event::Turn,
+        Event::Start("a", "n2"),
+    ] {
+        trial.befall(&event);
+    }
+    (0..10).for_each(|_| trial.befall(&Event::Turn));
+    assert_eq!(trial.world.state.volume_moves["m0"].volumes, ["a", "b"]);
+    assert_eq!(trial.hosts["n2"].running.len(), 2);
+}
