@@ -37,7 +37,7 @@ pub enum VolumeCommand {
         #[arg(long, conflicts_with = "volume")]
         all: bool,
     },
-    /// Forget where a volume has moved, so that new services may use its name on any node. No data is removed
+    /// Forget where a volume is, so that new services may use its name on any node. No data is removed
     Forget { volume: String },
 }
 

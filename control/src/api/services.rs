@@ -8,7 +8,7 @@ use hyper::{HeaderMap, Request, StatusCode};
 use serde_json::json;
 use skep_swarm::core::overview::Counted;
 use skep_swarm::core::state::mode_of;
-use skep_swarm::core::{allow, defaults, gateway, validate, zones};
+use skep_swarm::core::{allow, defaults, gateway, moves, validate, zones};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{self, Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
 
@@ -138,7 +138,10 @@ pub async fn update(
         Some(given) => Some(given),
         None => kept_auth(&service, query.get("registryAuthFrom"))?,
     };
-    let warnings = Some(validate::warnings(&spec)).filter(|warnings| !warnings.is_empty());
+    let state = manager.state().borrow().clone();
+    let mut warnings = validate::warnings(&spec);
+    warnings.extend(moves::warning(&state, &service, &spec).filter(|_| !rollback));
+    let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     manager
         .propose(Change::UpdateService(UpdateService {
             id: service.id.clone(),

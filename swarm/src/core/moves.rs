@@ -199,10 +199,6 @@ impl Group<'_> {
         self.tasks.iter().find_map(|task| {
             let name = &task.service.name;
             let service = self.state.services.get(&task.service_id)?;
-            let varies = |mount: &Mount| {
-                let mut parts = [".Node", ".Task.ID", ".Task.Name"].into_iter();
-                mount.source.contains("{{") && parts.any(|part| mount.source.contains(part))
-            };
             if task.preassigned {
                 Some(format!(
                     "service {name} is global, so its task cannot leave the node"
@@ -216,7 +212,7 @@ impl Group<'_> {
                 Some(format!(
                     "service {name} has the label {AFFINITY_LABEL}=false, so it does not follow its data"
                 ))
-            } else if volumes::mounts_of(task).any(varies) {
+            } else if volumes::mounts_of(task).any(volumes::varies) {
                 Some(format!("service {name} names a volume after its node or task"))
             } else {
                 None
@@ -228,7 +224,18 @@ impl Group<'_> {
         let home = self.state.volume_homes.get(volume)?;
         let to = self.state.nodes.get(&home.node_id)?;
         let has_left = home.left.iter().any(|id| id == self.node_id);
-        has_left.then(|| format!("{volume} has moved to {}", node_name(to)))
+        if has_left {
+            return Some(format!("{volume} has moved to {}", node_name(to)));
+        }
+        // A move would make this leftover the valid data.
+        let is_leftover =
+            to.id != self.node_id && !home.has_namesakes && self.tasks.iter().all(|task| task.id.is_empty());
+        is_leftover.then(|| {
+            format!(
+                "services last used {volume} on {}, so this may be old data",
+                node_name(to)
+            )
+        })
     }
 
     /// Why this node cannot take the volumes and their tasks. `earlier` are other groups that will move to the same node.
@@ -377,4 +384,31 @@ fn add_needs(state: &ClusterState, of: &VolumeMove, item: &mut MoveItem) {
     }
     item.images = images.into_iter().collect();
     item.needed_paths = paths.into_iter().collect();
+}
+
+/// Warns if an update's constraints rule out a node that has the service's data. `spec` is the new spec.
+pub fn warning(state: &ClusterState, service: &Service, spec: &ServiceSpec) -> Option<String> {
+    let updated = Service {
+        spec: spec.clone(),
+        ..service.clone()
+    };
+    let texts = &spec.task.placement.as_ref()?.constraints;
+    let constraints = constraint::parse_all(texts)?;
+    let is_unpinned = spec.labels.get(UNPIN_LABEL).is_some_and(|value| value == "true");
+    let tasks = state
+        .tasks
+        .values()
+        .filter(|task| task.service_id == service.id && is_wanted(task));
+    let mut tied = tasks.filter(|task| !task.preassigned && volumes::is_tied(state, &updated, task));
+    tied.find_map(|task| {
+        let node = state.nodes.get(volumes::node_with_data(task))?;
+        let is_allowed = constraints.iter().all(|one| one.is_met(node) || is_unpinned && one.is_pin());
+        (!is_allowed).then(|| {
+            format!(
+                "the data of service {} is on {}, which the constraints rule out. The task waits until you run 'skep volume move', or add the label {AFFINITY_LABEL}=false to start with empty volumes",
+                spec.name,
+                node_name(node)
+            )
+        })
+    })
 }

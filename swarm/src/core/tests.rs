@@ -19,4 +19,5 @@ mod properties;
 mod script;
 mod sequence;
 mod updates;
+mod volumes;
 mod world;

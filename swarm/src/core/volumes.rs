@@ -43,8 +43,33 @@ pub fn of_task(state: &ClusterState, task: &Task) -> BTreeSet<String> {
 }
 
 /// Whether the task uses one of these volumes, on whichever node.
+/// A bind mount counts even without the label, because a deployment may remove the label in the middle of a move.
 pub fn uses(state: &ClusterState, task: &Task, volumes: &[String]) -> bool {
+    let is_moved = |source: &str| volumes.iter().any(|folder| folders::is_within(source, folder));
     of_task(state, task).iter().any(|volume| volumes.contains(volume))
+        || folders::bound(&task.spec).any(is_moved)
+}
+
+/// Whether the volume's name depends on the node, or differs for each new task.
+pub fn varies(mount: &Mount) -> bool {
+    let mut parts = [".Node", ".Task.ID", ".Task.Name"].into_iter();
+    mount.source.contains("{{") && parts.any(|part| mount.source.contains(part))
+}
+
+/// Whether somebody has moved a volume of this name, or has tried to.
+fn was_moved(state: &ClusterState, volume: &String) -> bool {
+    let home = state.volume_homes.get(volume);
+    home.is_some_and(|home| !home.left.is_empty())
+        || state.volume_moves.values().any(|of| of.volumes.contains(volume))
+}
+
+/// Whether the task may only run on the node that has its data. A task that only reads its volumes has left no data behind. Such a
+/// task is tied only by the label, or if one of its volumes was moved.
+pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
+    let writes = || mounts_of(task).any(|mount| !mount.read_only) || folders_of(state, task).next().is_some();
+    let has_moved = || of_task(state, task).iter().any(|volume| was_moved(state, volume));
+    let is_asked = service.spec.labels.contains_key(placement::AFFINITY_LABEL);
+    placement::stays_with_data(service) && (is_asked || writes() || has_moved())
 }
 
 fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
@@ -104,20 +129,29 @@ pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
     })
 }
 
-/// The recorded places of the task's volumes, as far as they apply to the task. They do not apply to replicas that each have a volume
-/// of the same name on their own node.
-fn homes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeHome> {
+/// The task's volumes whose name alone says where the task belongs. That is not so for replicas that all use one name, because each
+/// may have a volume of that name on its own node.
+pub fn own_of(state: &ClusterState, task: &Task) -> BTreeSet<String> {
     let service = state.services.get(&task.service_id);
-    let service = service.filter(|s| !state.volume_homes.is_empty() && placement::stays_with_data(s));
-    let Some(service) = service.filter(|_| !task.preassigned) else {
-        return Vec::new();
+    let Some(service) = service.filter(|s| !task.preassigned && placement::stays_with_data(s)) else {
+        return BTreeSet::new();
     };
-    let mut names = of_task(state, task);
-    if replicas_of(&service.spec) > 1 {
-        let own = mounts_of(task).filter(|mount| mount.source.contains(".Task.Slot"));
-        names = own.map(|mount| expanded(state, task, &mount.source)).collect();
+    let is_alone = replicas_of(&service.spec) <= 1;
+    let own =
+        mounts_of(task).filter(|mount| !varies(mount) && (is_alone || mount.source.contains(".Task.Slot")));
+    let named = own.map(|mount| expanded(state, task, &mount.source));
+    named
+        .chain(folders_of(state, task).filter(|_| is_alone).map(str::to_string))
+        .collect()
+}
+
+fn homes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeHome> {
+    if state.volume_homes.is_empty() {
+        return Vec::new();
     }
-    let homes = names.iter().filter_map(|name| state.volume_homes.get(name));
+    let homes = own_of(state, task)
+        .into_iter()
+        .filter_map(|name| state.volume_homes.get(&name));
     let homes = homes.map(|home| &**home);
     homes
         .filter(|home| state.nodes.contains_key(&home.node_id))
@@ -125,9 +159,24 @@ fn homes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeHome> {
 }
 
 /// The node for a task whose slot has no history, such as the first task of a stack that was removed and deployed again.
+///
+/// A volume that was moved always decides. Any other volume decides only for a service of the same name whose constraints allow the
+/// node, so that a stack can be deployed again elsewhere, as in Swarm.
 pub fn home_of<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a String> {
-    let home = homes(state, task).into_iter().find(|home| !home.has_namesakes);
-    home.map(|home| &home.node_id)
+    let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
+    let is_allowed = |node: &Node| constraint::unmet(texts, node).is_none();
+    let is_own = |home: &&&VolumeHome| {
+        home.services.contains(&task.service.name)
+            && state
+                .nodes
+                .get(&home.node_id)
+                .is_some_and(|node| is_allowed(node))
+    };
+    let mut homes = homes(state, task);
+    homes.retain(|home| !home.has_namesakes);
+    let moved = homes.iter().find(|home| was_moved(state, &home.volume));
+    let home: &'a VolumeHome = moved.or_else(|| homes.iter().find(is_own))?;
+    Some(&home.node_id)
 }
 
 /// A node that must not get a task.

@@ -131,7 +131,8 @@ pub struct MoveStatus {
     pub pass: u32,
 }
 
-/// Where a moved volume is. This record outlives the volume's services, so a stack that is removed and deployed again finds its data.
+/// Where a volume is. This record outlives the volume's tasks and services. So a service finds its data after it was scaled to 0, or
+/// after its stack was removed and deployed again.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VolumeHome {
     #[prost(string, tag = "1")]
@@ -144,6 +145,9 @@ pub struct VolumeHome {
     /// Tasks on other nodes use volumes of the same name. The name alone then does not say where a new service belongs.
     #[prost(bool, tag = "4")]
     pub has_namesakes: bool,
+    /// The names of the services that have run with the volume. If the volume was never moved, the record applies only to them.
+    #[prost(string, repeated, tag = "5")]
+    pub services: Vec<String>,
 }
 
 /// Stores all of the moves, or none.

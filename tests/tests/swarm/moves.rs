@@ -105,6 +105,17 @@ fn refusals(stage: &Stage) -> Result<()> {
         &["no node has a volume nothing"],
     )?;
     has_all(&refused("volume cancel moves-data")?, &["no such move"])?;
+    let elsewhere = "--constraint-rm node.hostname==node2 --constraint-add node.hostname==node1";
+    stage.create(
+        "left",
+        &words("--constraint node.hostname==node2 --mount source=moves-data-left,target=/data"),
+        "1/1",
+    )?;
+    let warned = stage
+        .node(1)
+        .docker(&words(&format!("service update --detach {elsewhere} left")))?;
+    stage.remove(&["left"])?;
+    has_all(&warned.stderr, &["is on node2, which the constraints rule out"])?;
     let system = "service create --name system --label skep.volume.folders=/etc/ssh \
         --mount type=bind,source=/etc/ssh,target=/x --no-resolve-image busybox";
     has_all(

@@ -48,6 +48,22 @@ pub struct Target<'a> {
     pub stock: Stock,
 }
 
+impl Target<'_> {
+    fn has_data_in(&self, volume: &str) -> bool {
+        self.stock.volumes.get(volume).is_some_and(|held| !held.is_empty)
+    }
+}
+
+/// What the user has asked for.
+pub struct Wish<'a> {
+    /// The volumes to move. Those that are linked to them move, too.
+    pub seeds: &'a [String],
+    /// The id of the target, if the user chose one.
+    pub to: Option<&'a str>,
+    /// The user has named the volume.
+    pub is_named: bool,
+}
+
 /// Why the volume cannot move to any node. `stock` is what the volume's node reported.
 pub fn obstacle(users: &Users, stock: &Stock, volume: &str) -> Option<String> {
     let group = users.group(&[volume.to_string()]);
@@ -72,14 +88,8 @@ pub fn everything(users: &Users, stock: &Stock) -> Vec<String> {
     all.into_iter().map(str::to_string).collect()
 }
 
-/// Finds a target for each of the `seeds` and the volumes that are linked to it. The target with the most room wins.
-pub fn propose(
-    users: &Users,
-    from: &Node,
-    stock: &Stock,
-    seeds: &[String],
-    mut targets: Vec<Target>,
-) -> Proposal {
+/// Finds a target for each group of volumes. The target with the most room wins.
+pub fn propose(users: &Users, from: &Node, stock: &Stock, wish: &Wish, mut targets: Vec<Target>) -> Proposal {
     let mut proposal = Proposal {
         from: node_name(from).to_string(),
         from_id: from.id.clone(),
@@ -87,15 +97,23 @@ pub fn propose(
     };
     let mut placed: Vec<(Group, String)> = Vec::new();
     let mut seen: BTreeSet<String> = BTreeSet::new();
-    for seed in seeds {
+    for seed in wish.seeds {
         if seen.contains(seed) {
             continue;
         }
         let group = users.group(std::slice::from_ref(seed));
         seen.extend(group.volumes.iter().cloned());
-        let chosen = match obstacle(users, stock, seed) {
+        let is_doubtful = !wish.is_named && !users.volumes().contains(seed.as_str());
+        let namesake = targets
+            .iter()
+            .find(|target| is_doubtful && target.has_data_in(seed));
+        let doubt = namesake.map(|other| {
+            let other = node_name(other.node);
+            format!("no task uses it, and {other} has a volume of the same name. If this is the one that counts, move it by its name")
+        });
+        let chosen = match obstacle(users, stock, seed).or(doubt) {
             Some(reason) => Err(reason),
-            None => choose(&group, stock, &placed, &mut targets),
+            None => choose(&group, stock, wish, &placed, &mut targets),
         };
         match chosen {
             Ok(proposed) => {
@@ -114,20 +132,33 @@ pub fn propose(
 fn choose(
     group: &Group,
     stock: &Stock,
+    wish: &Wish,
     placed: &[(Group, String)],
     targets: &mut [Target],
 ) -> Result<Proposed, String> {
     // Volumes without a service may belong to a stack that comes back, so they stay together.
     let idle = placed.iter().find(|(other, _)| other.services().is_empty());
-    let idle = idle.filter(|_| group.services().is_empty()).map(|(_, to)| to);
+    let idle = idle
+        .filter(|_| group.services().is_empty())
+        .map(|(_, to)| to.as_str());
     let (mut reasons, mut fitting) = (Vec::new(), Vec::new());
     for target in targets
         .iter_mut()
-        .filter(|target| idle.is_none_or(|to| *to == target.node.id))
+        .filter(|target| wish.to.or(idle).is_none_or(|to| to == target.node.id))
     {
         let earlier = placed.iter().filter(|(_, to)| *to == target.node.id);
         let earlier: Vec<&Group> = earlier.map(|(other, _)| other).collect();
-        let misfit = group.misfit(target.node, &earlier);
+        let taken = group
+            .volumes
+            .iter()
+            .find(|volume| wish.to.is_none() && target.has_data_in(volume));
+        let taken = taken.map(|volume| {
+            format!(
+                "{} has other data in {volume}: choose that node with --to",
+                node_name(target.node)
+            )
+        });
+        let misfit = group.misfit(target.node, &earlier).or(taken);
         match misfit.map_or_else(|| room_after(group, stock, target), Err) {
             Ok(after) => fitting.push((after, target)),
             Err(reason) => reasons.push(reason),
@@ -143,13 +174,7 @@ fn choose(
     };
     let free_after = least(&after);
     target.stock.free.extend(after);
-    let has_data = |volume: &&String| {
-        target
-            .stock
-            .volumes
-            .get(*volume)
-            .is_some_and(|held| !held.is_empty)
-    };
+    let has_data = |volume: &&String| target.has_data_in(volume);
     Ok(Proposed {
         volumes: group.volumes.iter().cloned().collect(),
         to: node_name(target.node).to_string(),
@@ -309,4 +334,78 @@ fn starting(state: &ClusterState, of: &VolumeMove) -> Vec<String> {
             .to_string()
     });
     text.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_swarm::model::stock::Held;
+
+    use super::*;
+
+    /// A node with one disk. Each volume has the given size.
+    fn stock(free: u64, volumes: &[(&str, u64)]) -> Stock {
+        let held = |bytes| Held {
+            bytes: Some(bytes),
+            ..Held::default()
+        };
+        Stock {
+            volumes: volumes
+                .iter()
+                .map(|(name, bytes)| (name.to_string(), held(*bytes)))
+                .collect(),
+            disks: ["a", "b", "c"].map(|name| (name.to_string(), 1)).into(),
+            free: [(1, free)].into(),
+        }
+    }
+
+    /// Where the unused volumes go, or why they stay.
+    fn outcome(seeds: &[&str], to: Option<&str>, is_named: bool) -> Vec<String> {
+        let node = |id: &str| Node {
+            id: id.to_string(),
+            ..Node::default()
+        };
+        let (from, small, large) = (node("n1"), node("n2"), node("n3"));
+        let mut state = ClusterState::default();
+        state
+            .nodes
+            .extend([&from, &small, &large].map(|node| (node.id.clone(), node.clone().into())));
+        let targets = vec![
+            Target {
+                node: &small,
+                stock: stock(7, &[]),
+            },
+            Target {
+                node: &large,
+                stock: stock(10, &[("c", 1)]),
+            },
+        ];
+        let seeds: Vec<String> = seeds.iter().map(|seed| seed.to_string()).collect();
+        let wish = Wish {
+            seeds: &seeds,
+            to,
+            is_named,
+        };
+        let own = stock(0, &[("a", 6), ("b", 6), ("c", 1)]);
+        let proposal = propose(&Users::on(&state, "n1"), &from, &own, &wish, targets);
+        let moves = proposal.moves.into_iter().map(|one| one.to);
+        moves
+            .chain(proposal.stays.into_iter().map(|staying| staying.reason))
+            .collect()
+    }
+
+    #[test]
+    fn room_is_counted_across_moves_and_unused_volumes_stay_together() {
+        let outcome = outcome(&["a", "b"], None, false);
+        assert!(
+            outcome[0] == "n3" && outcome[1].starts_with("n3 has no room: b needs"),
+            "{outcome:?}"
+        );
+    }
+
+    #[test]
+    fn only_the_user_lets_a_volume_replace_its_namesake() {
+        assert!(outcome(&["c"], Some("n2"), false)[0].contains("n3 has a volume of the same name"));
+        assert_eq!(outcome(&["c"], None, true), ["n2"]);
+        assert_eq!(outcome(&["c"], Some("n3"), true), ["n3"]);
+    }
 }

@@ -106,7 +106,7 @@ impl<'a> Asked<'a> {
         if query.flag("forget") {
             return Err(fail(
                 StatusCode::NOT_FOUND,
-                format!("{name} has never been moved"),
+                format!("the swarm has no record of where {name} is"),
             ));
         }
         let node = match query.get("node") {
@@ -149,7 +149,7 @@ impl<'a> Asked<'a> {
         Err(fail(status, format!("node {}: {reason}", node_name(node))))
     }
 
-    /// Removes the record of where the volume has moved.
+    /// Removes the record of where the volume is.
     async fn forget(&self, name: &str) -> Result<(), ApiError> {
         let change = Change::ForgetVolume(ForgetVolume {
             volume: name.to_string(),

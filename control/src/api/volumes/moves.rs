@@ -15,7 +15,7 @@ use super::everywhere::{AT_ONCE, Asked};
 use crate::api::Api;
 use crate::api::answer::{Answer, bad_request, fail, ok, read_own_json};
 use crate::api::core::find;
-use crate::api::core::moves::{self, Proposal, Target};
+use crate::api::core::moves::{self, Proposal, Target, Wish};
 use crate::daemon::ApiError;
 
 /// `POST /skep/moves/proposal`. Without a volume, the request is about everything on `from`.
@@ -88,15 +88,23 @@ async fn propose(asked: &Asked<'_>, request: MoveRequest) -> Result<Proposal, Ap
         }
     };
     let names = Vec::from_iter(users.group(&seeds).volumes);
-    let targets = match to {
+    let mut targets = match to {
         _ if names.is_empty() => Vec::new(),
-        Some(node) => vec![Target {
-            node,
-            stock: asked.stock(node, &names).await?,
-        }],
-        None => candidates(asked, from, &names).await,
+        Some(_) if volume.is_some() => Vec::new(),
+        _ => candidates(asked, from, &names).await,
     };
-    Ok(moves::propose(&users, from, &stock, &seeds, targets))
+    if let Some(node) =
+        to.filter(|to| !names.is_empty() && !targets.iter().any(|target| target.node.id == to.id))
+    {
+        let stock = asked.stock(node, &names).await?;
+        targets.push(Target { node, stock });
+    }
+    let wish = Wish {
+        seeds: &seeds,
+        to: to.map(|to| to.id.as_str()),
+        is_named: volume.is_some(),
+    };
+    Ok(moves::propose(&users, from, &stock, &wish, targets))
 }
 
 /// The other nodes that answer.

@@ -180,8 +180,8 @@ fn hold(state: &mut ClusterState, of: &VolumeMove) {
         let home = VolumeHome {
             volume: volume.clone(),
             node_id: of.from.clone(),
-            left: Vec::new(),
             has_namesakes: has_namesakes(state, of, volume),
+            ..VolumeHome::default()
         };
         state.volume_homes.entry(volume.clone()).or_insert(Arc::new(home));
     }
@@ -208,7 +208,9 @@ fn has_namesakes(state: &ClusterState, of: &VolumeMove, volume: &str) -> bool {
 
 /// From now on, the volumes are on the target.
 fn switch(state: &mut ClusterState, at: At, of: &VolumeMove) {
-    for task in tasks_of(state, of) {
+    let tasks = tasks_of(state, of);
+    let is_used = !tasks.is_empty();
+    for task in tasks {
         let mut task = Task::clone(&task);
         task.volume_node.clone_from(&of.to);
         // A task that has yet to run will tell by its own node where its data is.
@@ -224,25 +226,38 @@ fn switch(state: &mut ClusterState, at: At, of: &VolumeMove) {
                 .retain(|id| *id != of.to && *id != of.from && nodes.contains_key(id));
             home.left.push(of.from.clone());
             home.node_id.clone_from(&of.to);
-            home.has_namesakes = has_namesakes;
+            // Without tasks, nothing shows that this is the volume that counts.
+            home.has_namesakes = has_namesakes || home.has_namesakes && !is_used;
         }
     }
 }
 
-/// Notes that a task has begun to run. If a moved volume of the same name is elsewhere, that name now stands for several volumes.
+/// Records where the volumes of a task are that has begun to run. If a volume of the same name is recorded elsewhere, that name now
+/// stands for several volumes.
 pub fn note_run(state: &mut ClusterState, task: &Task) {
-    if state.volume_homes.is_empty() {
+    if state.level() < volumes::LEVEL {
         return;
     }
+    let own = volumes::own_of(state, task);
     for volume in volumes::of_task(state, task) {
-        let home = state.volume_homes.get_mut(&volume);
-        if let Some(home) = home
-            .filter(|home| home.node_id != task.node_id)
-            .map(Arc::make_mut)
-        {
+        let is_own = own.contains(&volume) && task.job_iteration.is_none();
+        let known = state.volume_homes.get(&volume);
+        let mut home = match known.filter(|home| state.nodes.contains_key(&home.node_id)) {
+            Some(home) => VolumeHome::clone(home),
+            None if is_own => VolumeHome {
+                volume: volume.clone(),
+                node_id: task.node_id.clone(),
+                ..VolumeHome::default()
+            },
+            None => continue,
+        };
+        if home.node_id != task.node_id {
             home.has_namesakes = true;
             home.left.retain(|id| *id != task.node_id);
+        } else if is_own && !home.services.contains(&task.service.name) {
+            home.services.push(task.service.name.clone());
         }
+        state.volume_homes.insert(volume, Arc::new(home));
     }
 }
 

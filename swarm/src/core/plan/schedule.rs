@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use super::round::{MAX_ROUND, Round};
 use crate::core::failures::FailureMemory;
-use crate::core::state::ClusterState;
+use crate::core::state::{ClusterState, is_wanted};
 use crate::core::volumes;
 use crate::model::*;
 use ask::{Ask, Filter};
@@ -110,6 +110,13 @@ fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>],
         return explain(round, task, text.to_string());
     }
     match ask.fits(&rooms[number]) {
+        Ok(()) if would_share_data(round.state, task, pin) => {
+            explain(
+                round,
+                task,
+                "waiting for the old task to stop, because both use the same volume".to_string(),
+            );
+        }
         Ok(()) => assign(round, ask, &mut rooms[number], task),
         Err(filter) => {
             let mut failed = BTreeMap::from([(filter, 1)]);
@@ -120,6 +127,17 @@ fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>],
             explain(round, task, ask::explain(&failed, [rooms[number].node]));
         }
     }
+}
+
+/// Whether the task would start at once beside a predecessor that has yet to stop. This happens when a node comes back on which the
+/// old task ran on, or when a stack is deployed again right after its removal. A READY task waits by itself (`restart.rs`).
+fn would_share_data(state: &ClusterState, task: &Task, node_id: &str) -> bool {
+    let is_predecessor = |old: &Task| {
+        let is_same_slot = old.slot == task.slot && old.service.name == task.service.name;
+        is_same_slot && old.node_id == node_id && !is_wanted(old) && volumes::is_live(old)
+    };
+    let starts_at_once = task.desired_state > TaskState::Ready as i32;
+    starts_at_once && !task.preassigned && state.tasks.values().any(|old| is_predecessor(old))
 }
 
 fn rank(ask: &Ask, room: &Room, number: usize) -> NodeRank {

@@ -123,7 +123,7 @@ impl<'a> Ask<'a> {
             packed: service.is_some_and(|s| placement::is_packed(&s.spec)),
             task,
             constraints,
-            stays_with_data: service.is_some_and(|s| placement::stays_with_data(s)),
+            stays_with_data: service.is_some_and(|s| volumes::is_tied(state, s, task)),
             avoids_cut_off: reach::needs_others(state, task) && !reach::is_split(state),
             penalties: failures.get(&(task.service_id.as_str(), task.spec_version)),
         }

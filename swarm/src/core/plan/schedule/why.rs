@@ -61,10 +61,14 @@ pub fn answers(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<Answer>
 }
 
 fn belongs(state: &ClusterState, pin: &str) -> Reason {
-    let name = state.nodes.get(pin).map_or(pin, |node| node_name(node));
+    let name = state.name_of_node(pin);
+    let keep = match state.may_run(pin) {
+        true => format!("let the task run on {name}, take the data along with 'skep volume move'"),
+        false => format!("bring {name} back"),
+    };
     reason(
         format!("the data of the task's local volumes is on {name}"),
-        format!("bring {name} back, or give the service the label {AFFINITY_LABEL}=false"),
+        format!("{keep}, or give the service the label {AFFINITY_LABEL}=false"),
     )
 }
 

@@ -1,16 +1,24 @@
 //! Implements `--update-order`, which says whether the old task stops first or the new task starts first.
 
+use crate::core::failures::FailureMemory;
 use crate::core::plan::restart;
 use crate::core::plan::round::Round;
+use crate::core::plan::schedule::ask::Ask;
+use crate::core::plan::schedule::room::rooms;
 use crate::core::plan::slot::{new_task, serves};
 use crate::core::state::*;
+use crate::core::volumes;
 use crate::model::*;
 
-/// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is serving.
+/// Starts the new task while the old task keeps serving. Falls back to `stop-first` if no task of the slot is serving, or if the
+/// new task would wait for ever for the old task to make room.
 pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a Task], task: &'a Task) {
     let Some(serving) = slot.iter().rfind(|t| serves(round, t)) else {
         return stop_first(round, service, slot, task);
     };
+    if !fits_beside(round.state, service, serving) {
+        return stop_first(round, service, slot, task);
+    }
     for other in slot.iter().filter(|t| is_wanted(t) && t.id != serving.id) {
         round.desire(other, TaskState::Shutdown);
     }
@@ -19,6 +27,22 @@ pub fn start_first<'a>(round: &mut Round<'a, '_>, service: &Service, slot: &[&'a
         beside: true,
         ..new_task(service, place_of(task), false)
     });
+}
+
+/// False if the data ties the new task to the old task's node, and that node lacks the resources or host ports for both.
+fn fits_beside(state: &ClusterState, service: &Service, old: &Task) -> bool {
+    let new = Task {
+        spec: service.spec.task.clone(),
+        ports: service.ports.clone(),
+        ..old.clone()
+    };
+    if old.preassigned || !volumes::is_tied(state, service, &new) {
+        return true;
+    }
+    let memory = FailureMemory::default();
+    let failures = memory.by_version(0);
+    let room = rooms(state).into_iter().find(|room| room.node.id == old.node_id);
+    room.is_none_or(|room| Ask::new(state, &new, &failures).has_room(&room).is_ok())
 }
 
 /// Stops the slot's tasks. The new task is prepared meanwhile, and starts when the old tasks have stopped.

@@ -55,7 +55,7 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
         "secret" => task.container.secrets.push(payload_reference(value)),
         "config" => task.container.configs.push(payload_reference(value)),
         "no-secret" => task.container.secrets.retain(|s| s.name != value),
-        "volume" | "bind" => task.container.mounts.push(Mount {
+        "volume" | "read" | "bind" => task.container.mounts.push(Mount {
             kind: if option == "bind" {
                 MountKind::Bind
             } else {
@@ -63,6 +63,7 @@ pub fn set(spec: &mut ServiceSpec, option: &str, value: &str) {
             } as i32,
             source: value.into(),
             target: format!("/{value}"),
+            read_only: option == "read",
             ..Default::default()
         }),
         "order" | "parallelism" | "every" | "on-failure" | "monitor" | "ratio" => {
