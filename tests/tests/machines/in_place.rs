@@ -119,7 +119,7 @@ fn steps(machines: &Machines) -> Result<()> {
     works(machines, &ids, Swarm::Docker).context("after undo")?;
 
     cut_power_in_the_middle(machine)?;
-    machine.sh(&format!("{LEFT_RULE}\n{RUN}; docker start plain"))?;
+    machine.sh(&format!("{LEFT_RULE}\n{RUN}"))?;
     let rules = machine.sh("iptables -t nat -S DOCKER-INGRESS")?;
     ensure!(!rules.contains("DNAT"), "a stale rule is left: {rules}");
     works(machines, &ids, Swarm::Skep).context("after the power cut")

@@ -11,6 +11,7 @@ use serde_json::Value;
 use skep_control::AddressOptions;
 use skep_migrate::core::old::OldSwarm;
 use skep_migrate::core::translate::Translated;
+use skep_plumbing::{disk, or_empty};
 use skep_swarm::core::state::node_name;
 use skep_swarm::model::Node;
 use tokio::time::{Instant, sleep};
@@ -77,7 +78,7 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
     let mut estimate = None;
     if is_in_docker {
         // An earlier try may have stopped Docker.
-        start_docker(&[]).await?;
+        start_docker().await?;
         let pause = estimate.insert(measure::in_place(&translated.backup.state).await?);
         say!("{}\n", pause.text());
         question = format!(
@@ -86,20 +87,22 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
     }
     reader.check(&translated, &consent)?;
     confirm(consent.yes, &question)?;
-    let (begin, mut plain) = (Instant::now(), Vec::new());
+    let begin = Instant::now();
     if is_in_docker {
-        plain = stop_docker().await?;
+        stop_docker().await?;
         match set_aside(&mut reader, &folder, &consent) {
             Ok(newest) => translated = newest,
             Err(error) => {
-                start_docker(&plain).await.with_context(|| format!("{error:#}"))?;
+                start_plain_containers()
+                    .await
+                    .with_context(|| format!("{error:#}"))?;
                 return Err(error.context("this host stays in the Docker swarm"));
             }
         }
     }
     let started = async {
         switch::take().await?;
-        start_docker(&plain).await?;
+        start_plain_containers().await?;
         agent_info().await?;
         hand_over(&translated.backup, addresses).await
     };
@@ -174,11 +177,24 @@ pub async fn agent_info() -> anyhow::Result<Value> {
     }
 }
 
-/// Returns the containers that ran and belong to no service.
-pub async fn stop_docker() -> anyhow::Result<Vec<String>> {
+/// The file that lists the containers which ran before Docker was stopped and belong to no service, and the names in that file.
+async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
+    let path = docker_folder().await.with_file_name("swarm.plain-containers");
+    let names = or_empty(disk::read(&path)).with_context(|| format!("read {}", path.display()))?;
+    let names = String::from_utf8_lossy(&names)
+        .lines()
+        .map(String::from)
+        .collect();
+    Ok((path, names))
+}
+
+/// Notes the plain containers on disk, so that [`start_plain_containers`] finds them after a crash, too.
+pub async fn stop_docker() -> anyhow::Result<()> {
     // An earlier try may have stopped Docker.
-    start_docker(&[]).await?;
-    let plain = Engine::new(of_engine(None)).running_plain_containers().await?;
+    start_docker().await?;
+    let (path, mut names) = plain_containers().await?;
+    names.extend(Engine::new(of_engine(None)).running_plain_containers().await?);
+    disk::replace(&path, names.join("\n").as_bytes()).with_context(|| format!("write {}", path.display()))?;
     say!("stopping Docker and its containers");
     // Units that need Docker would be stopped with it, and not started again.
     systemctl(&[
@@ -187,26 +203,30 @@ pub async fn stop_docker() -> anyhow::Result<Vec<String>> {
         "docker.service",
         "docker.socket",
     ])
-    .await?;
-    Ok(plain)
+    .await
 }
 
-/// Docker itself starts only containers with a restart policy. A container that does not start is named, and the move goes on.
-pub async fn start_docker(plain: &[String]) -> anyhow::Result<()> {
+pub async fn start_docker() -> anyhow::Result<()> {
     // A few restarts within a minute count as a failure.
     systemctl(&["reset-failed", "docker.service", "docker.socket"]).await?;
-    systemctl(&["start", "docker.socket", "docker.service"]).await?;
-    let engine = Engine::new(of_engine(None));
-    for name in plain {
+    systemctl(&["start", "docker.socket", "docker.service"]).await
+}
+
+/// Starts Docker, and the containers that [`stop_docker`] has noted. Docker itself starts only containers with a restart policy. A
+/// container that does not start is named, and the move goes on.
+pub async fn start_plain_containers() -> anyhow::Result<()> {
+    start_docker().await?;
+    let (engine, (path, names)) = (Engine::new(of_engine(None)), plain_containers().await?);
+    for name in &names {
         if let Err(error) = engine.start(name).await {
             say!("the container {name} ran before, and does not start again: {error}");
         }
     }
-    Ok(())
+    disk::remove(&path).with_context(|| format!("remove {}", path.display()))
 }
 
 /// The rename is on the disk when this returns.
 pub fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
-    let renamed = skep_plumbing::disk::rename(from, to);
+    let renamed = disk::rename(from, to);
     renamed.with_context(|| format!("rename {} to {}", from.display(), to.display()))
 }

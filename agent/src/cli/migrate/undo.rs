@@ -14,7 +14,9 @@ use skep_swarm::core::backup::Backup;
 
 use super::back;
 use super::engine_api::Api;
-use super::in_place::{HALF_BACK, agent_info, is_member, rename, saved, start_docker, stop_docker};
+use super::in_place::{
+    HALF_BACK, agent_info, is_member, rename, saved, start_docker, start_plain_containers, stop_docker,
+};
 use super::parcel::Parcel;
 use super::reading::{Consent, Reader, Source, confirm, docker_folder, is_in_docker_swarm};
 use crate::cli::ask::post_path_slowly;
@@ -56,8 +58,9 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         "this host is in another Docker swarm now: leave that swarm first"
     );
     let reader = Reader::new(Source::newest(options.key_file.clone())).await?;
-    start_docker(&[]).await?;
+    start_docker().await?;
     if !is_away && !parcel.exists() {
+        start_plain_containers().await?;
         say!("This host is in its Docker swarm already.");
         return parcel.delete();
     }
@@ -84,15 +87,14 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         None => parcel.delete()?,
     }
     let finished = async {
-        let plain = match is_away {
-            true => give_folder_back(&folder, is_in_skep).await?,
-            false => Vec::new(),
-        };
+        if is_away {
+            give_folder_back(&folder, is_in_skep).await?;
+        }
         let written = match &mut changes {
             Some(changes) => changes.write(&folder, is_away).await,
             None => Ok(()),
         };
-        start_docker(&plain).await.and(written)
+        start_plain_containers().await.and(written)
     };
     finished.await.context(HALF_BACK)?;
     parcel.delete()?;
@@ -199,8 +201,8 @@ fn difference(skep: &Backup, docker: &OldSwarm, after_restart: bool) -> anyhow::
     Ok(compare(&skep.state, docker, &scope)?)
 }
 
-/// Starts Docker with its old swarm. Returns the containers that ran and belong to no service. They are not started yet.
-pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<Vec<String>> {
+/// Starts Docker with its old swarm. The caller must start the plain containers.
+pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<()> {
     if is_in_skep {
         say!("stopping the tasks, and leaving Skep's swarm");
         post_path_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
@@ -211,9 +213,12 @@ pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result
         "Docker does not start in Swarm mode with live-restore: switch it off in {}, restart Docker, and repeat this command",
         switch::SETTINGS
     );
-    let plain = stop_docker().await?;
+    stop_docker().await?;
     // Docker has made an empty folder, which the rename replaces.
     let renamed = rename(&saved(folder), folder);
-    start_docker(if renamed.is_ok() { &[] } else { &plain }).await?;
-    renamed.map(|()| plain)
+    start_docker().await?;
+    if renamed.is_err() {
+        start_plain_containers().await?;
+    }
+    renamed
 }

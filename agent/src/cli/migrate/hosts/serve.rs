@@ -18,7 +18,9 @@ use super::orders::{ANSWER, Facts, Method, Order, Swarm, VERSION};
 use crate::cli::ask::{post_path_slowly, post_slowly};
 use crate::cli::migrate::back::skep_state;
 use crate::cli::migrate::engine_api::Api;
-use crate::cli::migrate::in_place::{agent_info, rename, saved, start_docker, stop_docker};
+use crate::cli::migrate::in_place::{
+    agent_info, rename, saved, start_docker, start_plain_containers, stop_docker,
+};
 use crate::cli::migrate::reading::{docker_folder, hand_over, host_rules, is_in_docker_swarm};
 use crate::cli::migrate::undo::give_folder_back;
 use crate::cli::migrate::{measure, progress};
@@ -190,7 +192,7 @@ fn lock() -> anyhow::Result<File> {
 async fn wake(folder: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     systemctl(&["start", "skep.service"]).await?;
-    start_docker(&[]).await?;
+    start_docker().await?;
     if look(folder).await.is_ok_and(|facts| facts.swarm.is_some()) || is_in_docker_swarm(folder) {
         return Ok(());
     }
@@ -202,13 +204,12 @@ async fn wake(folder: &Path) -> anyhow::Result<()> {
 
 async fn leave_docker(folder: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
-    let mut plain = Vec::new();
     if is_in_docker_swarm(folder) {
-        plain = stop_docker().await?;
+        stop_docker().await?;
         rename(folder, &saved(folder))?;
     }
     switch::take().await?;
-    start_docker(&plain).await?;
+    start_plain_containers().await?;
     agent_info().await.map(drop)
 }
 
@@ -216,12 +217,13 @@ async fn leave_docker(folder: &Path) -> anyhow::Result<()> {
 async fn return_to_docker(folder: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     if is_in_docker_swarm(folder) {
-        return Ok(());
+        return start_plain_containers().await;
     }
     ensure!(
         saved(folder).exists(),
         "there is no way back: {} does not exist",
         saved(folder).display()
     );
-    start_docker(&give_folder_back(folder, false).await?).await
+    give_folder_back(folder, false).await?;
+    start_plain_containers().await
 }
