@@ -37,7 +37,7 @@ pub struct Server {
 /// Never returns. The rules stay in force when the task ends.
 pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
     let stored = PassingFile::new(&state_dir).load().unwrap_or_else(|error| {
-        tracing::error!(%error, "no ports are passed on: run `skep migrate run` again");
+        tracing::error!(%error, "no ports are passed on: run `skep migrate status` where the move was started");
         None
     });
     let mut server = Server {

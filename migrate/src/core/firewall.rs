@@ -55,6 +55,11 @@ pub struct Firewall {
     pub unanswered: Vec<String>,
 }
 
+/// Whether a rule in the host's chain `DOCKER-USER` can stop a packet.
+pub fn has_rules(host: &HostRules) -> bool {
+    !Host::read(host).lines().is_empty()
+}
+
 /// Combines the rules of `hosts` with the user's `answers`. No service becomes more open than it was on any host, unless an answer
 /// says so. An answer without a service replaces the whole translation.
 ///

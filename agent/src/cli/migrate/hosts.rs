@@ -184,9 +184,18 @@ pub async fn status(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Re
     if record.phase == Phase::Done {
         return progress::show().await;
     }
+    // A command that is at work keeps the table of passed ports up to date itself.
+    let lock = lock();
     let mut mover = open(folder, reader, reach).await?;
+    let renews = lock.is_ok() && mover.record.phase == Phase::BetweenSteps;
+    if renews {
+        mover.read_firewalls().await?;
+    }
     let world = mover.look().await?;
     say!("\n{}", tell::sides(&mover.record, &world));
+    if renews {
+        mover.pass_on(&world).await?;
+    }
     refuse_wrong_side(&world)
 }
 
@@ -225,17 +234,11 @@ pub async fn run(
         mover
             .order_all::<()>(&mover.record.hosts, |_| Order::Wake)
             .await?;
+        mover.read_firewalls().await?;
     } else {
         let world = show_plan(&mut mover, until.as_deref()).await?;
         mover.reader.check(&world.docker, &consent)?;
         confirm(consent.yes, "Take these steps?")?;
-        // The labels of the plan must stay, although the translation of the rules depends on the services that are left.
-        let labels = world.docker.firewall.allowed.iter();
-        let mut choices = mover.record.choices.clone();
-        choices
-            .allow
-            .extend(labels.filter(|label| label.service.is_some()).cloned());
-        mover.record.choices = mover.reader.follow(choices);
         mover.enter(Phase::BetweenSteps)?;
     }
     take_steps(&mut mover, &consent, until.as_deref())
@@ -331,10 +334,7 @@ async fn finish(mover: &mut Mover) -> anyhow::Result<()> {
         first_not_running(world, record, &world.skep.services.keys().cloned().collect())
     };
     let all_run = mover.watch(PATIENCE, missing).await.map(drop);
-    mover
-        .order_all::<()>(&mover.record.hosts, |_| Order::EndPassing)
-        .await
-        .context(AGAIN)?;
+    mover.end_passing().await.context(AGAIN)?;
     mover.enter(Phase::Done)?;
     say!("\nAll hosts have moved.");
     progress::show_after(&mover.record.before).await?;

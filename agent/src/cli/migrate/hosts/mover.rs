@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use skep_migrate::core::firewall::{self, HostRules};
 use skep_migrate::core::old::OldSwarm;
 use skep_migrate::core::passing::Passing;
 use skep_migrate::core::served::{self, Side};
@@ -32,6 +33,8 @@ use crate::cli::migrate::reading::{Reader, is_in_docker_swarm};
 pub const PATIENCE: Duration = Duration::from_secs(120);
 /// How long tasks may take to stop, or to get their images and start.
 pub const TASK_PATIENCE: Duration = Duration::from_secs(600);
+/// Requests that began just before their port changed sides get this time to end.
+pub const LAST_REQUESTS: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(300);
 /// How often the user is told what the command waits for.
 const REPORT: Duration = Duration::from_secs(5);
@@ -226,7 +229,32 @@ impl Mover {
         self.watch(PATIENCE, |_, _| None).await
     }
 
-    async fn pass_on(&mut self, world: &World) -> anyhow::Result<()> {
+    /// Reads `DOCKER-USER` again on the hosts that are still in Docker Swarm. A host that has lost all rules, as by a reboot, counts with
+    /// its earlier rules.
+    pub async fn read_firewalls(&mut self) -> anyhow::Result<()> {
+        let (mut choices, switching) = (self.record.choices.clone(), self.record.switching());
+        for (host, known) in self.record.hosts.iter().zip(&mut choices.firewalls) {
+            if !self.record.moved.contains(&host.id) && !switching.contains(&host.id) {
+                let now: HostRules = self.link(&host.id).order(&Order::Firewall).await?;
+                if firewall::has_rules(&now) {
+                    *known = now;
+                }
+            }
+        }
+        self.record.choices = self.reader.follow(choices);
+        self.record.store(&self.folder)
+    }
+
+    /// Removes the tables of passed ports. The connections that were passed on end with them.
+    pub async fn end_passing(&self) -> anyhow::Result<()> {
+        sleep(LAST_REQUESTS).await;
+        self.order_all::<()>(&self.record.hosts, |_| Order::EndPassing)
+            .await
+            .map(drop)
+    }
+
+    /// Gives all hosts the table of passed ports that fits `world`.
+    pub async fn pass_on(&mut self, world: &World) -> anyhow::Result<()> {
         let ipv4 = |host: &Host| match host.address {
             IpAddr::V4(address) => Some((host.id.clone(), address)),
             IpAddr::V6(_) => None,

@@ -23,6 +23,8 @@ pub enum Order {
     Check {
         address: IpAddr,
     },
+    /// Answers the host's rules in `DOCKER-USER`.
+    Firewall,
     /// Answers what decides the pause of the host's containers.
     Measure,
     /// Starts Docker and the agent, which an interrupted command may have stopped.

@@ -61,6 +61,7 @@ async fn carry_out(order: Order, folder: &Path) -> anyhow::Result<Value> {
             check(folder, address).await?;
             return Ok(json!(host_rules().await?));
         }
+        Order::Firewall => return Ok(json!(host_rules().await?)),
         Order::Measure => return Ok(json!(measure::containers(&of_engine(None), &[]).await?)),
         Order::Pass { table, own } => return Ok(json!(crate::passing::set(&table, own).await?)),
         Order::Ask {

@@ -4,8 +4,6 @@
 //! A service with data is never in both swarms. It is sealed in the parcel and removed from Docker Swarm, and Skep gets it only after
 //! every host has said that no container of it runs.
 
-use std::time::Duration;
-
 use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -21,15 +19,12 @@ use skep_swarm::core::{awaited, snapshot};
 use skep_swarm::model::{Availability, Command, NodeState, Role, TaskState};
 use tokio::time::sleep;
 
-use super::mover::{Mover, PATIENCE, TASK_PATIENCE, World, retry};
+use super::mover::{LAST_REQUESTS, Mover, PATIENCE, TASK_PATIENCE, World, retry};
 use super::orders::{Facts, Order, Swarm};
 use super::record::{Host, Ids, Phase, Record};
 use crate::cli::migrate::engine_api::Api;
 use crate::cli::migrate::parcel::Parcel;
 use crate::docker_socket::of_engine;
-
-/// Requests that reached a task in Docker Swarm just before its port was switched get this time to end.
-const LAST_REQUESTS: Duration = Duration::from_secs(2);
 
 impl Mover {
     /// Starts the services in Skep, and removes them from Docker Swarm when they run. If somebody changes one of them meanwhile, all

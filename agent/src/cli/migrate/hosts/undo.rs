@@ -115,8 +115,7 @@ impl Mover {
         if let Err(error) = self.watch(PATIENCE, starting_in_docker).await {
             say!("    not all tasks run yet: {error:#}");
         }
-        self.order_all::<()>(&self.record.hosts, |_| Order::EndPassing)
-            .await?;
+        self.end_passing().await?;
         // Without the record, nobody would look for the parcel.
         let path = Record::path(&self.folder);
         disk::remove(&path).with_context(|| format!("remove {}", path.display()))?;

@@ -46,7 +46,7 @@ pub fn adapt(entries: &mut [PublishedEntry], host: &HostTable) -> Vec<Problem> {
             Some(port) => {
                 problems.push(Problem::new(
                     format!("port {port} refuses clients of hosts that are still in Docker Swarm, because its allow list is stricter now"),
-                    "run `skep migrate run` again",
+                    "run `skep migrate status` where the move was started",
                 ));
                 // An empty list would admit everybody.
                 let nobody = Clients::of([IpNet::from(IpAddr::V4(Ipv4Addr::LOCALHOST))]);
