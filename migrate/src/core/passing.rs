@@ -16,6 +16,9 @@ use skep_swarm::model::{PortConfig, Protocol, PublishMode, Service, Word};
 use super::clients::Clients;
 use super::firewall::rule::addresses;
 
+/// With the value `false`, no port of the service is passed on.
+pub const LABEL: &str = "skep.migrate.pass-on";
+
 /// The table for all hosts of a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Passing {
@@ -117,6 +120,14 @@ pub fn ports_of(state: &ClusterState, service: &Service) -> Vec<PassedPort> {
 
 /// The error says why the port cannot be passed on.
 fn transport(service: &Service, port: &PortConfig) -> Result<Transport, &'static str> {
+    if service
+        .spec
+        .labels
+        .get(LABEL)
+        .is_some_and(|value| value == "false")
+    {
+        return Err("its label says so");
+    }
     if is_gateway(&service.spec) {
         return Err("routes of the gateway may look at the client's address");
     }
@@ -157,7 +168,7 @@ pub fn would_trust_hosts(state: &ClusterState, service: &Service) -> bool {
 
 /// Lines for the plan: the ports that are not passed on, or only in some networks.
 pub fn remarks(state: &ClusterState) -> Vec<String> {
-    let mut lines = Vec::new();
+    let (mut lines, mut hidden) = (Vec::new(), BTreeSet::new());
     for service in state.services.values() {
         for port in &service.ports {
             let remark = match transport(service, port) {
@@ -169,7 +180,10 @@ pub fn remarks(state: &ClusterState) -> Vec<String> {
                 Ok(_) if would_trust_hosts(state, service) => {
                     "is not passed on once the service runs in Skep, because a route would take all clients for a host that it admits".to_string()
                 }
-                Ok(_) => continue,
+                Ok(_) => {
+                    hidden.insert(service.spec.name.as_str());
+                    continue;
+                }
             };
             let number = match port.published_port {
                 0 => port.target_port,
@@ -180,6 +194,13 @@ pub fn remarks(state: &ClusterState) -> Vec<String> {
         }
     }
     lines.sort();
+    if !hidden.is_empty() {
+        lines.push(format!(
+            "{}: in Skep, a client whose connection is passed on has the address of a host. If such a service trusts the hosts' \
+             addresses, give it the label {LABEL}=false",
+            Vec::from_iter(hidden).join(", ")
+        ));
+    }
     lines
 }
 
@@ -234,6 +255,8 @@ mod tests {
         assert!(
             remarks_for("127.0.0.1/32, 192.168.0.0/16").starts_with("proxy: port 443/tcp is not passed on")
         );
-        assert_eq!(remarks_for("203.0.113.7"), "");
+        assert!(
+            remarks_for("203.0.113.7").starts_with("proxy: in Skep, a client whose connection is passed on")
+        );
     }
 }
