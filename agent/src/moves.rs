@@ -9,6 +9,7 @@
 //! and from the files on its disk.
 
 mod fault;
+mod hazard;
 mod host;
 mod link;
 mod place;

@@ -17,7 +17,7 @@ mod receiver;
 mod sender;
 
 pub use error::Error;
-pub use io::size::{Room, Size, measure, room};
+pub use io::size::{Room, Size, measure, mount_of, room};
 pub use options::Options;
 pub use receiver::receive;
 pub use sender::{Pass, Progress, Sender};

@@ -27,6 +27,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 const LOCK_ATTEMPTS: u32 = 500;
 
 /// Makes `folder` a copy of the folder that a [`Sender`](crate::Sender) sends. The folder must exist, and no other program may write to it.
+/// Its path must not contain a symbolic link.
 ///
 /// **Everything in the folder is replaced.** Blocks that are equal already do not travel.
 ///

@@ -31,7 +31,8 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// Connects to the receiver, and waits until that has listed and hashed what it has already.
+    /// Connects to the receiver, and waits until that has listed and hashed what it has already. The path of `folder` must not
+    /// contain a symbolic link, now or at any pass.
     pub async fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         folder: &Path,

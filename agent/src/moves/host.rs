@@ -6,13 +6,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::{select_all, try_join_all};
 use parking_lot::Mutex;
+use skep_swarm::core::folders::is_within;
 use skep_swarm::model::{MoveItem, MoveStatus};
 use skep_volume::{Options, Pass, Progress, Sender};
 use tokio::sync::{mpsc, watch};
 
 use super::fault::Fault;
 use super::link::{self, Connection, Greeting};
-use super::place::{Place, exists};
+use super::place::{Place, exists, for_copy};
 use super::source::Source;
 use super::store::Store;
 use super::target::Target;
@@ -95,7 +96,8 @@ impl Source for Host {
             }
             let (progress, seen) = watch::channel(Progress::default());
             figures.volumes.push(seen);
-            senders.push(Sender::start(line, &place.live, Options::default(), progress).await?);
+            let folder = in_place(|| for_copy(volume, &place.live))?;
+            senders.push(Sender::start(line, &folder, Options::default(), progress).await?);
         }
         *self.figures.lock() = figures;
         Ok(senders)
@@ -150,7 +152,8 @@ impl Target for Host {
 
     async fn prepare(&self) -> Result<(), Fault> {
         let (item, engine) = (self.item(), &self.store.engine);
-        for path in &item.needed_paths {
+        let arrives = |path: &str| item.volumes.iter().any(|folder| is_within(path, folder));
+        for path in item.needed_paths.iter().filter(|path| !arrives(path)) {
             if !in_place(|| exists(Path::new(path)))? {
                 return Err(Fault::lasting(format!(
                     "{path} does not exist, and a task mounts it"
@@ -190,6 +193,7 @@ impl Target for Host {
             return Err(Fault::lasting(text));
         }
         let folder = self.store.make_room(&self.item(), &volume, labels).await?;
+        let folder = in_place(|| for_copy(&volume, &folder))?;
         let line = connection.welcome().await?;
         Ok(skep_volume::receive(line, &folder, Options::default()).await?)
     }

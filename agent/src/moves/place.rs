@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use skep_plumbing::{FileContext, FileError, disk, if_found};
+use skep_swarm::core::folders::is_folder;
 use skep_swarm::model::MoveItem;
 
 /// Why data is kept aside.
@@ -102,9 +103,17 @@ pub fn disk_of(folder: &Path) -> Result<u64, FileError> {
     Ok(fs::metadata(path).on_file("look at", path)?.dev())
 }
 
-/// Whether the folder is on another file system than its parent. Such a folder cannot be renamed.
-pub fn is_mount_point(folder: &Path) -> Result<bool, FileError> {
-    Ok(disk_of(folder)? != disk_of(folder.parent().unwrap_or(folder))?)
+/// Whether a rename from the folder into `parent` would have to cross the border of a mount, which is not possible.
+pub fn is_on_other_mount(folder: &Path, parent: &Path) -> Result<bool, skep_volume::Error> {
+    Ok(skep_volume::mount_of(nearest(folder))? != skep_volume::mount_of(nearest(parent))?)
+}
+
+/// The path to give to `skep-volume`, which refuses symbolic links. Only root can have put a link into the path of a Docker volume.
+pub fn for_copy(volume: &str, folder: &Path) -> Result<PathBuf, FileError> {
+    match is_folder(volume) {
+        true => Ok(folder.to_path_buf()),
+        false => fs::canonicalize(folder).on_file("resolve", folder),
+    }
 }
 
 /// Why a labelled folder must not be moved or replaced, as a text that follows its path. `own` are the folders of Docker and Skep.

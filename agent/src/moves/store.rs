@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 
 use bollard::models::Volume;
 use skep_plumbing::{FileContext, disk};
-use skep_swarm::core::folders::{check_path, is_folder};
+use skep_swarm::core::folders::{check_path, is_folder, is_within};
 use skep_swarm::model::MoveItem;
 
 use super::fault::Fault;
-use super::place::{Aside, Place, exists, folder_obstacle, has_data, is_mount_point, rename};
+use super::hazard::{leads_through_link, open_parent};
+use super::place::{Aside, Place, exists, folder_obstacle, has_data, is_on_other_mount, rename};
 use crate::common::Common;
 use crate::io::blocking::{blocking, in_place};
 use crate::io::docker::Engine;
@@ -71,18 +72,14 @@ impl Store {
                 "has a driver or options that keep its data elsewhere".to_string(),
             ));
         }
+        let docker = self.engine.info().await?.data_root;
         if is_folder(volume) {
-            if check_path(volume).is_err() {
-                return Ok(Some("is not a folder that may be moved".to_string()));
-            }
-            let docker = self.engine.info().await?.data_root;
-            if let Some(reason) = in_place(|| folder_obstacle(&found.live, &[&docker, &self.state_dir]))? {
+            if let Some(reason) = self.obstacle_of_folder(volume, &docker).await? {
                 return Ok(Some(reason));
             }
-        }
-        if in_place(|| is_mount_point(&found.live))? {
+        } else if in_place(|| is_on_other_mount(&found.live, &docker.join("volumes")))? {
             return Ok(Some(
-                "is a mount point: keep the data in a folder inside it".to_string(),
+                "is on another mount than Docker's other volumes".to_string(),
             ));
         }
         let mounters = self.engine.mounters(&found.live).await?;
@@ -93,6 +90,29 @@ impl Store {
                 plain.name
             )
         }))
+    }
+
+    async fn obstacle_of_folder(&self, volume: &str, docker: &Path) -> Result<Option<String>, Fault> {
+        let folder = Path::new(volume);
+        if check_path(volume).is_err() {
+            return Ok(Some("is not a folder that may be moved".to_string()));
+        }
+        if let Some(reason) = in_place(|| folder_obstacle(folder, &[docker, &self.state_dir]))? {
+            return Ok(Some(reason));
+        }
+        if in_place(|| is_on_other_mount(folder, folder.parent().unwrap_or(folder)))? {
+            return Ok(Some(
+                "is a mount point: keep the data in a folder inside it".to_string(),
+            ));
+        }
+        if let Some(parent) = in_place(|| open_parent(folder))? {
+            return Ok(Some(format!(
+                "is inside {}, which others than root may change: give that folder to root, with mode 755",
+                parent.display()
+            )));
+        }
+        let writer = self.engine.writer_above(folder).await?;
+        Ok(writer.map(|name| format!("is inside a folder that the container {name} may change: stop it, or mount that folder read-only")))
     }
 
     /// Finds a volume that the move may read or replace.
@@ -175,6 +195,9 @@ impl Store {
         let places = self.places(item).await?;
         if places.len() < item.volumes.len() {
             return Err(Fault::lasting("somebody has removed a volume during the move"));
+        }
+        for (volume, place) in &places {
+            in_place(|| ensure_plain_mounts(item, volume, place))?;
         }
         for (_, place) in &places {
             in_place(|| disk::replace(&place.complete(), b"")).on_file("write", place.complete())?;
@@ -281,6 +304,21 @@ impl Store {
         }
         Ok(kept)
     }
+}
+
+/// Docker follows symbolic links in the source of a bind mount. So a link in the received data could give a task any folder of this host.
+fn ensure_plain_mounts(item: &MoveItem, volume: &str, place: &Place) -> Result<(), Fault> {
+    if !exists(&place.incoming())? {
+        return Ok(());
+    }
+    for path in item.needed_paths.iter().filter(|path| is_within(path, volume)) {
+        if leads_through_link(&place.incoming(), &path[volume.len()..])? {
+            return Err(Fault::lasting(format!(
+                "a task mounts {path}, which leads through a symbolic link"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Docker expects the folder of each of its volumes to exist. A labelled folder stays away, so that a task cannot start on it.

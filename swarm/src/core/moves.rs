@@ -381,6 +381,8 @@ fn add_needs(state: &ClusterState, of: &VolumeMove, item: &mut MoveItem) {
         let moves = |source: &str| of.volumes.iter().any(|folder| folders::is_within(source, folder));
         let fixed = binds.filter(|mount| !mount.source.contains("{{") && !moves(&mount.source));
         paths.extend(fixed.map(|mount| mount.source.clone()));
+        let inside = folders::bound(&service.spec.task).filter(|source| moves(source));
+        paths.extend(inside.map(str::to_string));
     }
     item.images = images.into_iter().collect();
     item.needed_paths = paths.into_iter().collect();

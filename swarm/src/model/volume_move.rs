@@ -215,7 +215,7 @@ pub struct MoveItem {
     /// For the target: the images to pull before the tasks stop.
     #[prost(message, repeated, tag = "8")]
     pub images: Vec<MoveImage>,
-    /// For the target: the sources of bind mounts that do not move, and so must exist there.
+    /// For the target: the sources of bind mounts. Those that do not move must exist there. The others must not lead through a link.
     #[prost(string, repeated, tag = "9")]
     pub needed_paths: Vec<String>,
 }

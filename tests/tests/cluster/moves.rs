@@ -51,12 +51,12 @@ fn plain(site: &Site) -> Result<()> {
 }
 
 fn full_disk(site: &Site) -> Result<()> {
-    const DISK: &str = "/var/lib/docker/volumes/postgres";
+    const DISK: &str = "/var/lib/docker/volumes";
     let (source, target) = site.source_and_target()?;
     let sh = |script: &str| target.exec(&["sh", "-ec", script])?.ok();
-    target.engine(&["volume", "create", "postgres"])?.ok()?;
     sh(&format!(
-        "mount -t tmpfs -o size=20m tmpfs {DISK}; mkdir {DISK}/_data"
+        "mkdir /run/disk; mount -t tmpfs -o size=200m tmpfs /run/disk; cp -a {DISK}/. /run/disk
+         mount --bind /run/disk {DISK}; umount /run/disk; rmdir /run/disk"
     ))?;
     let result = (|| {
         let request = ["volume", "move", "postgres", "--to", target.name(), "--yes"];
@@ -65,7 +65,7 @@ fn full_disk(site: &Site) -> Result<()> {
 
         sh(&format!("mount -o remount,size=1g {DISK}"))?;
         site.begin(target, Step::Copying)?;
-        sh(&format!("mount -o remount,size=20m {DISK}"))?;
+        sh(&format!("mount -o remount,size=200m {DISK}"))?;
         site.release(target)?;
         let done = site.wait_for("the end of the move", |of| of.is_finished)?;
         ensure!(

@@ -46,7 +46,7 @@ fn has_all(text: &str, parts: &[&str]) -> Result<()> {
 fn data_moves_with_its_task(stage: &Stage) -> Result<()> {
     // The nodes share the host's files, so each needs a /srv of its own.
     for node in &stage.cluster.nodes {
-        sh(node, "mount -t tmpfs -o size=1g moves /srv")?;
+        sh(node, "mount -t tmpfs -o size=1g,mode=755 moves /srv")?;
     }
     let moved = set_up(stage)
         .and_then(|()| refusals(stage))
@@ -105,6 +105,17 @@ fn refusals(stage: &Stage) -> Result<()> {
         &["no node has a volume nothing"],
     )?;
     has_all(&refused("volume cancel moves-data")?, &["no such move"])?;
+    let source = stage.node(2);
+    sh(source, "chmod 775 /srv/moved")?;
+    let error = refused("volume move moves-data --to node3 --yes");
+    sh(source, "chmod 755 /srv/moved")?;
+    has_all(&error?, &["/srv/moved, which others than root may change"])?;
+    source.docker_ok(&words(
+        "run --detach --name above --volume /srv:/srv busybox sleep 600",
+    ))?;
+    let error = refused("volume move moves-data --to node3 --yes");
+    source.docker_ok(&words("rm --force above"))?;
+    has_all(&error?, &["the container above may change"])?;
     let elsewhere = "--constraint-rm node.hostname==node2 --constraint-add node.hostname==node1";
     stage.create(
         "left",

@@ -22,15 +22,16 @@ const PATH_MAX: usize = 4095;
 
 pub struct Folder {
     root: OwnedFd,
-    /// "source" or "target", for errors.
+    /// A word for errors, such as "source" or "target".
     side: &'static str,
 }
 
 impl Folder {
-    /// The caller vouches for `location`, which may contain symbolic links.
+    /// Fails if `location` has a symbolic link in it: whoever can write to a parent could otherwise choose any folder of the host.
     pub fn open(location: &Path, side: &'static str) -> Result<Self, Error> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let root = fs::open(location, flags, Mode::empty()).map_err(|errno| Error::File {
+        let opened = fs::openat2(fs::CWD, location, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS);
+        let root = opened.map_err(|errno| Error::File {
             action: "open",
             path: path::show(location.as_os_str().as_bytes()),
             side,

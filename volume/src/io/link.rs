@@ -197,7 +197,7 @@ async fn read_frames(
 async fn fill(reader: &mut (impl AsyncRead + Unpin), mut buffer: &mut [u8]) -> Result<(), Error> {
     while !buffer.is_empty() {
         match timeout(SILENCE, reader.read(buffer)).await {
-            Ok(Ok(0)) => return Err(Error::Connection("the other node closed it".into())),
+            Ok(Ok(0)) => return Err(broken(&io::ErrorKind::UnexpectedEof.into())),
             Ok(Ok(count)) => buffer = &mut buffer[count..],
             Ok(Err(error)) => return Err(broken(&error)),
             Err(_) => {
@@ -211,7 +211,11 @@ async fn fill(reader: &mut (impl AsyncRead + Unpin), mut buffer: &mut [u8]) -> R
 }
 
 fn broken(error: &io::Error) -> Error {
-    Error::Connection(error.to_string())
+    Error::Connection(match error.kind() {
+        // TLS reports a peer that has died in this way.
+        io::ErrorKind::UnexpectedEof => "the other node closed it".to_string(),
+        _ => error.to_string(),
+    })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::path::Path;
 
+use rustix::fs::{AtFlags, StatxFlags};
 use tokio::sync::oneshot;
 
 use super::folder::Folder;
@@ -35,7 +36,7 @@ pub async fn measure(folder: &Path) -> Result<Size, Error> {
     let location = folder.to_path_buf();
     let (caller, _is_waiting) = oneshot::channel::<()>();
     blocking(move || {
-        let folder = Folder::open(&location, "source")?;
+        let folder = open_through_links(&location, "source")?;
         let (mut bytes, mut entries, mut linked) = (0u64, 0, HashSet::new());
         let mounts = walk(&folder, Options::default().memory, |path, entry| {
             if caller.is_closed() {
@@ -58,7 +59,20 @@ pub async fn measure(folder: &Path) -> Result<Size, Error> {
 
 /// The room on the file system of a folder on the target. The folder must exist.
 pub fn room(folder: &Path) -> Result<Room, Error> {
-    room_of(&Folder::open(folder, "target")?)
+    room_of(&open_through_links(folder, "target")?)
+}
+
+/// The number of the mount that a folder is on. `rename(2)` works only within one mount, even if two mounts show one file system.
+pub fn mount_of(folder: &Path) -> Result<u64, Error> {
+    let folder = open_through_links(folder, "node")?;
+    let stat = rustix::fs::statx(folder.root(), "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID);
+    Ok(stat.map_err(folder.error("look at", b""))?.stx_mnt_id)
+}
+
+/// Measuring shows and changes no data, so it may follow the symbolic links in the folder's own path.
+fn open_through_links(folder: &Path, side: &'static str) -> Result<Folder, Error> {
+    // If the path cannot be resolved, opening it gives the error.
+    Folder::open(folder.canonicalize().as_deref().unwrap_or(folder), side)
 }
 
 pub fn room_of(folder: &Folder) -> Result<Room, Error> {

@@ -108,3 +108,31 @@ async fn a_directory_that_becomes_a_link_does_not_lead_out_of_the_source() {
     session.finish().await;
     disk.assert_copied();
 }
+
+#[tokio::test]
+async fn a_folder_that_becomes_a_link_is_refused() {
+    let disk = Disk::tmpfs();
+    let mut session = Session::start(&disk).await;
+    session.pass().await;
+    sh(
+        &disk.target,
+        "cd ..; mkdir outside; echo secret > outside/file; rmdir source; ln -s outside source",
+    );
+    assert!(
+        session
+            .fail()
+            .await
+            .ends_with("on the source: Too many levels of symbolic links (os error 40)")
+    );
+    assert_eq!(sh(&disk.target, "ls"), "");
+
+    sh(
+        &disk.target,
+        "cd ..; rm source; mkdir source; rmdir target; ln -s outside target",
+    );
+    let refused = Session::with(&disk, options()).await.err().unwrap();
+    assert!(
+        refused.to_string().contains("on the target: Too many levels"),
+        "{refused}"
+    );
+}

@@ -1,6 +1,6 @@
 //! Every kind of file and attribute arrives as it was.
 
-use skep_volume::measure;
+use skep_volume::{measure, mount_of};
 
 use crate::disk::{Disk, EXT4, assert_same, list, sh};
 use crate::session::Session;
@@ -104,6 +104,11 @@ async fn mounts_are_left_out_and_named() {
         &disk.source,
         "mkdir ../outside bound; echo secret > ../outside/file; mount --bind ../outside bound; echo 1 > own",
     );
+    assert_ne!(
+        mount_of(&disk.source.join("bound")).unwrap(),
+        mount_of(&disk.source).unwrap()
+    );
+    assert_eq!(mount_of(&disk.target), mount_of(&disk.source));
     let size = measure(&disk.source).await.unwrap();
     assert_eq!(
         (size.entries, &size.mounts[..]),

@@ -74,16 +74,33 @@ impl Engine {
         };
         let running = self.list(false, None).await?;
         let mounters = running.into_iter().filter(has_mounted).map(|container| Mounter {
+            name: name_of(&container),
             is_task: container
                 .labels
                 .is_some_and(|labels| labels.contains_key(label::TASK_ID)),
-            name: container
-                .names
-                .unwrap_or_default()
-                .concat()
-                .trim_start_matches('/')
-                .to_string(),
         });
         Ok(mounters.collect())
     }
+
+    /// The name of a running container that may write to a parent of the folder. A container that may write to `/` does not count,
+    /// because it controls the host anyway.
+    pub async fn writer_above(&self, folder: &Path) -> Result<Option<String>, EngineError> {
+        let is_parent = |source: &str| {
+            source != "/"
+                && folder
+                    .ancestors()
+                    .skip(1)
+                    .any(|parent| parent == Path::new(source))
+        };
+        let is_writer = |container: &&ContainerSummary| {
+            let mut mounts = container.mounts.iter().flatten();
+            mounts.any(|mount| mount.rw != Some(false) && mount.source.as_deref().is_some_and(is_parent))
+        };
+        Ok(self.list(false, None).await?.iter().find(is_writer).map(name_of))
+    }
+}
+
+fn name_of(container: &ContainerSummary) -> String {
+    let names = container.names.as_deref().unwrap_or_default();
+    names.concat().trim_start_matches('/').to_string()
 }

@@ -169,3 +169,21 @@ async fn data_is_never_renamed_onto_other_data() {
     assert!(!node.store.install(&node.item).await.unwrap_err().is_transient);
     assert!(node.folders().contains("a=old a.replaced=other b=old"));
 }
+
+#[tokio::test]
+async fn a_copy_with_a_link_where_a_task_mounts_is_not_put_in_place() {
+    let mut node = Node::new();
+    let live = PathBuf::from(&node.item.volumes[0]);
+    let place = Place::new(live.clone(), "m", 0);
+    fs::create_dir_all(place.incoming()).unwrap();
+    std::os::unix::fs::symlink("/", place.incoming().join("db")).unwrap();
+    node.item.needed_paths = vec![format!("{}/db", live.display())];
+    let refused = node.store.install(&node.item).await.unwrap_err();
+    assert!(
+        refused
+            .text
+            .ends_with("/a/db, which leads through a symbolic link"),
+        "{refused:?}"
+    );
+    assert!(!place.complete().exists() && !live.join("db").exists());
+}

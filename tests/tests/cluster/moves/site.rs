@@ -198,7 +198,7 @@ impl Site {
 
     /// Waits until the newest move meets the condition.
     pub fn wait_for(&self, what: &str, condition: impl Fn(&Move) -> bool) -> Result<Move> {
-        let found = wait::every(PAUSE / 2, what, PATIENCE, || {
+        let found = wait::every(PAUSE, what, PATIENCE, || {
             let asked = self.cluster.living().next().context("all nodes are off")?;
             let mut all: Vec<serde_json::Value> =
                 serde_json::from_str(&asked.skep(&["volume", "moves", "-o", "json"])?)?;
