@@ -21,11 +21,29 @@ pub fn is_global(spec: &ServiceSpec) -> bool {
     )
 }
 
-/// Whether a task can leave data in this mount. The folders of a global service do not count: such services watch their hosts.
+/// Global services mount these folders to watch their hosts, often without `read_only`.
+const OF_THE_HOST: [&str; 7] = [
+    "/proc",
+    "/sys",
+    "/dev",
+    "/run",
+    "/var/run",
+    "/var/log",
+    "/var/lib/docker",
+];
+
+/// Whether a task can leave data in this mount.
 fn holds_data(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let is_below = |folder: &&str| {
+        mount
+            .source
+            .strip_prefix(*folder)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let watches = is_global(spec) && (mount.source == "/" || OF_THE_HOST.iter().any(is_below));
     match mount.kind() {
         MountKind::Volume => !mount.source.is_empty(),
-        MountKind::Bind => !mount.read_only && !mount.source.ends_with(".sock") && !is_global(spec),
+        MountKind::Bind => !mount.read_only && !mount.source.ends_with(".sock") && !watches,
         _ => false,
     }
 }
@@ -61,7 +79,10 @@ pub fn on_both_sides(state: &ClusterState) -> BTreeSet<String> {
 pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<String> {
     let spec = &service.spec;
     let is_local = |mount: &Mount| {
-        holds_data(spec, mount) && (mount.kind() == MountKind::Bind || is_local_volume(mount))
+        // The option `device` names a folder or a disk of the host, or else a share such as `:/export` or `//server/share`.
+        let device = mount.volume.driver.options.get("device");
+        let is_device = device.is_some_and(|path| path.starts_with('/') && !path.starts_with("//"));
+        holds_data(spec, mount) && (mount.kind() == MountKind::Bind || is_local_volume(mount) || is_device)
     };
     if is_off(spec, AFFINITY_LABEL) || !spec.task.container.mounts.iter().any(is_local) {
         return BTreeSet::new();

@@ -37,7 +37,12 @@ pub struct Log<'a> {
 impl<'a> Log<'a> {
     /// Adds the next file. A damaged record is skipped, because a snapshot may make the record unnecessary.
     pub fn read(&mut self, name: &str, file: &'a [u8]) {
-        let end = file
+        // etcd fills a new file with 64 MB of zeros. Comparing whole blocks skips them much faster than looking at each byte.
+        let blocks = file
+            .chunks(4096)
+            .rposition(|block| *block != [0; 4096][..block.len()]);
+        let used = &file[..file.len().min(blocks.map_or(0, |last| (last + 1) * 4096))];
+        let end = used
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last + 1);

@@ -18,7 +18,7 @@ fn ids(text: &str) -> BTreeSet<String> {
 }
 
 /// A swarm of the managers `m1` and `m2` and the workers `w1` to `w3`. A service is `NAME WORD...`. A word is `global`, `nfs`,
-/// `stack:NAME`, `data:HOST`, `mesh:PORT`, `host:PORT`, or else a constraint.
+/// `stack:NAME`, `bind:PATH`, `data:HOST`, `mesh:PORT`, `host:PORT`, or else a constraint.
 fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
     let (mut state, mut tasks) = (ClusterState::default(), Vec::new());
     for id in ids("m1 m2 w1 w2 w3") {
@@ -56,6 +56,10 @@ fn swarm(services: &[&str]) -> (ClusterState, Vec<OldTask>) {
                     spec.labels
                         .insert("com.docker.stack.namespace".into(), name.into()),
                 ),
+                ("bind", source) => spec.task.container.mounts.push(Mount {
+                    source: source.into(),
+                    ..Mount::default()
+                }),
                 ("nfs", _) => {
                     volume.volume.driver.options.insert("type".into(), "nfs".into());
                     spec.task.container.mounts.push(volume.clone());
@@ -114,7 +118,7 @@ fn steps(services: &[&str], first: Option<&str>) -> String {
 
 #[test]
 fn workers_go_first_and_services_without_data_do_not_pause() {
-    let services = ["web", "db data:w2", "files nfs", "agent global"];
+    let services = ["web", "db data:w2", "files nfs", "agent global bind:/var/run"];
     assert_eq!(steps(&services, None), "[w1] [w2]db [w3] ~web []files [m2] [m1]");
     assert_eq!(
         steps(&services, Some("w2")),
@@ -125,6 +129,10 @@ fn workers_go_first_and_services_without_data_do_not_pause() {
 
 #[test]
 fn hosts_with_the_data_of_one_group_move_together() {
+    assert_eq!(
+        steps(&["store global bind:/srv"], None),
+        "[w1] [w2] [w3] []store [m2] [m1]"
+    );
     let services = ["a stack:s data:w1", "b stack:s data:w3"];
     assert_eq!(steps(&services, None), "[w2] [w1 w3]a,b [m2] [m1]");
     let services = ["db stack:s data:w1", "proxy stack:s node.role==manager"];

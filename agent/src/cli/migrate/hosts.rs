@@ -23,10 +23,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use skep_migrate::core::groups::Group;
 use skep_migrate::core::import::{ImportError, on_wrong_side};
-use skep_migrate::core::old::OldSwarm;
+use skep_migrate::core::needs::may_overlap;
+use skep_migrate::core::old::{OldSwarm, OldTask};
 use skep_migrate::core::steps::Step;
 use skep_swarm::core::state::node_name;
-use skep_swarm::model::{Node, NodeState};
+use skep_swarm::model::{Node, NodeState, TaskState};
 
 use self::mover::{Mover, PATIENCE, TASK_PATIENCE, World, retry};
 use self::orders::{Order, Swarm};
@@ -34,6 +35,7 @@ pub use self::record::Record;
 use self::record::{Host, Ids, Phase};
 use self::step::first_not_running;
 use super::engine_api::Api;
+use super::parcel::Parcel;
 use super::progress::{self, Counts};
 use super::reading::{Consent, Reader, Source, confirm, is_in_docker_swarm};
 use crate::cli::show::{list, text};
@@ -257,6 +259,31 @@ pub async fn run(
     }
 }
 
+/// The plan does not know where a service that is left behind has its data. A drain could start that service on an empty volume.
+fn refuse_left_behind(world: &World, hosts: &Ids) -> anyhow::Result<()> {
+    let old = &world.old;
+    let is_safe = |id: &String| {
+        let has_no_data = old
+            .services
+            .iter()
+            .any(|own| own.id == *id && may_overlap(&own.spec));
+        has_no_data || world.docker.backup.state.services.contains_key(id)
+    };
+    let runs_there =
+        |task: &&OldTask| task.desired_state == TaskState::Running && hosts.contains(&task.node_id);
+    let mut tasks = old
+        .tasks
+        .iter()
+        .filter(runs_there)
+        .filter(|task| !is_safe(&task.service_id));
+    match tasks.find_map(|task| old.titles.get(&task.service_id)) {
+        Some(title) => bail!(
+            "the {title} is left behind, and may have data on a host that moves next: remove it, or scale it to 0"
+        ),
+        None => Ok(()),
+    }
+}
+
 async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -> anyhow::Result<()> {
     // A service that does not start stops the move once. The user decides whether to go on without it.
     let mut has_stepped = false;
@@ -294,7 +321,10 @@ async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -
         };
         match step {
             Step::Overlap(groups) => mover.overlap(&world, &ids(groups)).await?,
-            Step::Switch { hosts, groups } => mover.begin_switch(&world, hosts, ids(groups))?,
+            Step::Switch { hosts, groups } => {
+                refuse_left_behind(&world, &hosts)?;
+                mover.begin_switch(&world, hosts, ids(groups))?;
+            }
         }
     }
 }
@@ -335,6 +365,7 @@ async fn finish(mover: &mut Mover) -> anyhow::Result<()> {
     };
     let all_run = mover.watch(PATIENCE, missing).await.map(drop);
     mover.end_passing().await.context(AGAIN)?;
+    Parcel::beside(&mover.folder).delete()?;
     mover.enter(Phase::Done)?;
     say!("\nAll hosts have moved.");
     progress::show_after(&mover.record.before).await?;
@@ -343,11 +374,10 @@ async fn finish(mover: &mut Mover) -> anyhow::Result<()> {
 }
 
 pub async fn undo(folder: PathBuf, reach: Reach, options: super::undo::Options) -> anyhow::Result<()> {
-    ensure!(
-        !options.discard_changes,
-        "--discard-changes is only for a swarm of one host: the old swarm no longer has the services that have moved"
-    );
     let _lock = lock()?;
     let reader = Reader::new(Source::newest(options.key_file)).await?;
-    open(folder, reader, reach).await?.undo(&options.consent).await
+    open(folder, reader, reach)
+        .await?
+        .undo(&options.consent, options.discard_changes)
+        .await
 }

@@ -53,7 +53,7 @@ impl Link {
         };
         let version: String = link.order(&Order::Greet).await.with_context(|| {
             format!(
-                "`{}` does not answer. Skep must be installed there, and the command must run as root (see --ssh)",
+                "`{}` does not answer. Skep must be installed there, and the command must run as root and without a terminal (see --ssh)",
                 words.join(" ")
             )
         })?;
@@ -98,13 +98,15 @@ impl Link {
         .await
     }
 
-    async fn exchange(&self, line: &str) -> Option<String> {
+    async fn exchange(&self, order: &str) -> Option<String> {
         let (input, output) = &mut *self.pipes.lock().await;
-        input.write_all(line.as_bytes()).await.ok()?;
+        input.write_all(order.as_bytes()).await.ok()?;
         loop {
             let line = output.next_line().await.ok()??;
             match line.split_once(ANSWER) {
                 Some((_, answer)) => return Some(answer.to_string()),
+                // A terminal echoes the orders, and would show their secrets.
+                None if line.trim() == order.trim() => return None,
                 None => say!("    {}: {line}", self.name),
             }
         }

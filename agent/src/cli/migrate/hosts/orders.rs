@@ -58,6 +58,8 @@ pub enum Order {
         manager: String,
         address: IpAddr,
     },
+    /// Fails if the host could not return.
+    CheckReturn,
     ReturnToDocker,
 }
 

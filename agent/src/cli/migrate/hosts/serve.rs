@@ -107,6 +107,7 @@ async fn carry_out(order: Order, folder: &Path) -> anyhow::Result<Value> {
             });
             post_path_slowly("/swarm/join", serde_json::to_vec(&request)?.into()).await?;
         }
+        Order::CheckReturn => check_return(folder)?,
         Order::ReturnToDocker => return_to_docker(folder).await?,
     }
     Ok(Value::Null)
@@ -214,17 +215,22 @@ async fn leave_docker(folder: &Path) -> anyhow::Result<()> {
     agent_info().await.map(drop)
 }
 
+fn check_return(folder: &Path) -> anyhow::Result<()> {
+    ensure!(
+        is_in_docker_swarm(folder) || is_in_docker_swarm(&saved(folder)),
+        "there is no way back: {} is missing",
+        saved(folder).display()
+    );
+    Ok(())
+}
+
 /// The host must have left Skep's swarm.
 async fn return_to_docker(folder: &Path) -> anyhow::Result<()> {
     let _lock = lock()?;
     if is_in_docker_swarm(folder) {
         return start_plain_containers().await;
     }
-    ensure!(
-        saved(folder).exists(),
-        "there is no way back: {} does not exist",
-        saved(folder).display()
-    );
+    check_return(folder)?;
     give_folder_back(folder, false).await?;
     start_plain_containers().await
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
-use skep_migrate::core::import::{Rest, copy_services, import, without_services};
+use skep_migrate::core::import::{Rest, copy_services, import, on_wrong_side, without_services};
 use skep_migrate::core::needs::on_both_sides;
 use skep_migrate::core::old::OldSwarm;
 use skep_migrate::core::served::not_running;
@@ -33,13 +33,11 @@ impl Mover {
         say!("  starting them in Skep");
         self.import(world, &world.docker.backup.state, services, Rest::Needed)
             .await?;
-        self.watch(TASK_PATIENCE, |world, record| {
-            first_not_running(world, record, services)
-        })
-        .await
-        .context("Docker Swarm still serves these services, because they do not run in Skep")?;
+        let missing = |world: &World, record: &Record| first_not_running(world, record, services);
+        let stays = "Docker Swarm still serves these services, because they do not run in Skep";
+        self.watch(TASK_PATIENCE, missing).await.context(stays)?;
         sleep(LAST_REQUESTS).await;
-        let world = self.world().await?;
+        let world = self.watch(PATIENCE, missing).await.context(stays)?;
         let (docker, skep) = (&world.docker.backup.state.services, &world.skep.services);
         let is_changed = |id: &String| {
             docker
@@ -71,9 +69,11 @@ impl Mover {
         let mut backup = parcel
             .load()?
             .context("the sealed copy of the services is gone")?;
-        let world = self.world().await?;
+        let mut world = self.world().await?;
         if world.hosts_in(Swarm::Docker).contains(&self.record.own) {
-            // Somebody may have deployed since this step was interrupted.
+            self.demote(&world, &hosts).await?;
+            // Somebody may have deployed since this step began.
+            world = self.world().await?;
             let leaving = world.sides(&self.record).leaving_with(&hosts);
             services.extend(leaving.into_iter().flat_map(|group| group.services));
             copy_services(&mut backup.state, &world.docker.backup.state, &services);
@@ -95,37 +95,58 @@ impl Mover {
         let missing = services
             .iter()
             .filter(|id| !world.skep.services.contains_key(*id));
-        self.import(&world, &backup.state, &missing.cloned().collect(), Rest::Needed)
-            .await?;
-        let world = self.world().await?;
-        let old = &world.docker.backup.state;
-        let is_last = hosts.contains(&self.record.own);
-        self.import(
-            &world,
-            old,
-            &on_both_sides(old),
-            if is_last { Rest::All } else { Rest::Needed },
-        )
-        .await?;
+        let (missing, is_last): (Ids, bool) = (missing.cloned().collect(), hosts.contains(&self.record.own));
+        let twice = on_wrong_side(&world.docker.backup.state, &backup.state);
+        let is_due = |name: &&String| {
+            backup
+                .state
+                .service_named(name)
+                .is_some_and(|service| missing.contains(&service.id))
+        };
+        if let Some(name) = twice.iter().find(is_due).filter(|_| !is_last) {
+            bail!(
+                "the service {name} is on its way to Skep, and was deployed in Docker Swarm again: remove it there"
+            );
+        }
+        self.import(&world, &backup.state, &missing, Rest::Needed).await?;
+        self.import_others(is_last).await?;
         self.record.moved.extend(hosts);
         self.enter(Phase::BetweenSteps)?;
         parcel.delete()
     }
 
-    /// Removes the services from Docker Swarm, and the tasks from the hosts. Hosts that are managers become workers first, so that
-    /// the remaining managers keep their majority.
-    async fn empty_hosts(&mut self, world: &World, hosts: &Ids, services: &Ids) -> anyhow::Result<()> {
-        let (own, in_docker) = (self.record.own.clone(), world.hosts_in(Swarm::Docker));
-        // This host leaves only when all of this is done.
-        if !in_docker.contains(&own) {
-            return Ok(());
+    /// Brings the services that run on both sides up to date. After the last host, takes all that the old swarm still has, because
+    /// somebody may have deployed during the step.
+    async fn import_others(&mut self, is_last: bool) -> anyhow::Result<()> {
+        let world = self.world().await?;
+        let old = &world.docker.backup.state;
+        if !is_last {
+            return self.import(&world, old, &on_both_sides(old), Rest::Needed).await;
         }
-        let (docker, hosts) = ((Swarm::Docker, own.as_str()), hosts & &in_docker);
-        let managers = self
-            .record
-            .hosts_of(&hosts)
-            .filter(|host| host.is_manager() && host.id != own);
-        for host in managers.cloned().collect::<Vec<Host>>() {
+        let twice = on_wrong_side(old, &world.skep);
+        for name in &twice {
+            say!(
+                "    {name} was deployed in Docker Swarm after it had left. That version is LOST: deploy it again"
+            );
+        }
+        let left = old
+            .services
+            .values()
+            .filter(|service| !twice.contains(&service.spec.name));
+        let left: Ids = left.map(|service| service.id.clone()).collect();
+        self.import(&world, old, &left, Rest::All).await
+    }
+
+    /// Managers become workers before they leave, so that the remaining managers keep their majority.
+    async fn demote(&self, world: &World, hosts: &Ids) -> anyhow::Result<()> {
+        let docker = (Swarm::Docker, self.record.own.as_str());
+        let votes = |host: &&Host| {
+            let facts = &world.facts[&host.id];
+            facts.swarm == Some(Swarm::Docker)
+                && host.id != self.record.own
+                && (host.is_manager() || facts.is_manager)
+        };
+        for host in self.record.hosts_of(hosts).filter(votes) {
             say!("  making {} a worker of Docker Swarm", host.name);
             self.update_node(docker, &host.id, |spec| spec.role = Role::Worker.into())
                 .await?;
@@ -142,6 +163,17 @@ impl Mover {
             })
             .await?;
         }
+        Ok(())
+    }
+
+    /// Removes the services from Docker Swarm, and the tasks from the hosts.
+    async fn empty_hosts(&mut self, world: &World, hosts: &Ids, services: &Ids) -> anyhow::Result<()> {
+        let (own, in_docker) = (self.record.own.clone(), world.hosts_in(Swarm::Docker));
+        // This host leaves only when all of this is done.
+        if !in_docker.contains(&own) {
+            return Ok(());
+        }
+        let (docker, hosts) = ((Swarm::Docker, own.as_str()), hosts & &in_docker);
         say!("  stopping the tasks in Docker Swarm");
         Self::remove_from_docker(&world.old, services).await?;
         for id in &hosts {

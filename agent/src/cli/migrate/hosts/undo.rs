@@ -27,10 +27,26 @@ use crate::docker_socket::of_engine;
 type Names = BTreeSet<String>;
 
 impl Mover {
-    pub async fn undo(mut self, consent: &Consent) -> anyhow::Result<()> {
+    /// With `discards`, an undo that has stopped gives up what Docker has not taken.
+    pub async fn undo(mut self, consent: &Consent, discards: bool) -> anyhow::Result<()> {
         self.order_all::<()>(&self.record.hosts, |_| Order::Wake).await?;
+        self.order_all::<()>(&self.record.hosts, |_| Order::CheckReturn)
+            .await?;
         let only = match self.record.phase.clone() {
-            Phase::Undoing { only } => only,
+            Phase::Undoing { .. } if discards => {
+                confirm(
+                    consent.yes,
+                    "All services that Docker has not taken yet are given up. Go on?",
+                )?;
+                Some(Names::new())
+            }
+            Phase::Undoing { only } => {
+                self.renew_parcel(only.is_none()).await?;
+                only
+            }
+            _ if discards => {
+                bail!("the old swarm no longer has the services that have moved: leave --discard-changes out")
+            }
             _ => self.begin_undo(consent).await?,
         };
         self.go_back(only.as_ref())
@@ -42,6 +58,50 @@ impl Mover {
 
     /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for everything.
     async fn begin_undo(&mut self, consent: &Consent) -> anyhow::Result<Option<Names>> {
+        let check = |difference: &Difference| -> anyhow::Result<()> {
+            ensure!(
+                consent.accept_losses || !difference.notes.has_losses(),
+                "something cannot go back: mend that, or use --accept-losses"
+            );
+            Ok(())
+        };
+        let (_, _, shown) = self.collect().await?;
+        say!("{}\n", shown.text());
+        check(&shown)?;
+        confirm(
+            consent.yes,
+            "The services that run in Skep stop, and start again in Docker Swarm. Go on?",
+        )?;
+        // Somebody may have deployed while the question was open.
+        let (backup, only, difference) = self.collect().await?;
+        check(&difference)?;
+        Parcel::beside(&self.folder).store(&backup)?;
+        self.enter(Phase::Undoing { only: only.clone() })?;
+        Ok(only)
+    }
+
+    /// If `undo` was interrupted before it changed anything, Skep's swarm has gone on, and may have newer services than the parcel.
+    async fn renew_parcel(&mut self, is_whole: bool) -> anyhow::Result<()> {
+        let facts = retry(PATIENCE, async || self.facts().await).await?;
+        if !is_whole || facts.values().any(|facts| facts.swarm != Some(Swarm::Skep)) {
+            return Ok(());
+        }
+        let parcel = Parcel::beside(&self.folder);
+        let mut backup = parcel
+            .load()?
+            .context("the sealed copy of Skep's state is gone")?;
+        let skep = retry(PATIENCE, async || self.look().await).await?.skep;
+        let availability =
+            |state: &ClusterState| Vec::from_iter(state.nodes.values().map(|node| node.spec.availability));
+        if availability(&skep) == availability(&backup.state) {
+            backup.state = skep;
+            parcel.store(&backup)?;
+        }
+        Ok(())
+    }
+
+    /// Returns what has to go back: the state, the names of its services or `None` for everything, and the steps for Docker.
+    async fn collect(&mut self) -> anyhow::Result<(Backup, Option<Names>, Difference)> {
         let world = retry(PATIENCE, async || self.look().await).await?;
         let is_known = |id: &String| self.record.hosts.iter().any(|host| host.id == *id);
         if let Some(node) = world.skep.nodes.values().find(|node| !is_known(&node.id)) {
@@ -70,6 +130,8 @@ impl Mover {
                 .filter(|id| !backup.state.services.contains_key(*id));
             let missing: Ids = missing.cloned().collect();
             copy_services(&mut backup.state, &sealed.state, &missing);
+            // If the power fails before the record says `Undoing`, the new parcel must serve the step that was interrupted.
+            backup.node_id = sealed.node_id;
         }
         let gone = backup
             .state
@@ -79,22 +141,7 @@ impl Mover {
         let only = (self.record.phase != Phase::Done)
             .then(|| gone.map(|service| service.spec.name.clone()).collect::<Names>());
         let difference = difference(&backup.state, &world.old, only.as_ref())?;
-        say!("{}\n", difference.text());
-        ensure!(
-            consent.accept_losses || !difference.notes.has_losses(),
-            "something cannot go back: mend that, or use --accept-losses"
-        );
-        confirm(
-            consent.yes,
-            "The services that run in Skep stop, and start again in Docker Swarm. Go on?",
-        )?;
-        // If the power fails between these two lines, the parcel still serves the step that was interrupted.
-        if let Some(sealed) = parcel.load()? {
-            backup.node_id = sealed.node_id;
-        }
-        parcel.store(&backup)?;
-        self.enter(Phase::Undoing { only: only.clone() })?;
-        Ok(only)
+        Ok((backup, only, difference))
     }
 
     async fn go_back(&mut self, only: Option<&Names>) -> anyhow::Result<()> {
