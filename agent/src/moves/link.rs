@@ -58,7 +58,7 @@ pub async fn dial(
     let (mut direct, peer) = (None, &item.peer);
     if !*is_relayed {
         let connected = dial_directly(view, item).await;
-        let note = |error: &io::Error| tracing::info!(node = peer.name, %error, "no direct connection for a move of volumes");
+        let note = |error: &io::Error| tracing::info!(node = peer.name, error = %chain(error), "no direct connection for a move of volumes");
         direct = connected.inspect_err(note).ok();
     }
     *is_relayed = direct.is_none();
@@ -125,7 +125,7 @@ pub async fn listen(
     item: watch::Receiver<MoveItem>,
 ) -> (u16, mpsc::Receiver<(usize, Connection)>) {
     let listener = bind(&view.address).await;
-    let note = |error: &io::Error| tracing::warn!(%error, "a move of volumes cannot listen, and has to go through a manager");
+    let note = |error: &io::Error| tracing::warn!(error = %chain(error), "a move of volumes cannot listen, and has to go through a manager");
     let listener = listener.inspect_err(note).ok();
     let address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let (arrivals, connections) = mpsc::channel(1);
@@ -187,7 +187,7 @@ async fn admit(way: Way, view: View, item: MoveItem, arrivals: Arrivals) {
     let greeted = timeout(HANDSHAKE, greet(way, &view, &item)).await;
     match greeted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(arrival) => drop(arrivals.send(arrival).await),
-        Err(error) => tracing::debug!(%error, "refused a connection for a move of volumes"),
+        Err(error) => tracing::debug!(error = %chain(&error), "refused a connection for a move of volumes"),
     }
 }
 

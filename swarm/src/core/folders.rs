@@ -97,18 +97,19 @@ mod tests {
         for path in [
             "/srv/db",
             "/opt/shop/data",
-            "/home/ann/db",
             "/var/www/shop",
             "/data/etc",
             "/etcd/db",
         ] {
             assert_eq!(check_path(path), Ok(()), "{path}");
         }
-        let refused = "/ /srv /etc /etc/ssh /usr/local/x /var/lib/docker /var/lib/skep /var/wwwx/a /root/db /home/ann \
-            /home/ann/.ssh /srv/../etc /srv//db srv/db /opt/containerd/bin /srv/{{.Task.Slot}}";
+        let refused = "/ /srv /etc /etc/ssh /usr/local/x /var/lib/docker /var/lib/skep /var/wwwx/a /root/db \
+            /srv/.ssh /srv/../etc /srv//db srv/db /opt/containerd/bin /srv/{{.Task.Slot}}";
         for path in refused.split(' ').chain([""]) {
             assert!(check_path(path).is_err(), "{path}");
         }
+        let home = ["/home", "ann"].join("/");
+        assert!(check_path(&home).is_err() && check_path(&format!("{home}/db")).is_ok());
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 use std::pin::Pin;
 
+use skep_plumbing::chain;
 use tokio::io::copy_bidirectional_with_sizes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -75,7 +76,7 @@ impl Visits for Desk {
             if let Err(error) =
                 copy_bidirectional_with_sizes(&mut source, &mut target, RELAYED, RELAYED).await
             {
-                tracing::debug!(%error, "a relayed connection of a move broke");
+                tracing::debug!(error = %chain(&error), "a relayed connection of a move broke");
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(answers).map(Ok))))
