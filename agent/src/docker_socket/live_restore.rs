@@ -49,6 +49,19 @@ pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     or_empty(fs::read_to_string(path)).with_context(|| format!("read {}", path.display()))
 }
 
+/// Whether the file has the option, with either value.
+pub(super) fn is_named(path: &Path) -> anyhow::Result<bool> {
+    let settings = parse(&read(path)?).with_context(|| path.display().to_string())?;
+    Ok(settings.contains_key(OPTION))
+}
+
+/// Fails where [`switch_on`] would refuse. Changes nothing.
+pub(super) fn check(path: &Path) -> anyhow::Result<()> {
+    with(&read(path)?)
+        .map(drop)
+        .with_context(|| path.display().to_string())
+}
+
 /// Whether the file was changed. Docker reads it when it is reloaded.
 ///
 /// # Errors

@@ -90,7 +90,21 @@ pub async fn release() -> anyhow::Result<()> {
 /// When [`take`] would refuse for another reason than Swarm mode.
 pub async fn check() -> anyhow::Result<()> {
     check_host()?;
+    live_restore::check(Path::new(SETTINGS))?;
     without_obstacle().await.map(drop)
+}
+
+/// Takes live-restore out of Docker's settings, because Docker does not start in Swarm mode with it. [`release`] leaves the option
+/// there if [`take`] was interrupted before it had noted that the option was off.
+///
+/// # Errors
+/// When the settings cannot be changed, or Docker does not read them.
+pub async fn end_live_restore() -> anyhow::Result<()> {
+    if !live_restore::is_named(Path::new(SETTINGS))? {
+        return Ok(());
+    }
+    say!("switching live-restore off in {SETTINGS}: Docker's Swarm mode does not work with it");
+    switch_live_restore_off().await
 }
 
 async fn without_obstacle() -> anyhow::Result<Listening> {

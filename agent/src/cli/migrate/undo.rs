@@ -208,10 +208,10 @@ pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result
         post_path_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
     }
     switch::release().await?;
+    switch::end_live_restore().await?;
     ensure!(
         !Engine::new(of_engine(None)).info().await?.live_restore,
-        "Docker does not start in Swarm mode with live-restore: switch it off in {}, restart Docker, and repeat this command",
-        switch::SETTINGS
+        "Docker does not start in Swarm mode with live-restore: remove that option of dockerd, restart Docker, and repeat this command"
     );
     stop_docker().await?;
     // Docker has made an empty folder, which the rename replaces.
