@@ -97,6 +97,8 @@ async fn managers_that_leave_together_leave_a_leader_behind() {
     let [one, two, three] = three().await;
     let four = one.join_manager().await;
     let five = one.join_manager().await;
+    // On a busy machine, a join may return before the new manager votes.
+    until("five voters", || voters(&five).len() == 5).await;
     let all = [&one, &two, &three, &four, &five];
     let clients = all.map(|node| client(node, &all));
     let leaving = [one, two, three, four].into_iter().zip(clients);
