@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use skep_plumbing::chain;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::{Instant, sleep, timeout};
@@ -37,7 +38,7 @@ pub struct Server {
 /// Never returns. The rules stay in force when the task ends.
 pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
     let stored = PassingFile::new(&state_dir).load().unwrap_or_else(|error| {
-        tracing::error!(%error, "no ports are passed on: run `skep migrate status` where the move was started");
+        tracing::error!(error = %chain(&error), "no ports are passed on: run `skep migrate status` where the move was started");
         None
     });
     let mut server = Server {
@@ -49,8 +50,8 @@ pub async fn serve(listener: UnixListener, state_dir: PathBuf, driver: Driver) {
     };
     loop {
         let failure = server.round().await.err().map(|error| format!("{error:#}"));
-        if let Some(error) = failure.as_ref().filter(|_| failure != server.failure) {
-            tracing::warn!(%error, "pass ports on to other hosts");
+        if let Some(causes) = failure.as_ref().filter(|_| failure != server.failure) {
+            tracing::warn!(error = %causes, "pass ports on to other hosts");
         }
         server.failure = failure;
         tokio::select! {
