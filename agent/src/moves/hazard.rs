@@ -1,7 +1,8 @@
 //! Finds the ways in which somebody else could lead a move to other files of the host. Every function here blocks.
 //!
-//! A move renames and removes files beside a labelled folder by their paths, as root. Whoever can write to a parent of that folder could
-//! replace a part of such a path by a symbolic link. The source could also send a symbolic link where a task mounts a part of the folder.
+//! A move renames and removes files beside a labelled folder by their paths, as root. Whoever can write to a parent of that folder
+//! could replace a part of such a path by a symbolic link. The source could also send a symbolic link where a task mounts a part of
+//! the folder.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

@@ -1,7 +1,7 @@
 //! The hashes of a file's blocks, and which blocks differ.
 //!
-//! Databases write pages in place, so blocks have fixed borders. With blocks of 16 KiB, a change of 1 % of the 8 KiB pages sends 2 % of
-//! the file. Files are read in spans of 64 blocks.
+//! Databases write pages in place, so blocks have fixed borders. With blocks of 16 KiB, a change of 1 % of the 8 KiB pages sends 2 %
+//! of the file. Files are read in spans of 64 blocks.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! What the sender knows of the target's folder: its names, its files, and the hashes of their blocks.
 //!
-//! The sender updates the replica with each change that it sends. A change that the target cannot apply ends the session, so the replica
-//! is never wrong in a session that goes on.
+//! The sender updates the replica with each change that it sends. A change that the target cannot apply ends the session, so the
+//! replica is never wrong in a session that goes on.
 
 use std::collections::BTreeMap;
 

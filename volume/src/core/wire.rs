@@ -1,7 +1,7 @@
 //! The wire format. Never reuse a tag.
 //!
-//! Each side first sends a greeting: `skep-vol`, then the oldest and the newest version that it speaks (16 bits each). Frames follow: a
-//! length of 32 bits, then a [`Message`] of that length. Numbers are big-endian. An empty frame only shows that its sender is alive.
+//! Each side first sends a greeting: `skep-vol`, then the oldest and the newest version that it speaks (16 bits each). Frames follow:
+//! a length of 32 bits, then a [`Message`] of that length. Numbers are big-endian. An empty frame only shows that its sender is alive.
 //!
 //! ```text
 //! target:  Have... Hashes... Listed

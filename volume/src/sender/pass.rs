@@ -5,8 +5,8 @@
 //!
 //! - A write in the same tick of the clock as the previous write. So a file settles only if its ctime is older than
 //!   [`Options::settle`] when the pass begins.
-//! - A write through `mmap` to a page that is dirty already. So a pass begins with `syncfs`. That write-protects all dirty pages, and the
-//!   next write to any of them faults and sets the ctime. On file systems without this behaviour, no file ever settles.
+//! - A write through `mmap` to a page that is dirty already. So a pass begins with `syncfs`. That write-protects all dirty pages, and
+//!   the next write to any of them faults and sets the ctime. On file systems without this behaviour, no file ever settles.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,8 +1,8 @@
 //! Three managers with the service `db`, which has one volume for each database. Holds a move at a step, and checks the data.
 //!
 //! All nodes share the folder `witness`, where the service notes each commit that a database has confirmed (see
-//! `tests/src/images/databases.sh`). Each commit takes the next number from its own database. So a number appears twice in that list if
-//! a commit was lost, if a task started without its data, or if two tasks ran at once.
+//! `tests/src/images/databases.sh`). Each commit takes the next number from its own database. So a number appears twice in that list
+//! if a commit was lost, if a task started without its data, or if two tasks ran at once.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
