@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use skep_swarm::core::state::{ClusterState, is_assigned, is_job, is_wanted, node_name, task_name};
+use skep_swarm::core::state::{
+    ClusterState, is_assigned, is_job, is_wanted, node_name, replicas_of, task_name,
+};
 use skep_swarm::model::*;
 
 use super::groups::groups;
 use super::needs::{can_run_on, is_global, on_both_sides};
-use super::old::OldSwarm;
+use super::old::{OldService, OldSwarm, OldTask};
 use super::passing::{PassedPort, Passing, ports_of, would_trust_hosts};
 
 type Ids = BTreeSet<String>;
@@ -161,4 +163,44 @@ fn without_clashes(ports: &[PassedPort]) -> Vec<PassedPort> {
         });
     }
     kept
+}
+
+/// Why a service does not run in Docker Swarm again after `undo`. Only services count that ran in `skep`, or earlier in Docker Swarm
+/// (`before`). They are matched by name, because Docker gives new ids to the services that come back.
+pub fn not_back(docker: &OldSwarm, skep: &ClusterState, before: &Places) -> Option<String> {
+    let in_skep = places_in_skep(skep);
+    let has_run = |service: &Service| before.contains_key(&service.id) || in_skep.contains_key(&service.id);
+    let is_expected = |service: &&OldService| {
+        let spec = &service.spec;
+        let wants_tasks = !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0);
+        wants_tasks
+            && skep
+                .service_named(&spec.name)
+                .is_some_and(|service| has_run(service))
+    };
+    let mut expected = docker.services.iter().filter(is_expected);
+    expected.find_map(|service| not_running_in_docker(docker, service))
+}
+
+fn not_running_in_docker(docker: &OldSwarm, service: &OldService) -> Option<String> {
+    let tasks = || docker.tasks.iter().filter(|task| task.service_id == service.id);
+    let has_started = |task: &OldTask| match task.status.state() {
+        TaskState::Running => task.is_wanted(),
+        state => state == TaskState::Complete,
+    };
+    let is_starting = |task: &OldTask| {
+        task.is_wanted() && !task.node_id.is_empty() && task.status.state() < TaskState::Running
+    };
+    if tasks().any(has_started) && !tasks().any(is_starting) {
+        return None;
+    }
+    let with_error = tasks().filter(|task| !task.status.err.is_empty());
+    let name = &service.spec.name;
+    Some(match with_error.max_by_key(|task| task.created_at) {
+        Some(task) => format!(
+            "{name} is starting in Docker Swarm. Its last error: {}",
+            task.status.err
+        ),
+        None => format!("{name} is starting in Docker Swarm"),
+    })
 }

@@ -9,8 +9,8 @@ use skep_swarm::model::*;
 use super::planners::{apply, settle};
 use super::*;
 use crate::core::import::{ImportError, Rest, import, without_services};
-use crate::core::old::OldTask;
-use crate::core::served::{Places, Side, table};
+use crate::core::old::{OldService, OldTask};
+use crate::core::served::{Places, Side, not_back, table};
 use crate::core::steps::{Sides, Step};
 
 fn ids(text: &str) -> BTreeSet<String> {
@@ -254,4 +254,43 @@ fn imported_services_are_planned_like_those_of_a_rescue() {
         assert_eq!(import(&again, &state, &all, Rest::Needed).err(), Some(refusal));
         assert_eq!(settle(&mut state), settle(&mut whole));
     }
+}
+
+#[test]
+fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
+    let (skep, _) = swarm(&["web"]);
+    let web = skep.service_named("web").unwrap();
+    let before = Places::from([(web.id.clone(), ids("w1"))]);
+    let task = |state: TaskState, desired_state, err: &str| OldTask {
+        service_id: "new".to_string(),
+        node_id: "w1".to_string(),
+        desired_state,
+        status: TaskStatus {
+            state: state.into(),
+            err: err.to_string(),
+            ..TaskStatus::default()
+        },
+        ..OldTask::default()
+    };
+    let missing = |tasks: &[OldTask], before: &Places| {
+        let service = OldService {
+            id: "new".to_string(),
+            spec: web.spec.clone(),
+            ..OldService::default()
+        };
+        let docker = OldSwarm {
+            services: vec![service],
+            tasks: tasks.to_vec(),
+            ..OldSwarm::default()
+        };
+        not_back(&docker, &skep, before)
+    };
+    let running = task(TaskState::Running, TaskState::Running, "");
+    let failed = task(TaskState::Failed, TaskState::Shutdown, "port is taken");
+    let restarting = task(TaskState::Ready, TaskState::Ready, "");
+    assert_eq!(missing(&[], &Places::new()), None, "it never ran");
+    assert_eq!(missing(&[], &before).unwrap(), "web is starting in Docker Swarm");
+    assert_eq!(missing(&[running.clone(), failed.clone()], &before), None);
+    let said = missing(&[running, failed, restarting], &before).unwrap();
+    assert!(said.ends_with("Its last error: port is taken"), "{said}");
 }

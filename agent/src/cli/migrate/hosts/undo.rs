@@ -10,6 +10,7 @@ use serde_json::json;
 use skep_migrate::core::back::{Difference, Scope, Services, compare};
 use skep_migrate::core::import::copy_services;
 use skep_migrate::core::old::{OldSwarm, OldTask};
+use skep_migrate::core::served::not_back;
 use skep_migrate::core::translate::node_named;
 use skep_plumbing::disk;
 use skep_swarm::core::backup::Backup;
@@ -49,11 +50,13 @@ impl Mover {
             }
             _ => self.begin_undo(consent).await?,
         };
-        self.go_back(only.as_ref())
-            .await
-            .context("the way back has stopped. `skep migrate undo` goes on")?;
+        let stopped = "the way back has stopped. `skep migrate undo` goes on";
+        let skep = self.go_back(only.as_ref()).await.context(stopped)?;
+        let missing = |world: &World, record: &Record| not_back(&world.old, &skep, &record.places);
+        let all_run = self.watch(PATIENCE, missing).await.map(drop);
+        self.clean_up().await.context(stopped)?;
         say!("\nAll hosts are in their Docker swarm again.");
-        Ok(())
+        all_run.context("not all services run yet: `docker service ls` shows which")
     }
 
     /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for everything.
@@ -144,9 +147,9 @@ impl Mover {
         Ok((backup, only, difference))
     }
 
-    async fn go_back(&mut self, only: Option<&Names>) -> anyhow::Result<()> {
-        let parcel = Parcel::beside(&self.folder);
-        let backup = parcel
+    /// Returns the last state of Skep's swarm.
+    async fn go_back(&mut self, only: Option<&Names>) -> anyhow::Result<ClusterState> {
+        let backup = Parcel::beside(&self.folder)
             .load()?
             .context("the sealed copy of Skep's state is gone")?;
         self.stop_skeps_tasks().await?;
@@ -159,14 +162,15 @@ impl Mover {
         say!("  starting the services in Docker Swarm");
         let difference = difference(&backup.state, &self.read_old()?, only)?;
         back::write(&of_engine(None), &difference).await?;
-        if let Err(error) = self.watch(PATIENCE, starting_in_docker).await {
-            say!("    not all tasks run yet: {error:#}");
-        }
+        Ok(backup.state)
+    }
+
+    async fn clean_up(&mut self) -> anyhow::Result<()> {
         self.end_passing().await?;
         // Without the record, nobody would look for the parcel.
         let path = Record::path(&self.folder);
         disk::remove(&path).with_context(|| format!("remove {}", path.display()))?;
-        parcel.delete()
+        Parcel::beside(&self.folder).delete()
     }
 
     /// A host that leaves Skep kills its containers. Draining gives a database its grace period, and starts it nowhere else.
