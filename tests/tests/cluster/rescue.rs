@@ -74,16 +74,18 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
     let nodes = one
         .engine(&["node", "inspect", "--format", NODES, one.name(), two.name()])?
         .ok()?;
-    let plan = one.skep(&["migrate", "plan", "--with-unconfirmed"])?;
+    // These nodes cannot reach each other by SSH. `plan` shows the plan all the same, and `run` changes nothing.
+    let no_ssh = ["--ssh", "false {address}"];
+    let plan = one.skep_output(&[&["migrate", "plan", "--with-unconfirmed"], &no_ssh[..]].concat())?;
     ensure!(
-        plan.contains(&format!("task 1 runs only on {}", two.name())),
+        plan.stdout
+            .contains(&format!("task 1 runs only on {}", two.name())),
         "{plan}"
     );
-    let refusal = one.skep_output(&["migrate", "run", "--yes"])?;
-    ensure!(
-        refusal.stderr.contains("moves only a swarm of one host"),
-        "{refusal}"
-    );
+    let run = one.skep_output(&[&["migrate", "run", "--yes"], &no_ssh[..]].concat())?;
+    for said in [plan, run] {
+        ensure!(said.refused()?.contains("(see --ssh)"), "{said}");
+    }
     sh(
         one,
         &format!("cp -a --sparse=always /var/lib/docker/swarm {COPY}"),
