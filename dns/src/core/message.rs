@@ -88,12 +88,13 @@ pub fn respond_outside(zones: &Zones, bytes: &[u8], transport: Transport, turn: 
     Some(request.encode(message))
 }
 
-/// A reply that only says "ask by TCP", and is no longer than the query. `None`: the query cannot be answered by TCP either.
+/// A reply that only says "ask by TCP", and is no longer than the query. `None`: the query cannot be answered by TCP either, or its
+/// name is compressed, which would make the reply longer.
 pub fn ask_by_tcp(bytes: &[u8]) -> Option<Vec<u8>> {
     let request = read(bytes, Transport::Udp, false).ok()?;
     let mut message = request.response(ResponseCode::NoError);
     message.metadata.truncation = true;
-    Some(request.encode(message))
+    Some(request.encode(message)).filter(|reply| reply.len() <= bytes.len())
 }
 
 /// Whether a reply says that the query could not be read.
