@@ -35,7 +35,7 @@ pub struct Options {
     pub consent: Consent,
 }
 
-/// What goes back with the host.
+/// The changes made in Skep that `undo` writes into the Docker swarm.
 struct Changes {
     reader: Reader,
     skep: Backup,

@@ -16,7 +16,7 @@ fn duration(size: u64) -> String {
     }
 }
 
-/// What the user is asked to confirm.
+/// Describes a proposed move of volumes, for the user to confirm.
 pub fn proposal(proposal: &Proposal) -> String {
     let (from, mut lines) = (&proposal.from, Vec::new());
     for one in &proposal.moves {
@@ -74,7 +74,7 @@ fn proposed(from: &str, one: &Proposed) -> Vec<String> {
     lines
 }
 
-/// What the move is doing.
+/// Describes the progress of a move of volumes.
 pub fn progress(row: &MoveRow) -> String {
     let share = format!("{} of {}", bytes(row.done_bytes), bytes(row.total_bytes));
     let way = if row.is_relayed { ", through a manager" } else { "" };

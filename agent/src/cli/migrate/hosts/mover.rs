@@ -50,7 +50,7 @@ pub struct Mover {
     warnings: BTreeSet<String>,
 }
 
-/// One look at all hosts and both swarms.
+/// The state of all hosts and of both swarms, as read in one round.
 pub struct World {
     /// By node id.
     pub facts: BTreeMap<String, Facts>,
@@ -72,7 +72,7 @@ impl World {
         hosts.map(|(id, _)| id.clone()).collect()
     }
 
-    /// What the planner of steps needs.
+    /// Returns the input from which the next steps of the move are planned.
     pub fn sides(&self, record: &Record) -> Sides<'_> {
         let node = |host: &Host| {
             let mut node: Node = node_named(&self.old, &host.id)?.clone();

@@ -147,7 +147,7 @@ pub fn phase(record: &Record) -> String {
     }
 }
 
-/// What runs where.
+/// Describes for the user what runs in Docker Swarm and what runs in Skep.
 pub fn sides(record: &Record, world: &World) -> String {
     let host = |host: &Host| {
         let facts = &world.facts[&host.id];
