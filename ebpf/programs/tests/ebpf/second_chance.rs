@@ -156,6 +156,38 @@ fn scaling_and_another_entry_at_the_same_time() {
     }
 }
 
+/// In most rows, three new tasks now rank above a session's task.
+#[test]
+fn connections_outlive_a_service_that_grows_fourfold() {
+    let mut lab = lab();
+    publish(&mut lab, 2, &[]);
+    lab.sync();
+    let mut all = sessions(&lab, CONNECTIONS);
+    publish(&mut lab, 8, &[]);
+    for node in 0..3 {
+        lab.sync_one(node);
+        for entry in 0..3 {
+            enter_at(&mut lab, entry);
+            let when = format!("told up to node {}, entered at {}", node + 1, entry + 1);
+            all_live(&mut all, &[], &when);
+        }
+    }
+}
+
+/// The entry node knows a new task first, and sends connections to that task's node. That node gives them to an old task of any rank.
+#[test]
+fn connections_that_begin_while_tables_differ_go_on() {
+    let mut lab = lab();
+    publish(&mut lab, 4, &[]);
+    lab.sync();
+    enter_at(&mut lab, 0);
+    publish(&mut lab, 5, &[]);
+    lab.sync_one(0);
+    let mut all = sessions(&lab, 4 * CONNECTIONS);
+    lab.sync();
+    all_live(&mut all, &[], "all nodes have the new table");
+}
+
 #[test]
 fn the_holder_dies_right_after_scaling() {
     let mut lab = lab();

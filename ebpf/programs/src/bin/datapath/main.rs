@@ -22,6 +22,7 @@ mod passed;
 mod ranks;
 mod reply;
 mod row;
+mod search;
 mod send;
 mod shortcut;
 mod skb;

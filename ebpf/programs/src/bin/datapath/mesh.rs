@@ -26,7 +26,7 @@ use crate::send::{
 use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::work::{NO_PORT, Work, read_clock};
-use crate::{flood, flows, row};
+use crate::{flood, flows, row, search};
 
 /// Finds the published port the packet is for and the row of its flow. `false`: not published.
 #[inline(always)]
@@ -86,7 +86,9 @@ global! {
 fn decide_and_carry_out<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     read_clock(work);
     decide(work);
-    if work.decision.kind == NOBODY {
+    if search::is_due(work) {
+        search::search(work);
+    } else if work.decision.kind == NOBODY {
         decide_again(work);
     }
     if A::SIDE == 0 {

@@ -17,12 +17,18 @@ use crate::maps::{mark, node};
 use crate::row::{rows_are_new, task};
 use crate::work::{Decision, NO_COLUMN, NO_PORT, Work};
 
-struct View<'a, A> {
+/// The row of the packet in `work`.
+pub struct View<'a, A> {
     work: &'a mut Work<A>,
     me: u32,
 }
 
-impl<A: Family> View<'_, A> {
+impl<'a, A: Family> View<'a, A> {
+    #[inline(always)]
+    pub fn of(work: &'a mut Work<A>) -> Self {
+        View { work, me: node() }
+    }
+
     #[inline(always)]
     fn task(&self, column: usize) -> Option<&'static TaskValue> {
         task(self.work, column)
@@ -186,8 +192,7 @@ pub fn decide<A: Family>(work: &mut Work<A>) -> u32 {
         Opening::Yes
     };
     let hop = work.hop as u8;
-    let me = node();
-    let choice = choose(&mut View { work, me }, hop, opening);
+    let choice = choose(&mut View::of(work), hop, opening);
     let (kind, column, here) = match choice {
         Choice::Deliver(column) => (DELIVER, column, None),
         Choice::Open(column) => (OPEN, column, None),
@@ -210,7 +215,7 @@ pub fn decide<A: Family>(work: &mut Work<A>) -> u32 {
 /// own: the stack of [`decide`] is full.
 #[inline(never)]
 pub fn decide_again<A: Family>(work: &mut Work<A>) -> u32 {
-    let (hop, me, opens) = (work.hop as u8, node(), work.headers.opens());
+    let (hop, opens) = (work.hop as u8, work.headers.opens());
     if !opens {
         return 0;
     }
@@ -218,7 +223,7 @@ pub fn decide_again<A: Family>(work: &mut Work<A>) -> u32 {
         view.task(column)
             .is_some_and(|task| mark(task.node) == MARK_SILENT)
     };
-    if let Some(column) = second_choice(&mut View { work, me }, hop, is_silent) {
+    if let Some(column) = second_choice(&mut View::of(work), hop, is_silent) {
         work.decision.kind = PASS_ON;
         work.decision.column = column as u32;
     }

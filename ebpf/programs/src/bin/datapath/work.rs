@@ -44,6 +44,8 @@ pub struct Work<A> {
     /// Of `row.rs`: the best tasks of the row that is not the packet's, and a row that is being computed.
     pub other_row: [u16; 2],
     pub ranking: Ranking,
+    /// Of `search.rs`: the task whose node gets the packet next.
+    pub onward: u16,
     pub network: u32,
     /// Not 0: packets of the network go through the tunnel, or (of a packet from another node) this one came through it.
     pub encrypted: u32,
