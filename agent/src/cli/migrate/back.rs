@@ -18,6 +18,8 @@ use crate::cli::show::text;
 const LOOK: Duration = Duration::from_millis(100);
 /// How often an object is read again if Docker has changed the object just before the update.
 const TRIES: u32 = 10;
+/// How often the steps that are left are taken.
+const ROUNDS: u32 = 3;
 /// How long Docker may refuse a network because the containers of its predecessor are still being removed.
 const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
 /// How long Docker is given to create and schedule tasks.
@@ -35,11 +37,27 @@ pub async fn skep_state() -> anyhow::Result<Backup> {
     Ok(Backup::open(&sealed, &key, level::NEWEST)?)
 }
 
-/// Carries out the steps on the Docker manager at `socket`. One step that Docker refuses does not hold up the other steps.
+/// Carries out the steps that `compare` returns on the Docker manager at `socket`. A busy swarm refuses requests with a time-out, and
+/// may have carried them out all the same. So after a failure, this compares again and takes the steps that are left.
 ///
 /// # Errors
-/// When the Engine does not answer, or has refused steps. Compare again to get the steps that are left.
-pub async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
+/// When the Engine still does not answer, or still refuses steps.
+pub async fn write_patiently(
+    socket: &Path,
+    mut compare: impl FnMut() -> anyhow::Result<Difference>,
+) -> anyhow::Result<()> {
+    for _ in 1..ROUNDS {
+        let Err(error) = write(socket, &compare()?).await else {
+            return Ok(());
+        };
+        say!("trying again, because of this error: {error:#}");
+        sleep(SCHEDULING).await;
+    }
+    write(socket, &compare()?).await
+}
+
+/// One step that Docker refuses does not hold up the other steps.
+async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for step in &difference.steps {
         say!("{step}");

@@ -5,12 +5,13 @@
 //! - `hosts/record.rs` has what the command remembers between two runs.
 //! - `hosts/link.rs` reaches a host through SSH, and `hosts/serve.rs` carries out `hosts/orders.rs` there.
 //! - `hosts/mover.rs` looks at both swarms, and keeps the hosts passing ports on.
-//! - `hosts/step.rs` takes a step, and `hosts/undo.rs` goes back.
+//! - `hosts/step.rs` takes a step, and `hosts/undo.rs` goes back. Both change roles in the old swarm through `hosts/roles.rs`.
 
 mod link;
 mod mover;
 mod orders;
 mod record;
+mod roles;
 pub mod serve;
 mod step;
 mod tell;
@@ -79,10 +80,7 @@ async fn open(folder: PathBuf, mut reader: Reader, reach: Reach) -> anyhow::Resu
         moved: Ids::new(),
         phase: Phase::BetweenSteps,
     };
-    ensure!(
-        record.hosts.iter().any(|host| host.id == record.own),
-        "this host is no node of its swarm"
-    );
+    record.own_host()?;
     say!("checking {} hosts", record.hosts.len());
     let mut mover = Mover::connect(folder, record, reader).await?;
     let facts = mover.facts().await?;

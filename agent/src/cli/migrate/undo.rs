@@ -174,11 +174,8 @@ impl Changes {
             let drained = back::update(api, &path, None, |spec| spec["Availability"] = json!("drain"));
             drained.await.context("drain this node")?;
         }
-        back::write(
-            &socket,
-            &difference(&self.skep, &self.reader.read(folder)?, true)?,
-        )
-        .await?;
+        let compare = || difference(&self.skep, &self.reader.read(folder)?, true);
+        back::write_patiently(&socket, compare).await?;
         let left = difference(&self.skep, &self.reader.read(folder)?, false)?.steps;
         if left.is_empty() {
             say!("compared again: Docker has taken all changes");

@@ -11,7 +11,10 @@ use super::*;
 type Exchange = (&'static str, u16, &'static str);
 
 /// The Engine expects exactly these requests, and goes away after the last one.
-async fn written(steps: Vec<Step>, script: &[Exchange]) -> anyhow::Result<()> {
+async fn with_engine(
+    script: &[Exchange],
+    work: impl AsyncFnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("docker.sock");
     let listener = UnixListener::bind(&socket).unwrap();
@@ -35,12 +38,19 @@ async fn written(steps: Vec<Step>, script: &[Exchange]) -> anyhow::Result<()> {
             stream.write_all(answer.as_bytes()).await.unwrap();
         }
     };
-    let difference = Difference {
+    let both = async { tokio::join!(work(&socket), engine).0 };
+    tokio::time::timeout(Duration::from_secs(60), both).await.unwrap()
+}
+
+fn difference(steps: Vec<Step>) -> Difference {
+    Difference {
         steps,
         ..Difference::default()
-    };
-    let both = async { tokio::join!(write(&socket, &difference), engine).0 };
-    tokio::time::timeout(Duration::from_secs(60), both).await.unwrap()
+    }
+}
+
+async fn written(steps: Vec<Step>, script: &[Exchange]) -> anyhow::Result<()> {
+    with_engine(script, async |socket| write(socket, &difference(steps)).await).await
 }
 
 fn node_step() -> Step {
@@ -98,4 +108,23 @@ async fn an_engine_that_is_gone_ends_the_steps() {
     let steps = vec![Step::RemoveNetwork("jobs".to_string()), node_step()];
     let error = written(steps, &[]).await.unwrap_err();
     assert_eq!(error.to_string(), "remove network jobs");
+}
+
+#[tokio::test]
+async fn after_a_time_out_only_the_steps_that_are_left_are_taken() {
+    let script = [
+        (
+            "GET /services?",
+            500,
+            r#"{"message": "context deadline exceeded"}"#,
+        ),
+        ("POST /networks/create ", 201, "{}"),
+    ];
+    let mut steps = vec![
+        Step::CreateNetwork(Default::default()),
+        Step::RemoveService("db".to_string()),
+    ];
+    let compare = || Ok(difference(Vec::from_iter(steps.pop())));
+    let work = async |socket: &Path| write_patiently(socket, compare).await;
+    with_engine(&script, work).await.unwrap();
 }

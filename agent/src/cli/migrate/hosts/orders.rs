@@ -46,6 +46,10 @@ pub enum Order {
     State,
     /// Proposes encoded commands.
     Import(Vec<String>),
+    /// Makes the host the only voter of its Docker swarm.
+    ForceNewCluster {
+        address: IpAddr,
+    },
     LeaveDocker,
     /// Makes Skep's swarm from an encoded state, as the node `node_id`.
     Found {
@@ -83,6 +87,8 @@ pub struct Facts {
     pub trouble: String,
     pub node_id: String,
     pub is_manager: bool,
+    /// The host is in Docker Swarm, and would start as a manager of that swarm.
+    pub has_manager_certificate: bool,
     /// The ids of the services that have a running container on the host.
     pub running: BTreeSet<String>,
 }

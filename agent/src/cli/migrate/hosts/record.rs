@@ -88,6 +88,11 @@ impl Record {
             .with_context(|| format!("write {}", path.display()))
     }
 
+    pub fn own_host(&self) -> anyhow::Result<&Host> {
+        let own = self.hosts.iter().find(|host| host.id == self.own);
+        own.context("this host is no node of its swarm")
+    }
+
     pub fn hosts_of<'a>(&'a self, ids: &'a Ids) -> impl Iterator<Item = &'a Host> {
         self.hosts.iter().filter(|host| ids.contains(&host.id))
     }

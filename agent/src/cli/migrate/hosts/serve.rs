@@ -8,6 +8,8 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use skep_control::{AddressOptions, Clock};
 use skep_swarm::core::backup::Backup;
@@ -82,6 +84,13 @@ async fn carry_out(order: Order, folder: &Path) -> anyhow::Result<Value> {
                 post_slowly("import", STANDARD.decode(command)?.into()).await?;
             }
         }
+        Order::ForceNewCluster { address } => {
+            let own = addresses(folder, address)?;
+            let request = json!({
+                "ListenAddr": own.listen, "AdvertiseAddr": own.advertise, "DataPathAddr": own.data_path, "ForceNewCluster": true,
+            });
+            Api(&of_engine(None)).post("/swarm/init", &request, None).await?;
+        }
         Order::LeaveDocker => leave_docker(folder).await?,
         Order::Found {
             state,
@@ -147,8 +156,19 @@ async fn look(folder: &Path) -> anyhow::Result<Facts> {
         },
         node_id: info["NodeID"].as_str().unwrap_or_default().to_string(),
         is_manager: info["ControlAvailable"] == true,
+        has_manager_certificate: swarm == Swarm::Docker && has_manager_certificate(folder)?,
         running: services.map(String::from).collect(),
     })
+}
+
+/// The certificate's organizational unit names the role (swarmkit ca/config.go).
+fn has_manager_certificate(folder: &Path) -> anyhow::Result<bool> {
+    let path = folder.join("certificates/swarm-node.crt");
+    let what = || format!("read {}", path.display());
+    let der = CertificateDer::from_pem_file(&path).with_context(what)?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(&der).with_context(what)?;
+    let mut units = certificate.subject().iter_organizational_unit();
+    Ok(units.any(|unit| unit.as_str() == Ok("swarm-manager")))
 }
 
 async fn check(folder: &Path, address: IpAddr) -> anyhow::Result<()> {

@@ -139,29 +139,15 @@ impl Mover {
 
     /// Managers become workers before they leave, so that the remaining managers keep their majority.
     async fn demote(&self, world: &World, hosts: &Ids) -> anyhow::Result<()> {
-        let docker = (Swarm::Docker, self.record.own.as_str());
         let votes = |host: &&Host| {
             let facts = &world.facts[&host.id];
             facts.swarm == Some(Swarm::Docker)
                 && host.id != self.record.own
-                && (host.is_manager() || facts.is_manager)
+                && (host.is_manager() || facts.has_manager_certificate)
         };
         for host in self.record.hosts_of(hosts).filter(votes) {
             say!("  making {} a worker of Docker Swarm", host.name);
-            self.update_node(docker, &host.id, |spec| spec.role = Role::Worker.into())
-                .await?;
-            retry(PATIENCE, async || {
-                let node = Api(&of_engine(None)).get(&format!("/nodes/{}", host.id)).await?;
-                let facts: Facts = self.link(&host.id).order(&Order::Look).await?;
-                let is_worker = node["ManagerStatus"].is_null() && !facts.is_manager;
-                ensure!(
-                    is_worker && facts.works_in(Swarm::Docker),
-                    "{} is no worker yet",
-                    host.name
-                );
-                Ok(())
-            })
-            .await?;
+            self.set_role(host, Role::Worker).await?;
         }
         Ok(())
     }

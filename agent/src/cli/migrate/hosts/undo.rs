@@ -15,7 +15,7 @@ use skep_migrate::core::translate::node_named;
 use skep_plumbing::disk;
 use skep_swarm::core::backup::Backup;
 use skep_swarm::core::state::{ClusterState, node_name};
-use skep_swarm::model::{Availability, NodeState, TaskState};
+use skep_swarm::model::{Availability, NodeSpec, NodeState, Role, TaskState};
 
 use super::mover::{Mover, PATIENCE, TASK_PATIENCE, World, retry};
 use super::orders::{Method, Order, Swarm};
@@ -160,8 +160,8 @@ impl Mover {
             .await?;
         self.restore_nodes().await?;
         say!("  starting the services in Docker Swarm");
-        let difference = difference(&backup.state, &self.read_old()?, only)?;
-        back::write(&of_engine(None), &difference).await?;
+        let compare = || difference(&backup.state, &self.read_old()?, only);
+        back::write_patiently(&of_engine(None), compare).await?;
         Ok(backup.state)
     }
 
@@ -240,6 +240,8 @@ impl Mover {
                 .ask(Swarm::Docker, Method::Post, "/swarm/unlock", Some(key))
                 .await?;
         }
+        // An interrupted change of roles may have cost the swarm its majority.
+        self.set_role(self.record.own_host()?, Role::Manager).await?;
         let away = |world: &World, record: &Record| {
             let is_back = |host: &Host| {
                 let node = node_named(&world.old, &host.id);
@@ -250,21 +252,22 @@ impl Mover {
             Some(format!("{} is not ready in Docker Swarm", host.name))
         };
         self.watch(PATIENCE, away).await?;
-        for host in &self.record.hosts {
-            let (role, availability) = (host.spec.role, host.spec.availability);
-            self.update_node((Swarm::Docker, own.as_str()), &host.id, |spec| {
-                (spec.role, spec.availability) = (role, availability)
-            })
-            .await?;
+        // Docker can fail if two managers join at once (swarmkit issue 2196). No task starts meanwhile, which keeps the hosts quick.
+        for host in self
+            .record
+            .hosts
+            .iter()
+            .filter(|host| host.is_manager() && host.id != own)
+        {
+            say!("  making {} a manager of Docker Swarm", host.name);
+            self.set_role(host, Role::Manager).await?;
         }
-        let no_manager = |world: &World, record: &Record| {
-            let host = record
-                .hosts
-                .iter()
-                .find(|host| host.is_manager() && !world.facts[&host.id].is_manager)?;
-            Some(format!("{} is no manager of Docker Swarm yet", host.name))
-        };
-        self.watch(PATIENCE, no_manager).await.map(drop)
+        for host in &self.record.hosts {
+            let restore = |spec: &mut NodeSpec| spec.availability = host.spec.availability;
+            self.update_node((Swarm::Docker, own.as_str()), &host.id, restore)
+                .await?;
+        }
+        Ok(())
     }
 }
 
