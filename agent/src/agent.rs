@@ -1,7 +1,7 @@
 //! `skep agent`: starts and stops the agent's parts in order, and reports readiness and status to systemd. Refuses to start if the
 //! kernel is unsuitable, or if Docker is missing. Also decides who may use the API socket.
 //!
-//! Beside an Engine in Swarm mode, the agent runs in its *small mode*: it only passes ports on for `skep migrate` (`passing.rs`).
+//! Beside an Engine in Swarm mode, the agent runs in its *small mode*: it only helps `skep migrate` (`passing.rs`).
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
@@ -125,15 +125,24 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let Some(data_root) = ended? else { return Ok(()) };
     stop_work.abort();
     tracing::info!("{}", in_swarm_mode(&docker_socket));
-    notify(&[
-        NotifyState::Ready,
-        NotifyState::Status("waiting: Docker is in Swarm mode"),
-    ]);
+    notify(&[NotifyState::Ready]);
+    show_in_small_mode(None);
+    let engine = Engine::new(docker_socket);
     tokio::select! {
+        () = passing::wrong_side::watch(&options.state_dir, &engine, show_in_small_mode) => Ok(()),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
         () = end_of_swarm_mode(&data_root) => Err(start_again()),
     }
+}
+
+fn show_in_small_mode(complaint: Option<&str>) {
+    if let Some(complaint) = complaint {
+        tracing::error!("{complaint}");
+    }
+    notify(&[NotifyState::Status(
+        complaint.unwrap_or("waiting: Docker is in Swarm mode"),
+    )]);
 }
 
 /// Watches the Engine's files. A request to its socket would start an Engine that somebody has stopped on purpose.

@@ -1,11 +1,13 @@
 //! Passes connections on to other hosts while a swarm moves from Docker Swarm to Skep, so that every host answers every port.
 //!
 //! `skep migrate` calls [`set`] and [`clear`] on each host. They ask the agent's task in [`server`], which also runs beside an Engine
-//! in Swarm mode. [`kernel`] applies the rules of `network/core/passing/`, and `test` finds dead hosts.
+//! in Swarm mode. [`kernel`] applies the rules of `network/core/passing/`, and `test` finds dead hosts. [`wrong_side`] finds
+//! services that were deployed in Docker Swarm after they had moved.
 
 pub mod kernel;
 pub mod server;
 mod test;
+pub mod wrong_side;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

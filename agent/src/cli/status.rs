@@ -10,10 +10,13 @@ use skep_swarm::core::overview::{Count, Overview};
 use super::Format;
 use super::ask::ask;
 use super::show::{rows_of, table, text};
+use crate::config::File;
 use crate::core::finding::Finding;
 use crate::docker_socket;
 use crate::docker_socket::in_swarm_mode;
 use crate::io::docker::Engine;
+use crate::options::DEFAULT_STATE_DIR;
+use crate::passing::wrong_side;
 
 /// A terminal of 24 lines of 80 characters, with the prompt.
 const LINES: usize = 23;
@@ -49,9 +52,20 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 /// The agent serves no API beside an Engine that is in Swarm mode. Whoever asks should read that before anything else.
 async fn why(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
     let socket = docker_socket::of_engine(engine);
-    match Engine::new(socket.clone()).info().await {
-        Ok(info) if info.swarm_active => anyhow!(in_swarm_mode(&socket)),
-        Ok(_) | Err(_) => error,
+    let engine = Engine::new(socket.clone());
+    if !engine.info().await.is_ok_and(|info| info.swarm_active) {
+        return error;
+    }
+    let complaint = async {
+        let state_dir = File::read()?
+            .state_dir()
+            .unwrap_or_else(|| DEFAULT_STATE_DIR.into());
+        wrong_side::complaint(&state_dir, &engine).await
+    };
+    match complaint.await {
+        Ok(Some(complaint)) => anyhow!(complaint),
+        // Only root on a manager can find a complaint.
+        Ok(None) | Err(_) => anyhow!(in_swarm_mode(&socket)),
     }
 }
 

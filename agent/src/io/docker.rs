@@ -239,6 +239,16 @@ impl Engine {
             .collect())
     }
 
+    /// Name and id of each service of the Engine's own swarm. Only its managers answer.
+    pub async fn swarm_services(&self) -> Result<Vec<(String, String)>, EngineError> {
+        let docker = self.client("list", "services")?;
+        let call = docker.list_services(None::<ListServicesOptions>);
+        let services = within("list", "services", READ, call).await?.into_iter();
+        Ok(services
+            .filter_map(|service| Some((service.spec?.name?, service.id?)))
+            .collect())
+    }
+
     /// Ids of the containers that run on a network.
     pub async fn users_of(&self, network_id: &str) -> Result<Vec<String>, EngineError> {
         let list = self.list(false, Some(("network", network_id))).await?;

@@ -1,7 +1,7 @@
 //! Says which hosts pass which published ports on while some hosts are in Docker Swarm and others in Skep. Every host gets the same
 //! table. `agent/src/passing.rs` stores the table and turns it into firewall rules.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 
@@ -26,6 +26,9 @@ pub struct Passing {
     /// same during a move.
     pub hosts: BTreeSet<Ipv4Addr>,
     pub ports: Vec<PassedPort>,
+    /// The ids of the services in Skep's swarm, by name. The agents on Docker's managers report a service of such a name with another id.
+    #[serde(default)]
+    pub in_skep: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use skep_swarm::core::state::{
     ClusterState, is_assigned, is_job, is_wanted, node_name, replicas_of, task_name,
@@ -132,9 +133,11 @@ pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side,
             });
         }
     }
+    let named = |service: &Arc<Service>| (service.spec.name.clone(), service.id.clone());
     Passing {
         hosts: addresses.values().copied().collect(),
         ports: without_clashes(&ports),
+        in_skep: skep.state.services.values().map(named).collect(),
     }
 }
 

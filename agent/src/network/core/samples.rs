@@ -73,6 +73,7 @@ pub fn passed_ports() -> HostTable {
     let table = Passing {
         hosts: others.into_iter().chain([NODE]).collect(),
         ports: vec![limited, with_address],
+        ..Passing::default()
     };
     HostTable { own: NODE, table }
 }
