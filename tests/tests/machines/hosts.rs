@@ -1,9 +1,8 @@
 //! Tests `skep migrate run`, `status` and `undo` on a Docker swarm of three machines (`hosts/swarm.rs`): the move host by host under
 //! constant requests, the way back, and power cuts in the middle of steps.
 //!
-//! Known fault: `undo` of several hosts sometimes fails, and the cause is not found yet. Until then, the way back and the power cuts
-//! run only with `SKEP_POWER_CUTS=some`. With `SKEP_POWER_CUTS=all`, the power is cut in every action of every step, and the way
-//! back is taken from every step.
+//! With `SKEP_POWER_CUTS=all`, the power is cut in every action of every step, and the way back is taken from every step. With any
+//! value, the tests show what `skep migrate` prints.
 
 mod swarm;
 
@@ -15,11 +14,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::Reply;
 use skep_tests::suite::Test;
+use skep_tests::until;
 
 use self::swarm::Side;
 pub use self::swarm::Swarm;
+use crate::PATIENCE;
 
-const TESTS: &[Test<Swarm>] = &[
+pub const TESTS: &[Test<Swarm>] = &[
     ("three_hosts_move_under_requests", |swarm| {
         swarm.with_evidence(under_requests)
     }),
@@ -31,20 +32,14 @@ const TESTS: &[Test<Swarm>] = &[
     }),
 ];
 
-pub fn tests() -> &'static [Test<Swarm>] {
-    if std::env::var_os("SKEP_POWER_CUTS").is_some() {
-        return TESTS;
-    }
-    println!("the way back of three hosts and the power cuts are NOT tested: set SKEP_POWER_CUTS=some");
-    &TESTS[..1]
-}
-
 /// Single connections are lost while Docker drains a host: 2 of 30,000 on an overloaded machine. A port that is not passed on loses
 /// five requests in each second of its host's step, which takes many seconds.
 const LOST: usize = 10;
 const RUN: &str = "run --yes";
 const UNDO: &str = "undo --yes";
 const SERVICE_IDS: &str = "docker service ls --format '{{.Name}} {{.ID}}' | grep -v ^late";
+const SAVED_CERTIFICATE: &str =
+    "openssl x509 -noout -subject -in /var/lib/docker/swarm.before-skep/certificates/swarm-node.crt";
 const CREATE: &str = "docker service create --detach --no-resolve-image --replicas 0";
 
 /// When the command has printed these texts, one after the other, the machine with this number loses its power.
@@ -81,6 +76,7 @@ const IN_UNDO: &[Cut] = &[
     (&["stopping the tasks in Skep"], 2),
     (&["machine1 leaves Skep's swarm"], 1),
     (&["machine3: stopping Docker"], 3),
+    (&["making machine2 a manager"], 2),
     (&["starting the services in Docker Swarm"], 1),
 ];
 
@@ -109,6 +105,9 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
             "{url} saw {client}"
         );
     }
+    // Docker would lose its majority on the way back if a demoted manager still had a manager's certificate.
+    let role = swarm.machines.machine(2).sh(SAVED_CERTIFICATE)?;
+    ensure!(role.contains("swarm-worker"), "{role}");
     ensure!(said.contains("Services: 12. Secrets: 20. Configs: 20. Tasks that run: 13."));
     swarm.is_whole(Side::Skep)?;
     ensure!(first.sh(SERVICE_IDS)? == ids, "a service has another id");
@@ -141,8 +140,13 @@ fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
     first.sh(&format!(
         "{CREATE} --name late busybox; {CREATE} --name shop_db busybox"
     ))?;
+    until("the agent names the service", PATIENCE, || {
+        let status = first.sh("systemctl show --property=StatusText skep.service")?;
+        Ok(status.contains("shop_db has moved to Skep").then_some(()))
+    })?;
     for command in [
-        &["skep", "migrate", "status"][..],
+        &["skep", "status"][..],
+        &["skep", "migrate", "status"],
         &["skep", "migrate", "run", "--yes"],
     ] {
         let said = first.run(command)?;
@@ -202,6 +206,7 @@ fn with_power_cuts(swarm: &Swarm) -> Result<()> {
         migrate(swarm, UNDO, None)?;
         return swarm.is_whole(Side::Docker);
     }
+    with_lost_majority(swarm)?;
     cut(RUN, EVERY_ACTION)?;
     migrate(swarm, RUN, None)?;
     swarm.is_whole(Side::Skep)?;
@@ -214,6 +219,31 @@ fn with_power_cuts(swarm: &Swarm) -> Result<()> {
         swarm.is_whole(Side::Docker)?;
     }
     Ok(())
+}
+
+/// The second manager loses its power between the two steps of its demotion (`agent/src/cli/migrate/hosts/roles.rs`).
+fn with_lost_majority(swarm: &Swarm) -> Result<()> {
+    let (first, second) = (swarm.first(), swarm.machines.machine(2));
+    migrate(swarm, "run machine3 --yes", None)?;
+    first.sh("docker node demote machine2")?;
+    until("machine2 has left Raft", PATIENCE, || {
+        Ok((second.sh("docker info --format '{{.Swarm.ControlAvailable}}'")? == "false").then_some(()))
+    })?;
+    second.cut_power()?;
+    // Docker's second step comes within 5 s.
+    std::thread::sleep(Duration::from_secs(10));
+    second.start()?;
+    until("Docker Swarm has no leader", PATIENCE, || {
+        Ok(first
+            .run(&["docker", "node", "ls"])?
+            .stderr
+            .contains("does not have a leader")
+            .then_some(()))
+    })?;
+    let said = migrate(swarm, "run machine2 --yes", None)?;
+    ensure!(said.contains("forcing a new cluster"), "{said}");
+    migrate(swarm, UNDO, None)?;
+    swarm.is_whole(Side::Docker)
 }
 
 /// Runs `skep migrate` on the first machine, and returns what it printed. After a power cut, the machine is started again.

@@ -29,7 +29,7 @@ const DIGESTS: &str =
     "for n in $(seq 20); do cat SECRETS/secret$n; [ $n = 20 ] || cat CONFIGS/config$n; done | sha256sum";
 const EVIDENCE: &str = "exec 2>&1; set +e
 timeout 10 docker node ls; timeout 10 docker service ps --no-trunc $(timeout 10 docker service ls -q) | tr -s ' ' | cut -c 1-600
-timeout 10 docker ps; for unit in skep docker; do journalctl --unit $unit --lines 15 --no-pager | cut -c 1-300; done";
+timeout 10 docker ps; for unit in skep docker; do journalctl --unit $unit --lines 60 --no-pager | cut -c 1-300; done";
 
 pub struct Swarm {
     pub machines: Machines,
