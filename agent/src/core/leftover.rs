@@ -62,6 +62,7 @@ mod tests {
             task_id: "t1".into(),
             phase,
             health: Health::Unchecked,
+            is_data_elsewhere: false,
         });
         let observed = Observed {
             containers: container.into_iter().map(|c| (c.id.clone(), c)).collect(),

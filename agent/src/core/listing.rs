@@ -49,6 +49,7 @@ mod tests {
             task_id: "t1".into(),
             phase,
             health,
+            is_data_elsewhere: false,
         }
     }
 

@@ -48,6 +48,8 @@ pub struct Container {
     pub task_id: String,
     pub phase: Phase,
     pub health: Health,
+    /// See `Task::is_data_elsewhere`.
+    pub is_data_elsewhere: bool,
 }
 
 /// The containers that exist, and what this node remembers about its own actions.
@@ -340,6 +342,7 @@ pub fn status(
         message: message.to_string(),
         err,
         container: container.map(container_status),
+        is_data_elsewhere: container.is_some_and(|container| container.is_data_elsewhere),
         ..TaskStatus::default()
     }
 }

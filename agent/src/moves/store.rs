@@ -19,6 +19,7 @@ use super::place::{Aside, Place, exists, folder_obstacle, has_data, is_on_other_
 use crate::common::Common;
 use crate::io::blocking::{blocking, in_place};
 use crate::io::docker::Engine;
+use crate::io::docker::volumes::is_local;
 
 /// A Docker volume with data that was kept aside has this label. The value is the name of the original volume.
 pub const KEPT_LABEL: &str = "skep.volume.kept";
@@ -39,7 +40,7 @@ pub struct Found {
 impl From<Volume> for Found {
     fn from(volume: Volume) -> Found {
         Found {
-            is_local: volume.driver == "local" && volume.options.is_empty(),
+            is_local: is_local(&volume),
             live: PathBuf::from(volume.mountpoint),
             labels: volume.labels,
         }

@@ -140,6 +140,10 @@ impl Worker {
         {
             return rejected(format!("find the program of this agent: {error}"));
         }
+        let mounts = &task.spec.container.mounts;
+        if let Err(error) = self.engine.mark_data_elsewhere(mounts, &mut creation).await {
+            return refused(error, rejected);
+        }
         match self.engine.create(creation).await {
             Ok(id) => Outcome::Look(id),
             Err(error) if error.status() == Some(409) => self.taken_name(&task, desired, error).await,

@@ -72,6 +72,14 @@ pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     placement::stays_with_data(service) && (is_asked || writes() || has_moved())
 }
 
+/// Whether the node decides that the task's data is elsewhere. An `external` volume on NFS or with a plugin looks local in the spec.
+/// The node does not decide if the service asks for affinity by its label, or has labelled folders.
+pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
+    state.level() >= LEVEL
+        && !labels_of(state, task).contains_key(placement::AFFINITY_LABEL)
+        && folders_of(state, task).next().is_none()
+}
+
 fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
     if !source.contains("{{") {
         return source.to_string();
@@ -101,9 +109,12 @@ fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
     expand(source, &values, None).unwrap_or_else(|_| source.to_string())
 }
 
-/// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data yet.
+/// The id of the node that has the data of the task's local volumes; empty if the task's slot has no data on a node.
 pub fn node_with_data(task: &Task) -> &String {
-    if task.ran_at != 0 && !task.is_data_moved {
+    static NO_NODE: String = String::new();
+    if task.is_data_elsewhere {
+        &NO_NODE
+    } else if task.ran_at != 0 && !task.is_data_moved {
         &task.node_id
     } else {
         &task.volume_node

@@ -427,6 +427,9 @@ pub struct Task {
     /// The task's data has left the node where the task ran, and is now on `volume_node`. Since level 5.
     #[prost(bool, tag = "40")]
     pub is_data_moved: bool,
+    /// The task's volumes look local in its spec, but its node has found that their data is elsewhere. Since level 5.
+    #[prost(bool, tag = "41")]
+    pub is_data_elsewhere: bool,
 }
 
 /// swarmkit api/types.proto TaskState. The gaps leave room for new states. Of two observed states, the greater state is the later.
@@ -487,6 +490,9 @@ pub struct TaskStatus {
     /// The task runs, but its health check has failed. The task is being stopped, and gets no new connections.
     #[prost(bool, tag = "7")]
     pub unhealthy: bool,
+    /// Only in a node's report: see [`Task::is_data_elsewhere`].
+    #[prost(bool, tag = "8")]
+    pub is_data_elsewhere: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

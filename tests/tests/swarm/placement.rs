@@ -281,7 +281,21 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Stage) -> Result<()> {
     let free = ["--label", "skep.volume.affinity=false"];
     stage.create("kept", &[&options[..], &[&kept]].concat(), "1/1")?;
     stage.create("left", &[&options[..], &[&left], &free].concat(), "1/1")?;
-    for service in ["kept", "left"] {
+    // As for a volume on NFS, only the Engine knows of the options.
+    let shared = [
+        "volume",
+        "create",
+        "--opt=type=tmpfs",
+        "--opt=device=tmpfs",
+        "placement-shared",
+    ];
+    stage.node(2).engine(&shared)?.ok()?;
+    stage.create(
+        "shared",
+        &[&options[..], &[&mount("placement-shared")]].concat(),
+        "1/1",
+    )?;
+    for service in ["kept", "left", "shared"] {
         stage.docker(&[
             "service",
             "update",
@@ -299,6 +313,9 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Stage) -> Result<()> {
         "no suitable node (no data of the task's local volumes on 2 nodes; 1 node not available for new tasks)",
     )?;
     swarm::wait_for_replicas(stage.node(1), "left", "1/1", PATIENCE)?;
+    until("the task with a shared volume runs elsewhere", PATIENCE, || {
+        Ok(matches!(nodes_of(stage, "shared")?[..], [1 | 3]).then_some(()))
+    })?;
     let running = [
         "service",
         "ps",
@@ -315,18 +332,17 @@ fn a_task_stays_with_its_data_or_says_so(stage: &Stage) -> Result<()> {
     availability("active")?;
     swarm::wait_for_replicas(stage.node(1), "kept", "1/1", PATIENCE)?;
     ensure!(nodes_of(stage, "kept")? == [2]);
-    stage.remove(&["kept", "left"])?;
-    for (number, volume) in [(2, "placement-kept"), (2, "placement-left")] {
-        stage
-            .node(number)
-            .engine(&["volume", "rm", "--force", volume])?
-            .ok()?;
-    }
-    for number in [1, 3] {
-        stage
-            .node(number)
-            .engine(&["volume", "rm", "--force", "placement-left"])?
-            .ok()?;
+    stage.remove(&["kept", "left", "shared"])?;
+    for number in 1..=3 {
+        let remove = [
+            "volume",
+            "rm",
+            "--force",
+            "placement-kept",
+            "placement-left",
+            "placement-shared",
+        ];
+        stage.node(number).engine(&remove)?.ok()?;
     }
     Ok(())
 }

@@ -83,6 +83,7 @@ impl Engine {
                     task_id: task_id.clone(),
                     phase: Phase::Created,
                     health: Health::Unchecked,
+                    is_data_elsewhere: false,
                 };
                 containers.insert(id, container);
             }

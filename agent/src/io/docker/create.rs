@@ -26,6 +26,8 @@ pub mod label {
     pub const NODE_ID: &str = "com.docker.swarm.node.id";
     pub const SERVICE_ID: &str = "com.docker.swarm.service.id";
     pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
+    /// Marks a container whose volumes look local in the task's spec, but have another driver or options on this node.
+    pub const DATA_ELSEWHERE: &str = "skep.volume.elsewhere";
 }
 
 /// What the Engine is asked for.

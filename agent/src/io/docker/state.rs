@@ -10,7 +10,8 @@ use crate::core::plan::{Container, Health, Phase};
 
 /// `None` for a container that belongs to no task.
 pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
-    let task_id = answer.config?.labels?.remove(label::TASK_ID)?;
+    let mut labels = answer.config?.labels?;
+    let task_id = labels.remove(label::TASK_ID)?;
     let state = answer.state.unwrap_or_default();
     use ContainerStateStatusEnum as Status;
     let phase = match state.status {
@@ -33,13 +34,15 @@ pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
         task_id,
         phase,
         health,
+        is_data_elsewhere: labels.contains_key(label::DATA_ELSEWHERE),
     })
 }
 
 /// `None` for a container that belongs to no task. A row has no process id (0 stands for it). Health and exit code are in the
 /// row's text, such as "Up 2 minutes (healthy)" or "Exited (137) 5 seconds ago" (moby container/state.go `State.String`).
 pub fn listed(row: ContainerSummary) -> Option<Container> {
-    let task_id = row.labels?.remove(label::TASK_ID)?;
+    let mut labels = row.labels?;
+    let task_id = labels.remove(label::TASK_ID)?;
     let text = row.status.unwrap_or_default();
     let remark = text.split(['(', ')']).nth(1).unwrap_or_default();
     use ContainerSummaryStateEnum as State;
@@ -61,6 +64,7 @@ pub fn listed(row: ContainerSummary) -> Option<Container> {
         task_id,
         phase,
         health,
+        is_data_elsewhere: labels.contains_key(label::DATA_ELSEWHERE),
     })
 }
 

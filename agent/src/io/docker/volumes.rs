@@ -1,12 +1,15 @@
-//! Finds, creates and removes Docker volumes for moves, and finds the running containers that use a folder.
+//! Finds, creates and removes Docker volumes for moves, and finds the running containers that use a folder. Also finds out whether
+//! the volumes of a task are really local.
 
 use std::collections::HashMap;
 use std::path::Path;
 
 use bollard::models::{ContainerSummary, Volume, VolumeCreateRequest};
 use bollard::query_parameters::{ListVolumesOptions, RemoveVolumeOptions};
+use skep_swarm::core::placement::is_local_volume;
+use skep_swarm::model::Mount;
 
-use super::create::label;
+use super::create::{Creation, label};
 use super::{CHANGE, Engine, EngineError, READ, gone_is_fine, within};
 
 /// A running container that has mounted a folder, or something inside it.
@@ -35,6 +38,42 @@ impl Engine {
             Err(error) if error.status() == Some(404) => Ok(None),
             other => other.map(Some),
         }
+    }
+
+    /// Sets [`label::DATA_ELSEWHERE`] if each of the task's `mounts` that looks local is a volume with another driver or with options.
+    pub async fn mark_data_elsewhere(
+        &self,
+        mounts: &[Mount],
+        creation: &mut Creation,
+    ) -> Result<(), EngineError> {
+        let local = mounts.iter().filter(|mount| is_local_volume(mount));
+        let targets: Vec<&String> = local.map(|mount| &mount.target).collect();
+        // The creation has the volumes' names with their templates expanded.
+        let expanded = creation
+            .body
+            .host_config
+            .iter()
+            .flat_map(|host| host.mounts.iter().flatten());
+        let names: Vec<String> = expanded
+            .filter(|mount| {
+                mount
+                    .target
+                    .as_ref()
+                    .is_some_and(|target| targets.contains(&target))
+            })
+            .filter_map(|mount| mount.source.clone())
+            .collect();
+        for name in &names {
+            let volume = self.volume(name).await?;
+            if volume.is_none_or(|volume| is_local(&volume)) {
+                return Ok(());
+            }
+        }
+        if !names.is_empty() {
+            let labels = creation.body.labels.get_or_insert_default();
+            labels.insert(label::DATA_ELSEWHERE.to_string(), "true".to_string());
+        }
+        Ok(())
     }
 
     /// Creates a local volume. If the volume exists, the Engine leaves it as it is.
@@ -98,6 +137,11 @@ impl Engine {
         };
         Ok(self.list(false, None).await?.iter().find(is_writer).map(name_of))
     }
+}
+
+/// Whether the volume's data exists only on this node.
+pub fn is_local(volume: &Volume) -> bool {
+    volume.driver == "local" && volume.options.is_empty()
 }
 
 fn name_of(container: &ContainerSummary) -> String {

@@ -38,7 +38,7 @@ fn data(state: &ClusterState) -> BTreeMap<(String, u64), String> {
         .values()
         .filter(|t| placement::has_local_data(&t.spec) || volumes::folders_of(state, t).next().is_some())
     {
-        if task.preassigned || node_with_data(task).is_empty() {
+        if task.preassigned || (node_with_data(task).is_empty() && !task.is_data_elsewhere) {
             continue;
         }
         let known = newest.entry((&task.service_id, task.slot)).or_insert(task);
@@ -389,9 +389,14 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
         let container = task.status.container.take();
         task.status = told.clone();
         task.status.container = task.status.container.or(container);
+        // Managers of older versions do not store this part of a report.
+        let is_data_elsewhere = std::mem::take(&mut task.status.is_data_elsewhere);
         if told.state == TaskState::Running as i32 && task.ran_at == 0 {
             task.ran_at = at.now;
-            moves::note_run(state, &task);
+            task.is_data_elsewhere = is_data_elsewhere && volumes::may_be_elsewhere(state, &task);
+            if !task.is_data_elsewhere {
+                moves::note_run(state, &task);
+            }
         }
         // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became unhealthy.
         let has_failed = has_ended(&task) || task.status.unhealthy;

@@ -61,6 +61,16 @@ fn a_task_that_only_reads_is_not_tied() {
 }
 
 #[test]
+fn a_task_is_not_tied_if_its_node_finds_the_data_on_a_server() {
+    let drained = "node drain n1;settle;show volumes";
+    assert_eq!(after("--volume nfs", drained), "db.1 on n2, data on ");
+    assert_eq!(
+        after("--volume nfs --label skep.volume.affinity=true", drained),
+        "db.1 on , data on n1"
+    );
+}
+
+#[test]
 fn start_first_stops_first_if_both_tasks_do_not_fit_on_the_node() {
     for limit in ["--max-replicas 1", "--publish 80:80/host", "--cpus 2"] {
         let options = format!("--volume data --order start-first {limit}");

@@ -165,7 +165,15 @@ impl World {
             TaskState::Running | TaskState::Complete => TaskState::Running,
             _ => TaskState::Shutdown,
         };
-        (task.observed_state < goal as i32).then(|| report(&task.id, goal, self.now))
+        let mut report = report(&task.id, goal, self.now);
+        // The nodes of this world have the volume `nfs` on a server.
+        report.status.is_data_elsewhere = task
+            .spec
+            .container
+            .mounts
+            .iter()
+            .any(|mount| mount.source == "nfs");
+        (task.observed_state < goal as i32).then_some(report)
     }
 
     /// Alternates between the planner and the nodes until neither has anything to do.
