@@ -5,6 +5,7 @@ use std::io::{IsTerminal, stdin};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use skep_control::{AddressOptions, Clock, new_keys};
 use skep_migrate::core::firewall::{Allowed, HostRules, Listings};
 use skep_migrate::core::old::OldSwarm;
@@ -154,7 +155,7 @@ impl Reader {
         };
         let mut store = Store::read(&files, self.unlock_key.as_deref(), unconfirmed);
         if let Err(StoreError::Key(KeyError::Locked)) = store {
-            let key = answer("This swarm locks its managers. Enter its unlock key (SWMKEY-1-...):")?;
+            let key = hidden_answer("This swarm locks its managers. Enter its unlock key (SWMKEY-1-...):")?;
             ensure!(
                 !key.is_empty(),
                 "{}: enter it, or use --key-file",
@@ -231,6 +232,19 @@ fn answer(question: &str) -> anyhow::Result<String> {
     let mut line = String::new();
     stdin().read_line(&mut line).context("read the answer")?;
     Ok(line.trim().to_string())
+}
+
+/// Like [`answer`], but a terminal does not show what the user types.
+fn hidden_answer(question: &str) -> anyhow::Result<String> {
+    let Ok(usual) = tcgetattr(stdin()) else {
+        return answer(question);
+    };
+    let mut hidden = usual.clone();
+    hidden.local_flags.remove(LocalFlags::ECHO);
+    tcsetattr(stdin(), SetArg::TCSANOW, &hidden).context("switch the terminal's echo off")?;
+    let answer = answer(question);
+    tcsetattr(stdin(), SetArg::TCSANOW, &usual).context("switch the terminal's echo on")?;
+    answer
 }
 
 /// Has the agent start the swarm. The backup and its key exist only in memory.
