@@ -28,6 +28,10 @@ pub fn ordered(mut findings: Vec<Finding>, ignored: &[String]) -> Vec<Finding> {
         (b.severity, a_place, &a.id, &a.text).cmp(&(a.severity, b_place, &b.id, &b.text))
     });
     findings.dedup();
+    // Docker's own swarm uses the ports that Skep needs, and nobody should stop that swarm to free them.
+    if findings.iter().any(|finding| finding.id == "docker-swarm") {
+        findings.retain(|finding| finding.id != "ports-in-use");
+    }
     // The firewall's rule is the reason why packets of other nodes do not come.
     let rules = findings.iter().filter(|finding| finding.id == "firewall-ports");
     let closed: Vec<u16> = rules.flat_map(|finding| finding.ports.clone()).collect();
@@ -86,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_cause_comes_before_what_follows_from_it() {
-        let ids = ["agent", "disk", "network", "docker-swarm"];
+        let ids = ["agent", "disk", "network", "docker-swarm", "ports-in-use"];
         let found = ids.map(|id| Finding::error(id, id, "")).to_vec();
         let shown: Vec<String> = ordered(found, &[])
             .into_iter()
