@@ -202,8 +202,16 @@ fn is_down(node: &Node) -> bool {
 
 fn node_is_down(node: &Node) -> Option<Fault> {
     let name = node_name(node);
-    let text = format!("node {name} is down");
-    let remedy = format!("start it again, or remove it: docker node rm {name}");
+    let (text, remedy) = match node.awaited_as {
+        Some(_) => (
+            format!("node {name} has not come over from Docker Swarm yet"),
+            "skep migrate status".to_string(),
+        ),
+        None => (
+            format!("node {name} is down"),
+            format!("start it again, or remove it: docker node rm {name}"),
+        ),
+    };
     is_down(node).then(|| Fault::new(&node.id, Finding::warning("node-down", text, remedy)))
 }
 
