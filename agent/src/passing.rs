@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::server::Reply;
 use crate::config::File;
 use crate::network::core::passing::host::HostTable;
+use crate::network::io::passing_file::PassingFile;
 use crate::options::{DEFAULT_SOCKET, DEFAULT_STATE_DIR};
 
 /// How long an agent may be away, for example while it changes its mode.
@@ -57,14 +58,35 @@ pub async fn set(table: &Passing, own: Ipv4Addr) -> anyhow::Result<Vec<String>> 
 /// When the rules or the stored table cannot be removed.
 pub async fn clear() -> anyhow::Result<()> {
     if ask(None).await.is_err() {
-        let state_dir = File::read()?.state_dir();
-        kernel::remove(&state_dir.unwrap_or_else(|| DEFAULT_STATE_DIR.into())).await?;
+        kernel::remove(&state_dir()?).await?;
     }
     // An agent that has started meanwhile may have read the table.
     match ask(None).await {
         Ok(reply) => reply.map(drop).map_err(|reason| anyhow!(reason)),
         Err(_) => Ok(()),
     }
+}
+
+/// Tells the user about a move of several hosts that this host takes part in.
+///
+/// # Errors
+/// When the stored table cannot be read, for example by another user than root.
+pub fn under_way() -> anyhow::Result<Option<String>> {
+    let host = PassingFile::new(&state_dir()?).load()?;
+    Ok(host.map(|host| {
+        format!(
+            "a move from Docker Swarm to Skep is under way. Run `skep migrate` only on {}. Until the move ends, each side shows the other \
+             side's hosts as down: do not remove them",
+            host.table.steered_from
+        )
+    }))
+}
+
+/// The agent's state directory, for commands that run beside the agent.
+pub fn state_dir() -> anyhow::Result<PathBuf> {
+    Ok(File::read()?
+        .state_dir()
+        .unwrap_or_else(|| DEFAULT_STATE_DIR.into()))
 }
 
 /// The outer error means that no agent has answered.

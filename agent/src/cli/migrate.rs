@@ -88,6 +88,12 @@ pub enum MigrateCommand {
 /// # Errors
 /// When the old swarm cannot be read, the user does not agree, or a step fails.
 pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
+    if !matches!(
+        command,
+        MigrateCommand::Serve | MigrateCommand::Rescue { .. } | MigrateCommand::Plan { folder: Some(_), .. }
+    ) {
+        refuse_other_hosts_move().await?;
+    }
     match command {
         MigrateCommand::Plan {
             folder,
@@ -132,6 +138,14 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             addresses,
         } => rescue(folder, node, source, consent, addresses).await,
     }
+}
+
+/// Only the host that has the record of a move can tell what is safe to do.
+async fn refuse_other_hosts_move() -> anyhow::Result<()> {
+    if !nix::unistd::geteuid().is_root() || Record::path(&docker_folder().await).exists() {
+        return Ok(());
+    }
+    crate::passing::under_way()?.map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
 }
 
 async fn plan(folder: Option<PathBuf>, source: Source, reach: Reach) -> anyhow::Result<()> {
@@ -194,6 +208,8 @@ async fn rescue(
         "The services start on this host. If the old swarm still runs somewhere, they then run twice. Go on?";
     reader.agree(&old, &translated, &consent, question)?;
     reading::hand_over(&translated.backup, addresses.into()).await?;
+    // The old swarm may have died in the middle of a move.
+    crate::passing::clear().await?;
     say!("This host is the only manager now.\n");
     progress::show_after(&progress::Counts::of(&old)).await
 }

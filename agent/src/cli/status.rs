@@ -10,13 +10,11 @@ use skep_swarm::core::overview::{Count, Overview};
 use super::Format;
 use super::ask::ask;
 use super::show::{rows_of, table, text};
-use crate::config::File;
 use crate::core::finding::Finding;
 use crate::docker_socket;
 use crate::docker_socket::in_swarm_mode;
 use crate::io::docker::Engine;
-use crate::options::DEFAULT_STATE_DIR;
-use crate::passing::wrong_side;
+use crate::passing::{self, wrong_side};
 
 /// A terminal of 24 lines of 80 characters, with the prompt.
 const LINES: usize = 23;
@@ -57,14 +55,13 @@ async fn why(error: anyhow::Error, engine: Option<&Path>) -> anyhow::Error {
         return error;
     }
     let complaint = async {
-        let state_dir = File::read()?
-            .state_dir()
-            .unwrap_or_else(|| DEFAULT_STATE_DIR.into());
-        wrong_side::complaint(&state_dir, &engine).await
+        // Workers cannot list services.
+        let wrong = wrong_side::complaint(&passing::state_dir()?, &engine).await;
+        anyhow::Ok(wrong.unwrap_or_default().or(passing::under_way()?))
     };
     match complaint.await {
         Ok(Some(complaint)) => anyhow!(complaint),
-        // Only root on a manager can find a complaint.
+        // Only root can read the table of a move.
         Ok(None) | Err(_) => anyhow!(in_swarm_mode(&socket)),
     }
 }

@@ -11,8 +11,8 @@ use skep_swarm::model::*;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
     #[error(
-        "the service {0} has moved to Skep, and was then deployed in Docker Swarm again. Remove it from one side, and deploy it on a \
-         manager of Skep from now on"
+        "the service {0} is in both Docker Swarm and Skep, because somebody has deployed it on the wrong side. Remove the copy that was \
+         deployed last"
     )]
     OnBothSides(String),
     #[error("Skep's swarm refuses the {what}: {reason}")]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use skep_swarm::core::backup::Backup;
 use skep_swarm::core::state::{
     ClusterState, is_assigned, is_job, is_wanted, node_name, replicas_of, task_name,
 };
@@ -138,6 +139,7 @@ pub fn table(addresses: &BTreeMap<String, Ipv4Addr>, docker: &Side, skep: &Side,
         hosts: addresses.values().copied().collect(),
         ports: without_clashes(&ports),
         in_skep: skep.state.services.values().map(named).collect(),
+        steered_from: String::new(),
     }
 }
 
@@ -168,9 +170,10 @@ fn without_clashes(ports: &[PassedPort]) -> Vec<PassedPort> {
     kept
 }
 
-/// Why a service does not run in Docker Swarm again after `undo`. Only services count that ran in `skep`, or earlier in Docker Swarm
+/// Why a service does not run in Docker Swarm again after `undo`. Only services count that ran in Skep's `last` state, or earlier in Docker Swarm
 /// (`before`). They are matched by name, because Docker gives new ids to the services that come back.
-pub fn not_back(docker: &OldSwarm, skep: &ClusterState, before: &Places) -> Option<String> {
+pub fn not_back(docker: &OldSwarm, last: &Backup, before: &Places) -> Option<String> {
+    let skep = &last.state;
     let in_skep = places_in_skep(skep);
     let has_run = |service: &Service| before.contains_key(&service.id) || in_skep.contains_key(&service.id);
     let is_expected = |service: &&OldService| {
@@ -182,10 +185,11 @@ pub fn not_back(docker: &OldSwarm, skep: &ClusterState, before: &Places) -> Opti
                 .is_some_and(|service| has_run(service))
     };
     let mut expected = docker.services.iter().filter(is_expected);
-    expected.find_map(|service| not_running_in_docker(docker, service))
+    expected.find_map(|service| not_running_in_docker(docker, service, last.made_at))
 }
 
-fn not_running_in_docker(docker: &OldSwarm, service: &OldService) -> Option<String> {
+/// Errors of tasks that were created before `since` are no reason any more.
+fn not_running_in_docker(docker: &OldSwarm, service: &OldService, since: Timestamp) -> Option<String> {
     let tasks = || docker.tasks.iter().filter(|task| task.service_id == service.id);
     let has_started = |task: &OldTask| match task.status.state() {
         TaskState::Running => task.is_wanted(),
@@ -197,7 +201,7 @@ fn not_running_in_docker(docker: &OldSwarm, service: &OldService) -> Option<Stri
     if tasks().any(has_started) && !tasks().any(is_starting) {
         return None;
     }
-    let with_error = tasks().filter(|task| !task.status.err.is_empty());
+    let with_error = tasks().filter(|task| !task.status.err.is_empty() && task.created_at >= since);
     let name = &service.spec.name;
     Some(match with_error.max_by_key(|task| task.created_at) {
         Some(task) => format!(

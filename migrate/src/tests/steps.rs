@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use skep_swarm::core::backup::Backup;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::*;
 
@@ -283,7 +284,12 @@ fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
             tasks: tasks.to_vec(),
             ..OldSwarm::default()
         };
-        not_back(&docker, &skep, before)
+        let last = Backup {
+            state: skep.clone(),
+            node_id: String::new(),
+            made_at: 0,
+        };
+        not_back(&docker, &last, before)
     };
     let running = task(TaskState::Running, TaskState::Running, "");
     let failed = task(TaskState::Failed, TaskState::Shutdown, "port is taken");
@@ -291,6 +297,14 @@ fn undo_waits_for_a_service_that_has_a_new_id_and_names_its_error() {
     assert_eq!(missing(&[], &Places::new()), None, "it never ran");
     assert_eq!(missing(&[], &before).unwrap(), "web is starting in Docker Swarm");
     assert_eq!(missing(&[running.clone(), failed.clone()], &before), None);
+    let earlier = OldTask {
+        created_at: -1,
+        ..failed.clone()
+    };
+    assert_eq!(
+        missing(&[earlier], &before).unwrap(),
+        "web is starting in Docker Swarm"
+    );
     let said = missing(&[running, failed, restarting], &before).unwrap();
     assert!(said.ends_with("Its last error: port is taken"), "{said}");
 }

@@ -1,8 +1,8 @@
 //! Tests `skep migrate run`, `status` and `undo` on a Docker swarm of three machines (`hosts/swarm.rs`): the move host by host under
 //! constant requests, the way back, and power cuts in the middle of steps.
 //!
-//! With `SKEP_POWER_CUTS=all`, the power is cut in every action of every step, and the way back is taken from every step. With any
-//! value, the tests show what `skep migrate` prints.
+//! With `SKEP_POWER_CUTS=all`, long tests follow: the power is cut in every action of every step, and the way back is taken from every
+//! step. With any value, the tests show what `skep migrate` prints.
 
 mod swarm;
 
@@ -20,7 +20,7 @@ use self::swarm::Side;
 pub use self::swarm::Swarm;
 use crate::PATIENCE;
 
-pub const TESTS: &[Test<Swarm>] = &[
+const TESTS: &[Test<Swarm>] = &[
     ("three_hosts_move_under_requests", |swarm| {
         swarm.with_evidence(under_requests)
     }),
@@ -31,6 +31,28 @@ pub const TESTS: &[Test<Swarm>] = &[
         swarm.with_evidence(with_power_cuts)
     }),
 ];
+
+const LONG_TESTS: &[Test<Swarm>] = &[
+    ("three_hosts_regain_dockers_majority", |swarm| {
+        swarm.with_evidence(with_lost_majority)
+    }),
+    ("three_hosts_go_on_after_every_cut", |swarm| {
+        swarm.with_evidence(on_after_every_cut)
+    }),
+    ("three_hosts_go_back_from_every_step", |swarm| {
+        swarm.with_evidence(back_from_every_step)
+    }),
+    ("three_hosts_go_and_return_with_autolock", |swarm| {
+        swarm.with_evidence(with_autolock)
+    }),
+];
+
+pub fn tests() -> Vec<Test<Swarm>> {
+    match std::env::var("SKEP_POWER_CUTS").as_deref() {
+        Ok("all") => [TESTS, LONG_TESTS].concat(),
+        _ => TESTS.to_vec(),
+    }
+}
 
 /// Single connections are lost while Docker drains a host: 2 of 30,000 on an overloaded machine. A port that is not passed on loses
 /// five requests in each second of its host's step, which takes many seconds.
@@ -126,8 +148,7 @@ fn back_with_changes(swarm: &Swarm) -> Result<()> {
     first.sh(&format!(
         "docker service rm late; {CREATE} --name later --secret secret7 busybox"
     ))?;
-    migrate(swarm, UNDO, None)?;
-    swarm.is_whole(Side::Docker)?;
+    undo(swarm)?;
     let late = first
         .sh("docker service ls --format '{{.Name}}' | grep ^late; docker service rm later >/dev/null")?;
     ensure!(late == "later", "{late}");
@@ -142,7 +163,7 @@ fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
     ))?;
     until("the agent names the service", PATIENCE, || {
         let status = first.sh("systemctl show --property=StatusText skep.service")?;
-        Ok(status.contains("shop_db has moved to Skep").then_some(()))
+        Ok(status.contains("shop_db is in both").then_some(()))
     })?;
     for command in [
         &["skep", "status"][..],
@@ -151,7 +172,17 @@ fn deploy_meanwhile(swarm: &Swarm) -> Result<()> {
     ] {
         let said = first.run(command)?;
         ensure!(
-            said.code == 1 && said.stderr.contains("shop_db has moved to Skep"),
+            said.code == 1 && said.stderr.contains("shop_db is in both"),
+            "{said}"
+        );
+    }
+    for number in [2, 3] {
+        let said = swarm
+            .machines
+            .machine(number)
+            .run(&["skep", "migrate", "status"])?;
+        ensure!(
+            said.stderr.contains("Run `skep migrate` only on machine1"),
             "{said}"
         );
     }
@@ -190,33 +221,49 @@ fn with_requests<T>(swarm: &Swarm, work: impl FnOnce() -> Result<T>) -> Result<(
     })
 }
 
+fn cut(swarm: &Swarm, command: &str, cuts: &[Cut]) -> Result<()> {
+    cuts.iter()
+        .try_for_each(|cut| migrate(swarm, command, Some(*cut)).map(drop))
+}
+
+fn undo(swarm: &Swarm) -> Result<()> {
+    migrate(swarm, UNDO, None)?;
+    swarm.is_whole(Side::Docker)
+}
+
 fn with_power_cuts(swarm: &Swarm) -> Result<()> {
-    let cut = |command, cuts: &[Cut]| {
-        cuts.iter()
-            .try_for_each(|cut| migrate(swarm, command, Some(*cut)).map(drop))
-    };
-    if std::env::var("SKEP_POWER_CUTS").as_deref() != Ok("all") {
-        cut(
-            RUN,
-            &[
-                EVERY_ACTION[1],
-                (&["making machine2 a worker", "leaving Docker Swarm"], 1),
-            ],
-        )?;
-        migrate(swarm, UNDO, None)?;
-        return swarm.is_whole(Side::Docker);
-    }
-    with_lost_majority(swarm)?;
-    cut(RUN, EVERY_ACTION)?;
+    cut(
+        swarm,
+        RUN,
+        &[
+            EVERY_ACTION[1],
+            (&["making machine2 a worker", "leaving Docker Swarm"], 1),
+        ],
+    )?;
+    undo(swarm)
+}
+
+fn on_after_every_cut(swarm: &Swarm) -> Result<()> {
+    cut(swarm, RUN, EVERY_ACTION)?;
     migrate(swarm, RUN, None)?;
     swarm.is_whole(Side::Skep)?;
-    cut(UNDO, IN_UNDO)?;
-    migrate(swarm, UNDO, None)?;
-    swarm.is_whole(Side::Docker)?;
-    for one in EVERY_STEP {
-        cut(RUN, &[*one])?;
-        migrate(swarm, UNDO, None)?;
-        swarm.is_whole(Side::Docker)?;
+    cut(swarm, UNDO, IN_UNDO)?;
+    undo(swarm)
+}
+
+fn back_from_every_step(swarm: &Swarm) -> Result<()> {
+    EVERY_STEP
+        .iter()
+        .try_for_each(|one| cut(swarm, RUN, &[*one]).and_then(|()| undo(swarm)))
+}
+
+/// Runs last, because the swarm stays locked.
+fn with_autolock(swarm: &Swarm) -> Result<()> {
+    let lock = "docker swarm update --autolock >/dev/null; docker swarm unlock-key --quiet >/root/unlock-key";
+    swarm.first().sh(lock)?;
+    for (command, side) in [(RUN, Side::Skep), (UNDO, Side::Docker)] {
+        migrate(swarm, &format!("{command} --key-file /root/unlock-key"), None)?;
+        swarm.is_whole(side)?;
     }
     Ok(())
 }
@@ -242,8 +289,7 @@ fn with_lost_majority(swarm: &Swarm) -> Result<()> {
     })?;
     let said = migrate(swarm, "run machine2 --yes", None)?;
     ensure!(said.contains("forcing a new cluster"), "{said}");
-    migrate(swarm, UNDO, None)?;
-    swarm.is_whole(Side::Docker)
+    undo(swarm)
 }
 
 /// Runs `skep migrate` on the first machine, and returns what it printed. After a power cut, the machine is started again.

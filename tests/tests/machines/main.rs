@@ -67,7 +67,7 @@ fn run_story() -> ExitCode {
     let story: Vec<Test<Stage>> = [moving::TO_SKEP, living::TESTS, moving::BACK].concat();
     std::thread::scope(|scope| {
         let beside = scope.spawn(|| suite::run(|| boot(&[0]), in_place::TESTS));
-        let hosts = scope.spawn(|| suite::run(|| hosts::Swarm::make(boot(&[0; 3])?), hosts::TESTS));
+        let hosts = scope.spawn(|| suite::run(|| hosts::Swarm::make(boot(&[0; 3])?), &hosts::tests()));
         let story = suite::run(build, &story);
         match (beside.join(), hosts.join()) {
             (Ok(one), Ok(three)) if [one, three] == [ExitCode::SUCCESS; 2] => story,

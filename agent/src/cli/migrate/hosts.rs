@@ -181,8 +181,11 @@ async fn show_plan(mover: &mut Mover, until: Option<&str>) -> anyhow::Result<Wor
 pub async fn status(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Result<()> {
     let record = Record::load(&folder)?.context("no move has begun")?;
     say!("{}", tell::phase(&record));
-    if record.phase == Phase::Done {
-        return progress::show().await;
+    match record.phase {
+        Phase::Done => return progress::show().await,
+        // Skep's swarm may be gone already.
+        Phase::Undoing { .. } => return Ok(()),
+        _ => {}
     }
     // A command that is at work keeps the table of passed ports up to date itself.
     let lock = lock();
@@ -192,7 +195,11 @@ pub async fn status(folder: PathBuf, reader: Reader, reach: Reach) -> anyhow::Re
         mover.read_firewalls().await?;
     }
     let world = mover.look().await?;
-    say!("\n{}", tell::sides(&mover.record, &world));
+    let sealed = Parcel::beside(&mover.folder).load()?.map(|backup| backup.state);
+    say!(
+        "\n{}",
+        tell::sides(&mover.record, &world, &sealed.unwrap_or_default())
+    );
     if renews {
         mover.pass_on(&world).await?;
     }
@@ -250,7 +257,7 @@ pub async fn run(
             let world = mover.world().await?;
             say!(
                 "\n{}\n\n`skep migrate run` moves the other hosts.",
-                tell::sides(&mover.record, &world)
+                tell::sides(&mover.record, &world, &Default::default())
             );
             Ok(())
         }
@@ -361,7 +368,7 @@ async fn finish(mover: &mut Mover) -> anyhow::Result<()> {
     let missing = |world: &World, record: &Record| {
         first_not_running(world, record, &world.skep.services.keys().cloned().collect())
     };
-    let all_run = mover.watch(PATIENCE, missing).await.map(drop);
+    let all_run = mover.watch(TASK_PATIENCE, missing).await.map(drop);
     mover.end_passing().await.context(AGAIN)?;
     Parcel::beside(&mover.folder).delete()?;
     mover.enter(Phase::Done)?;

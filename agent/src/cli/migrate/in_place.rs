@@ -49,7 +49,8 @@ pub fn is_member(info: &Value) -> bool {
 pub fn say_way_back(folder: &Path) {
     if saved(folder).exists() {
         say!(
-            "\n`skep migrate undo` goes back to Docker Swarm. When you no longer need that, delete {}: it has all old secrets.",
+            "\n`skep migrate undo` goes back to Docker Swarm, on the host where the move began. When you no longer need that, delete {}: \
+             it may have old secrets.",
             saved(folder).display()
         );
     }

@@ -109,8 +109,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
 fn is_alone_in_skep(info: &Value) -> anyhow::Result<bool> {
     ensure!(
         !is_member(info) || info["Swarm"]["Nodes"] == 1,
-        "Skep's swarm is locked, or has other nodes. If several hosts have moved, run this command on the host where the move began. \
-         Otherwise unlock the swarm, or remove its other nodes. `docker swarm leave --force` gives it up on this host, with all \
+        "run this command on the host where the move began. If that is this host, Skep's swarm is locked or has got other nodes: \
+         unlock the swarm, or remove those nodes. `docker swarm leave --force` gives it up on this host, with all \
          changes since the move"
     );
     Ok(is_member(info))

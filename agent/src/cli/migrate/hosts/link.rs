@@ -53,7 +53,8 @@ impl Link {
         };
         let version: String = link.order(&Order::Greet).await.with_context(|| {
             format!(
-                "`{}` does not answer. Skep must be installed there, and the command must run as root and without a terminal (see --ssh)",
+                "`{}` does not answer. SSH must know the host's key and let root in, Skep must be installed there, and the command must \
+                 run without a terminal (see --ssh)",
                 words.join(" ")
             )
         })?;

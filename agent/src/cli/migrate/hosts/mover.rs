@@ -270,7 +270,10 @@ impl Mover {
             hosts: &world.hosts_in(Swarm::Skep) - &self.record.switching(),
             places: served::places_in_skep(&world.skep),
         };
-        let table = served::table(&addresses, &docker, &skep, &self.record.places);
+        let table = Passing {
+            steered_from: self.record.own_host()?.name.clone(),
+            ..served::table(&addresses, &docker, &skep, &self.record.places)
+        };
         if self.table.as_ref() == Some(&table) {
             return Ok(());
         }

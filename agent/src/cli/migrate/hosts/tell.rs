@@ -147,8 +147,8 @@ pub fn phase(record: &Record) -> String {
     }
 }
 
-/// Describes for the user what runs in Docker Swarm and what runs in Skep.
-pub fn sides(record: &Record, world: &World) -> String {
+/// Describes for the user what runs in Docker Swarm and what runs in Skep. `sealed` has the services of an unfinished step.
+pub fn sides(record: &Record, world: &World, sealed: &ClusterState) -> String {
     let host = |host: &Host| {
         let facts = &world.facts[&host.id];
         let role = if facts.is_manager { "manager" } else { "worker" };
@@ -177,13 +177,17 @@ pub fn sides(record: &Record, world: &World) -> String {
         .filter_map(|id| not_running(skep, id, &record.places))
         .collect();
     if let Phase::Switching { services, .. } = &record.phase {
-        let count = services
+        let between = services
             .iter()
-            .filter(|id| !is_in(docker, id) && !is_in(skep, id))
-            .count();
-        missing.extend(
-            (count > 0).then(|| format!("{count} services of the unfinished step are in neither swarm")),
-        );
+            .filter(|id| !is_in(docker, id) && !is_in(skep, id));
+        let name = |id: &String| {
+            sealed
+                .services
+                .get(id)
+                .map_or(id.clone(), |service| service.spec.name.clone())
+        };
+        missing
+            .extend(between.map(|id| format!("{}: in neither swarm until the step is finished", name(id))));
     }
     let sections = [
         section("Hosts", record.hosts.iter().map(host).collect()),

@@ -21,6 +21,7 @@ use super::mover::{Mover, PATIENCE, TASK_PATIENCE, World, retry};
 use super::orders::{Method, Order, Swarm};
 use super::record::{Host, Ids, Phase, Record};
 use crate::cli::migrate::back;
+use crate::cli::migrate::engine_api::Api;
 use crate::cli::migrate::parcel::Parcel;
 use crate::cli::migrate::reading::{Consent, confirm};
 use crate::docker_socket::of_engine;
@@ -51,9 +52,9 @@ impl Mover {
             _ => self.begin_undo(consent).await?,
         };
         let stopped = "the way back has stopped. `skep migrate undo` goes on";
-        let skep = self.go_back(only.as_ref()).await.context(stopped)?;
-        let missing = |world: &World, record: &Record| not_back(&world.old, &skep, &record.places);
-        let all_run = self.watch(PATIENCE, missing).await.map(drop);
+        let last = self.go_back(only.as_ref()).await.context(stopped)?;
+        let missing = |world: &World, record: &Record| not_back(&world.old, &last, &record.places);
+        let all_run = self.watch(TASK_PATIENCE, missing).await.map(drop);
         self.clean_up().await.context(stopped)?;
         say!("\nAll hosts are in their Docker swarm again.");
         all_run.context("not all services run yet: `docker service ls` shows which")
@@ -148,7 +149,7 @@ impl Mover {
     }
 
     /// Returns the last state of Skep's swarm.
-    async fn go_back(&mut self, only: Option<&Names>) -> anyhow::Result<ClusterState> {
+    async fn go_back(&mut self, only: Option<&Names>) -> anyhow::Result<Backup> {
         let backup = Parcel::beside(&self.folder)
             .load()?
             .context("the sealed copy of Skep's state is gone")?;
@@ -162,7 +163,7 @@ impl Mover {
         say!("  starting the services in Docker Swarm");
         let compare = || difference(&backup.state, &self.read_old()?, only);
         back::write_patiently(&of_engine(None), compare).await?;
-        Ok(backup.state)
+        Ok(backup)
     }
 
     async fn clean_up(&mut self) -> anyhow::Result<()> {
@@ -231,15 +232,24 @@ impl Mover {
         .await
     }
 
+    /// With autolock, this host's Docker is locked after its restart.
+    async fn unlock(&mut self) -> anyhow::Result<()> {
+        let key = json!({"UnlockKey": self.read_old()?.cluster.unlock_key});
+        let socket = of_engine(None);
+        retry(PATIENCE, async || {
+            if Api(&socket).get("/info").await?["Swarm"]["LocalNodeState"] != "locked" {
+                return Ok(());
+            }
+            say!("  unlocking the Docker swarm");
+            Api(&socket).post("/swarm/unlock", &key, None).await
+        })
+        .await
+    }
+
     /// Waits for all nodes, and gives them the roles and the availability that they had before the move.
     async fn restore_nodes(&mut self) -> anyhow::Result<()> {
         let own = self.record.own.clone();
-        if retry(PATIENCE, async || self.facts().await).await?[&own].trouble == "locked" {
-            let key = json!({"UnlockKey": self.read_old()?.cluster.unlock_key});
-            self.link(&own)
-                .ask(Swarm::Docker, Method::Post, "/swarm/unlock", Some(key))
-                .await?;
-        }
+        self.unlock().await?;
         // An interrupted change of roles may have cost the swarm its majority.
         self.set_role(self.record.own_host()?, Role::Manager).await?;
         let away = |world: &World, record: &Record| {
