@@ -106,7 +106,7 @@ pub fn run_showing(
     show: &(dyn Fn(&str) + Sync),
 ) -> Result<Output> {
     let line = describe(command);
-    let begin = Instant::now();
+    let (begin, deadline) = (Instant::now(), crate::wait::stretched(deadline));
     // A process group of its own: what it starts dies with it at the deadline.
     command
         .stdin(Stdio::null())

@@ -4,6 +4,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
+/// The environment variable with a whole number that multiplies all waits and the deadlines of commands, for emulated processors.
+pub const SLOWNESS: &str = "SKEP_TEST_SLOWNESS";
+
+/// Multiplies `time` by [`SLOWNESS`].
+pub(crate) fn stretched(time: Duration) -> Duration {
+    let factor = std::env::var(SLOWNESS).ok().and_then(|text| text.parse().ok());
+    time * factor.unwrap_or(1)
+}
+
 /// Asks `probe` until it gives a value; an error or `None` means not yet. Returns the value and how
 /// long it took. At the deadline the error says `what` was waited for and what the last answer was.
 pub fn until<T>(
@@ -21,7 +30,7 @@ pub fn every<T>(
     deadline: Duration,
     mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<(T, Duration)> {
-    let begin = Instant::now();
+    let (begin, pause, deadline) = (Instant::now(), stretched(pause), stretched(deadline));
     loop {
         let last = match probe() {
             Ok(Some(value)) => return Ok((value, begin.elapsed())),

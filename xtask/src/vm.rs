@@ -8,6 +8,7 @@
 
 mod kernel;
 mod machine;
+mod mesh;
 mod tree;
 
 use std::fs;
@@ -38,7 +39,9 @@ const TARGETS: [(&str, &str); 3] = [
 ];
 /// The target that runs `vm/swarm.sh` with a release build.
 const SWARM: &str = "swarm";
-const NAMES: [&str; TARGETS.len() + 1] = [TARGETS[0].0, TARGETS[1].0, TARGETS[2].0, SWARM];
+/// The target that moves two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is named.
+const MACHINES: &str = "machines";
+const NAMES: [&str; TARGETS.len() + 2] = [TARGETS[0].0, TARGETS[1].0, TARGETS[2].0, SWARM, MACHINES];
 const MEMORY_OF_TESTS: &str = "6G";
 /// The smallest host that `docs/install.md` allows.
 const MEMORY_OF_SWARM: &str = "512M";
@@ -54,7 +57,7 @@ pub struct Options {
     /// The architecture of the virtual machine.
     #[arg(long, value_enum, default_value_t = Architecture::NATIVE)]
     arch: Architecture,
-    /// The target `swarm` runs this program instead of a new release build.
+    /// The targets `swarm` and `machines` run this program instead of a new release build.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
     /// Uses KVM, where it works: many times as fast.
@@ -65,6 +68,7 @@ pub struct Options {
 impl Options {
     fn has(&self, target: &str) -> bool {
         match self.targets.is_empty() {
+            true if target == MACHINES => false,
             // The swarm has no tests with names that a filter could match.
             true => target != SWARM || self.filters.is_empty(),
             false => self.targets.iter().any(|word| word == target),
@@ -80,8 +84,12 @@ pub fn run(options: &Options) -> Result<()> {
         "KVM cannot run another architecture: leave --kvm out"
     );
     ensure!(
-        options.program.is_none() || options.has(SWARM),
-        "only the target swarm uses --program"
+        options.program.is_none() || options.has(SWARM) || options.has(MACHINES),
+        "only the targets swarm and machines use --program"
+    );
+    ensure!(
+        options.arch.is_native() || !options.has(MACHINES),
+        "the target machines cannot run on another architecture"
     );
     setup::compiler_for(options.arch)?;
     let needs: &[Purpose] = match options.arch.is_native() {
@@ -106,7 +114,8 @@ pub fn run(options: &Options) -> Result<()> {
     run_tests(&machine, options)
 }
 
-fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
+/// The program `skep` that the guest runs.
+fn program(options: &Options) -> Result<Program> {
     let program = match &options.program {
         Some(path) => Program::at(path)?,
         None => {
@@ -120,6 +129,11 @@ fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
         program.path.display(),
         program.architecture.debian()
     );
+    Ok(program)
+}
+
+fn run_swarm(machine: &Machine, options: &Options) -> Result<()> {
+    let program = program(options)?;
     // The guest does not see all folders of this machine.
     let copy = machine.folder.join("skep");
     fs::copy(&program.path, &copy).with_context(|| format!("copy {}", program.path.display()))?;
@@ -145,6 +159,11 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
             "{helpers} {program} {skipped} {}",
             options.filters.join(" ")
         ));
+    }
+    if options.has(MACHINES) {
+        build_ebpf::run()?;
+        let tests = step::timed("build the tests of machines", || build(MACHINES, options.arch))?;
+        commands.push(mesh::command(&program(options)?.path, &tests)?);
     }
     if commands.is_empty() {
         return Ok(());

@@ -17,7 +17,7 @@ use skep_tests::suite::Test;
 use skep_tests::until;
 
 use self::swarm::Side;
-pub use self::swarm::Swarm;
+pub use self::swarm::{Swarm, allow_ssh, with_evidence};
 use crate::PATIENCE;
 
 const TESTS: &[Test<Swarm>] = &[

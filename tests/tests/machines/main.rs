@@ -1,7 +1,7 @@
 //! Tests on three real Debian machines with systemd, apt and plain `docker`. The tests follow the manuals and run in order. First, a
 //! host moves from Docker Swarm to Skep (`moving`). Then a swarm goes through restarts, upgrades and power cuts (`living`). Finally,
 //! Skep is removed (`moving` again). `skep migrate run` is tested at the same time, on a fourth machine (`in_place`) and on
-//! three more (`hosts`).
+//! three more (`hosts`). If the kernel has IPVS, two machines then move with Docker's routing mesh (`mesh`).
 //!
 //! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as an older version,
 //! and supports only the previous feature level (docs/upgrade.md). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package,
@@ -12,6 +12,7 @@ mod hosts;
 mod in_place;
 mod inventory;
 mod living;
+mod mesh;
 mod moving;
 mod released;
 
@@ -47,7 +48,10 @@ impl Stage {
 }
 
 fn main() -> ExitCode {
-    let story = run_story();
+    let story = match (run_story(), mesh::run()) {
+        (story, mesh) if mesh == ExitCode::SUCCESS => story,
+        _ => ExitCode::FAILURE,
+    };
     let Some(package) = std::env::var_os("SKEP_PACKAGE_RELEASED") else {
         println!("no earlier release has a tag here, so no upgrade from a release is tested");
         return story;

@@ -15,7 +15,7 @@ const STACKS: &str = include_str!("old_swarm.sh");
 /// `user:password` in base64.
 const LOGIN: &str = "dXNlcjpwYXNzd29yZA==";
 
-const SSH: &str = "mkdir -p /root/.ssh /root/jobs; echo 'StrictHostKeyChecking no
+const SSH: &str = "mkdir -p /root/.ssh; echo 'StrictHostKeyChecking no
 LogLevel error' >/root/.ssh/config; systemctl enable --now ssh";
 /// What must be the same after every move. Services that return to Docker Swarm get new ids, so theirs are not listed.
 const IDENTITY: &str = "docker info --format '{{.Swarm.Cluster.ID}}'
@@ -43,19 +43,39 @@ pub enum Side {
     Skep,
 }
 
+/// Lets root on the first machine log in on all machines.
+pub fn allow_ssh(machines: &Machines) -> Result<()> {
+    let key = "mkdir -p /root/.ssh; ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519; cat /root/.ssh/id_ed25519.pub";
+    let key = machines.machine(1).sh(key)?;
+    let script = format!("{SSH}; echo '{key}' >/root/.ssh/authorized_keys");
+    machines.on_all(|machine| machine.sh(&script)).map(drop)
+}
+
+/// Adds the tasks and logs of all machines to the error of `test`.
+pub fn with_evidence(machines: &Machines, test: impl FnOnce() -> Result<()>) -> Result<()> {
+    test().map_err(|error| {
+        let evidence = machines.all.iter().map(|machine| {
+            let said = machine
+                .sh(EVIDENCE)
+                .unwrap_or_else(|error| format!("no evidence: {error:#}"));
+            format!("\n== {}\n{said}", machine.name())
+        });
+        anyhow::anyhow!("{error:#}{}", String::from_iter(evidence))
+    })
+}
+
 impl Swarm {
     pub fn make(machines: Machines) -> Result<Swarm> {
         let registry = Registry::beside(&machines, LOGIN, &["1"])?;
         let (first, name) = (machines.machine(1), registry.name());
-        let key = first.sh("ssh-keygen -q -t ed25519 -N '' -f /root/key; cat /root/key.pub")?;
+        allow_ssh(&machines)?;
         machines.on_all(|machine| {
             machine.sh(&format!(
-                r#"{SSH}; echo '{key}' >/root/.ssh/authorized_keys
-                mkdir -p /etc/docker; echo '{{"insecure-registries": ["{name}"]}}' >/etc/docker/daemon.json; systemctl reload docker"#
+                r#"mkdir -p /etc/docker /root/jobs; echo '{{"insecure-registries": ["{name}"]}}' >/etc/docker/daemon.json; systemctl reload docker"#
             ))
         })?;
         first.sh(&format!(
-            r#"mv /root/key /root/.ssh/id_ed25519; docker swarm init
+            r#"docker swarm init
             mkdir /root/.docker; echo '{{"auths": {{"{name}": {{"auth": "{LOGIN}"}}}}}}' >/root/.docker/config.json"#
         ))?;
         for (number, role) in [(2, "manager"), (3, "worker")] {
@@ -83,15 +103,7 @@ impl Swarm {
     }
 
     pub fn with_evidence(&self, test: impl FnOnce(&Swarm) -> Result<()>) -> Result<()> {
-        test(self).map_err(|error| {
-            let evidence = self.machines.all.iter().map(|machine| {
-                let said = machine
-                    .sh(EVIDENCE)
-                    .unwrap_or_else(|error| format!("no evidence: {error:#}"));
-                format!("\n== {}\n{said}", machine.name())
-            });
-            anyhow::anyhow!("{error:#}{}", String::from_iter(evidence))
-        })
+        with_evidence(&self.machines, || test(self))
     }
 
     /// Waits until all hosts are on this side, and everything is as it was.

@@ -1,0 +1,39 @@
+//! The target `machines` of `cargo xtask vm`: prepares the test of a move with Docker's routing mesh (`tests/tests/machines/mesh.rs`).
+//! That mesh needs IPVS, which the cloud kernel has.
+
+use std::path::Path;
+
+use anyhow::Result;
+use skep_tests::command::quote;
+use skep_tests::machines::tree;
+use skep_tests::{images, testbox, wait};
+
+use crate::setup::{self, Purpose};
+use crate::{package, step};
+
+/// The test machines are containers, and cannot load modules.
+const MODULES: &str = "ip_vs ip_vs_rr xt_ipvs br_netfilter vxlan tun";
+/// The namespace of Docker's mesh must forward packets, and inherits that setting from the guest's first namespace.
+const FORWARD: &str = "echo 1 >/proc/sys/net/ipv4/ip_forward";
+/// How many times as long the harness waits in the guest.
+const SLOWNESS: u32 = 5;
+
+/// Makes everything that would take long in the guest. Returns the guest's command, which runs `tests` with a package of `program`.
+pub fn command(program: &Path, tests: &str) -> Result<String> {
+    setup::run(Purpose::TEST_MACHINES, false)?;
+    tree::make()?;
+    let testbox = testbox::build()?;
+    images::archive(&testbox)?;
+    step::timed("make two packages", || package::make_two_versions(program))?;
+    let files = [
+        (testbox::PREBUILT, testbox),
+        ("SKEP_PACKAGE", package::now()),
+        ("SKEP_PACKAGE_BEFORE", package::before()),
+    ];
+    let files = files.map(|(name, path)| format!("{name}={}", quote(&path.to_string_lossy())));
+    Ok(format!(
+        "modprobe --all {MODULES} && {FORWARD} && {}={SLOWNESS} {} {tests} dockers_mesh",
+        wait::SLOWNESS,
+        files.join(" ")
+    ))
+}
