@@ -14,7 +14,7 @@ pub fn begin() {
             "skep",
             "--keep-going",
         ]);
-        if step::quiet("compile dependencies", &mut step::bound(&cargo)).is_err() {
+        if step::compile("compile dependencies", &mut step::bound(&cargo)).is_err() {
             step::say(
                 "    compile dependencies: not all could be compiled yet; a later step does it, or says what is wrong",
             );

@@ -20,7 +20,7 @@ pub fn for_architecture(architecture: Architecture, release: bool) -> Result<Pat
         cargo.arg("--release");
     }
     architecture.compile_with(&mut cargo);
-    step::timed("build the agent", || step::quiet("build the agent", &mut cargo))?;
+    step::timed("build the agent", || step::compile("build the agent", &mut cargo))?;
     Ok(match architecture.is_native() {
         true => binary(release),
         false => skep_tests::target_dir()

@@ -15,7 +15,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 use skep_tests::command;
 
-/// Longer than any single step should ever take, package downloads included.
+/// Longer than a download or an installation should ever take.
 const DEADLINE: Duration = Duration::from_secs(3600);
 /// Without a terminal a step that takes long says so this often.
 const HEARTBEAT: Duration = Duration::from_secs(20);
@@ -55,6 +55,15 @@ pub fn timed<T>(what: &str, work: impl FnOnce() -> Result<T>) -> Result<T> {
 /// Runs a command whose output is only of interest if it fails: on a terminal a spinner shows its
 /// last line, elsewhere a line appears now and then.
 pub fn quiet(what: &str, command: &mut Command) -> Result<()> {
+    quiet_within(DEADLINE, what, command)
+}
+
+/// Runs a compiler like [`quiet`], but without a deadline: on a small or busy machine, a sound build can take hours.
+pub fn compile(what: &str, command: &mut Command) -> Result<()> {
+    quiet_within(Duration::MAX, what, command)
+}
+
+fn quiet_within(deadline: Duration, what: &str, command: &mut Command) -> Result<()> {
     let line = command::describe(command);
     say(&format!("    {line}"));
     let begin = Instant::now();
@@ -76,7 +85,7 @@ pub fn quiet(what: &str, command: &mut Command) -> Result<()> {
             let tail = &tail;
             scope.spawn(move || say_now_and_then(what, begin, tail, &ended));
         }
-        command::run_showing(command, DEADLINE, &show)
+        command::run_showing(command, deadline, &show)
     });
     if let Some(bar) = bar {
         bar.finish_and_clear();

@@ -41,7 +41,7 @@ pub fn program(root: &Path, architecture: Architecture, time: i64) -> Result<Pat
         .env("CARGO_ENCODED_RUSTFLAGS", rust.join("\u{1f}"))
         .env("CC_SHELL_ESCAPED_FLAGS", "1")
         .env("CFLAGS", c.join(" "));
-    step::quiet("build the agent", &mut cargo)?;
+    step::compile("build the agent", &mut cargo)?;
     Ok(target.join(architecture.rust()).join("release/skep"))
 }
 

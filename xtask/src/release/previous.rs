@@ -26,7 +26,7 @@ pub fn package() -> Result<Option<PathBuf>> {
     let folder = std::path::absolute(target_dir().join("released"))?;
     provide(&Git::new(workspace()), &folder, |root| {
         let mut cargo = step::cargo(&["xtask", "package", "--debug"]);
-        step::quiet("build the previous release", in_checkout(&mut cargo, root))
+        step::compile("build the previous release", in_checkout(&mut cargo, root))
     })
 }
 

@@ -25,7 +25,7 @@ pub fn install_linker() -> Result<()> {
     command
         .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0")
         .env("CARGO_PROFILE_RELEASE_LTO", "off");
-    step::quiet("build bpf-linker", &mut command)
+    step::compile("build bpf-linker", &mut command)
 }
 
 /// A debug build, without what a debugger needs: such a tool runs for seconds, and optimising it would take minutes.
@@ -43,7 +43,7 @@ pub fn install_crate(name: &str, version: &str) -> Result<()> {
     command
         .env("CARGO_PROFILE_DEV_DEBUG", "0")
         .env("CARGO_INCREMENTAL", "0");
-    step::quiet(&format!("build {name}"), &mut command)
+    step::compile(&format!("build {name}"), &mut command)
 }
 
 pub fn install_arm64_library() -> Result<()> {
