@@ -16,7 +16,7 @@ fn main() {
     }
     let Some(built) = modified(&object) else {
         println!(
-            "cargo:error=the eBPF programs are not built yet: {COMMAND} (it writes {})",
+            "cargo::error=the eBPF programs are not built yet: {COMMAND} (it writes {})",
             object.display()
         );
         return;
@@ -24,7 +24,7 @@ fn main() {
     // An object of other sources would load, and then fail at its maps.
     if let Some(newer) = sources.iter().find_map(|directory| newer_than(directory, built)) {
         println!(
-            "cargo:error={} is newer than the eBPF programs as built: {COMMAND}",
+            "cargo::error={} is newer than the eBPF programs as built: {COMMAND}",
             newer.display()
         );
         return;
