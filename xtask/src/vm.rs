@@ -60,6 +60,9 @@ pub struct Options {
     /// The targets `swarm` and `machines` run this program instead of a new release build.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
+    /// Boots the kernel in this Debian package instead of the cloud kernel, such as one with pages of 16 KiB.
+    #[arg(long, value_name = "PACKAGE")]
+    kernel: Option<PathBuf>,
     /// Uses KVM, where it works: many times as fast.
     #[arg(long)]
     kvm: bool,
@@ -104,7 +107,9 @@ pub fn run(options: &Options) -> Result<()> {
     let folder = std::path::absolute(target_dir().join("vm").join(options.arch.debian()))?;
     fs::create_dir_all(&folder).with_context(|| format!("make {}", folder.display()))?;
     let machine = Machine {
-        kernel: step::timed("the cloud kernel", || Kernel::get(&folder, options.arch))?,
+        kernel: step::timed("the kernel", || {
+            Kernel::get(&folder, options.arch, options.kernel.as_deref())
+        })?,
         folder,
         kvm: options.kvm,
     };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use skep_tests::command;
 
 use super::tree;
@@ -25,22 +25,33 @@ pub struct Kernel {
     pub architecture: Architecture,
     /// The folder with the unpacked package.
     root: PathBuf,
+    /// The guest's root folder. `None`: the guest uses this machine's root folder.
+    pub tree: Option<PathBuf>,
+    /// Whether the user chose the package.
+    pub is_chosen: bool,
 }
 
 impl Kernel {
-    /// The newest kernel that apt knows. It is downloaded only once, into `folder`.
-    pub fn get(folder: &Path, architecture: Architecture) -> Result<Self> {
+    /// The kernel in `package`, or else the newest cloud kernel that apt knows. That one is downloaded only once, into `folder`.
+    pub fn get(folder: &Path, architecture: Architecture, package: Option<&Path>) -> Result<Self> {
         // This package depends on the newest kernel.
         let newest = format!("linux-image-cloud-{}", architecture.debian());
-        let root = match architecture.is_native() {
-            true => download(folder, &newest)?,
-            false => tree::get(folder, architecture, &newest)?,
+        let tree = match architecture.is_native() {
+            true => None,
+            false => Some(tree::get(folder, architecture, &newest)?),
+        };
+        let root = match (package, &tree) {
+            (Some(package), _) => unpack(folder, package, architecture)?,
+            (None, Some(tree)) => tree.clone(),
+            (None, None) => download(folder, &newest)?,
         };
         let release = output(Command::new("ls").arg(root.join("lib/modules")))?;
         let kernel = Self {
             release,
             architecture,
             root,
+            tree,
+            is_chosen: package.is_some(),
         };
         if !kernel
             .modules()
@@ -57,11 +68,6 @@ impl Kernel {
         }
         kernel.pack_initial_files()?;
         Ok(kernel)
-    }
-
-    /// The guest's root folder. `None`: the guest uses this machine's root folder.
-    pub fn tree(&self) -> Option<&Path> {
-        (!self.architecture.is_native()).then_some(&self.root)
     }
 
     pub fn image(&self) -> PathBuf {
@@ -81,7 +87,7 @@ impl Kernel {
     fn pack_initial_files(&self) -> Result<()> {
         let folder = self.root.join("initial");
         fs::create_dir_all(folder.join("modules"))?;
-        let busybox = self.tree().unwrap_or(Path::new("/")).join("bin/busybox");
+        let busybox = self.tree.as_deref().unwrap_or(Path::new("/")).join("bin/busybox");
         fs::copy(&busybox, folder.join("busybox")).with_context(|| format!("copy {}", busybox.display()))?;
         fs::write(folder.join("init"), INIT)?;
         fs::set_permissions(folder.join("init"), fs::Permissions::from_mode(0o755))?;
@@ -131,6 +137,35 @@ fn download(folder: &Path, newest: &str) -> Result<PathBuf> {
             shell.args(["-c", script, package]).current_dir(folder),
         )?;
     }
+    Ok(root)
+}
+
+/// Unpacks a kernel's package into a folder below `folder`, and returns that folder.
+fn unpack(folder: &Path, package: &Path, architecture: Architecture) -> Result<PathBuf> {
+    let made_for = output(
+        Command::new("dpkg-deb")
+            .arg("--field")
+            .arg(package)
+            .arg("Architecture"),
+    )?;
+    ensure!(
+        made_for == architecture.debian(),
+        "{} is for {made_for}, but the machine is {}: see --arch",
+        package.display(),
+        architecture.debian()
+    );
+    let root = folder.join("chosen");
+    // Since Debian 13, the modules are in /usr/lib.
+    let script = r#"rm -rf "$1"; dpkg-deb --extract "$0" "$1"; [ -e "$1/lib" ] || ln -s usr/lib "$1/lib""#;
+    step::quiet(
+        "unpack the kernel",
+        Command::new("sh").args(["-ec", script]).arg(package).arg(&root),
+    )?;
+    ensure!(
+        root.join("lib/modules").is_dir(),
+        "{} has no kernel modules",
+        package.display()
+    );
     Ok(root)
 }
 

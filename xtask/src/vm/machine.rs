@@ -51,7 +51,7 @@ fn text(machine: &Machine, commands: &[String]) -> Result<String> {
         .iter()
         .map(|command| format!("cd {workspace} && {command} || result=$((result + 1))"))
         .collect();
-    let beginning = match machine.kernel.tree() {
+    let beginning = match machine.kernel.tree {
         None => same_environment(),
         Some(_) => foreign_environment(&machine.folder)?,
     };
@@ -104,6 +104,8 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
     let (board, cpu, console) = match kernel.architecture {
         Architecture::Amd64 => ("q35", "max", "ttyS0"),
         Architecture::Arm64 if machine.kvm => ("virt,gic-version=max", "max", "ttyAMA0"),
+        // The processor of a Raspberry Pi 5. It supports pages of 4, 16 and 64 KiB.
+        Architecture::Arm64 if kernel.is_chosen => ("virt", "cortex-a76", "ttyAMA0"),
         // The processor of a Raspberry Pi 4. It has only the oldest instructions of arm64.
         Architecture::Arm64 => ("virt", "cortex-a72", "ttyAMA0"),
     };
@@ -126,7 +128,7 @@ fn qemu(machine: &Machine, size: &str, script: &Path) -> Command {
     command.arg("-kernel").arg(kernel.image());
     command.arg("-initrd").arg(kernel.initial_files());
     let mut line = format!("console={console} quiet panic=-1 skep-vm={}", script.display());
-    if let Some(tree) = kernel.tree() {
+    if let Some(tree) = &kernel.tree {
         line += &format!(" skep-root={}", tree.display());
     }
     command.args(["-append", &line]).stdin(Stdio::null());

@@ -35,7 +35,9 @@ mkdir -p /tmp/image/bin /tmp/image/www
 cp /bin/busybox /tmp/image/bin/
 echo hello >/tmp/image/www/index.html
 tar --create --directory /tmp/image . | docker import - web >/dev/null
-passed "Docker runs on $(uname -mr)"
+pages=$(/bin/busybox awk '/^KernelPageSize/ { print $2; exit }' /proc/self/smaps)
+[ -e /sys/kernel/btf/vmlinux ] && btf=with || btf=without
+passed "Docker runs on $(uname -mr), with pages of $pages KiB and $btf BTF"
 
 start "$skep" agent
 agent=$!
