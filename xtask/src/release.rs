@@ -15,6 +15,7 @@ pub mod previous;
 mod rpm;
 mod sbom;
 mod tool;
+pub mod trial;
 mod version;
 
 use std::fs::{self, File};

@@ -13,7 +13,7 @@ use clap::{Args, ValueEnum};
 use skep_tests::machines::tree;
 use skep_tests::suite;
 
-use crate::release::previous;
+use crate::release::{previous, trial};
 use crate::setup::{self, Purpose, need_root};
 use crate::{build_agent, build_ebpf, package, step};
 
@@ -185,6 +185,7 @@ pub fn run(options: &Options) -> Result<()> {
     if layers.contains(&Layer::Machines) {
         let program = build_agent::binary(release);
         step::timed("make two packages", || package::make_two_versions(&program))?;
+        step::timed("make a repository", || trial::make_repository(&package::now()))?;
         released = previous::package()?;
     }
     let subject = Subject { release, released };
@@ -311,6 +312,7 @@ fn test(layer: Layer, subject: &Subject, run: impl FnOnce(&mut Command) -> Resul
             .env("SKEP_BINARY", build_agent::binary(subject.release))
             .env("SKEP_PACKAGE", package::now())
             .env("SKEP_PACKAGE_BEFORE", package::before())
+            .env("SKEP_REPOSITORY", trial::repository())
             .envs(
                 subject
                     .released

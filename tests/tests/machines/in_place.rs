@@ -1,12 +1,13 @@
 //! Tests `skep migrate run`, `status` and `undo` on a machine that is a one-node Docker swarm: rules in `DOCKER-USER` block the move,
 //! leftovers of Docker's Swarm mode and a power cut in the middle do no harm, and the way back takes later changes along.
+//! This machine installs Skep from an apt repository (`repository.rs`).
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::machines::Machines;
 use skep_tests::suite::Test;
 use skep_tests::{Machine, until};
 
-use super::{PATIENCE, install};
+use super::{PATIENCE, repository};
 
 pub const TESTS: &[Test<Machines>] = &[(
     "one_host_moves_in_place_and_back",
@@ -84,7 +85,7 @@ fn steps(machines: &Machines) -> Result<()> {
     let machine = machines.machine(1);
     machine.sh(OLD_SWARM)?;
     let ids = machine.sh(IDS)?;
-    let said = install(machine, "/root/skep.deb")?;
+    let said = repository::refuse_a_changed_package_and_install(machine)?;
     ensure!(
         said.contains("This host is in a Docker swarm. `skep migrate plan` shows how to move it."),
         "{said}"

@@ -15,6 +15,7 @@ mod living;
 mod mesh;
 mod moving;
 mod released;
+mod repository;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -16,7 +16,7 @@ pub enum Purpose {
     Benches,
     /// Make the Debian package.
     Package,
-    /// Make and sign an apt repository. A release and a unit test do that.
+    /// Make and sign an apt repository. A release and some tests do that.
     AptRepository,
     /// Make the rpm package and its repository.
     Rpm,
@@ -58,6 +58,7 @@ impl Purpose {
     pub const TEST_MACHINES: &[Purpose] = &[
         Purpose::Nodes,
         Purpose::Package,
+        Purpose::AptRepository,
         Purpose::Machines,
         Purpose::Trees,
     ];

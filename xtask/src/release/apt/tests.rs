@@ -6,35 +6,23 @@ use anyhow::Context;
 use tempfile::TempDir;
 
 use super::*;
-use crate::release::key::gpg;
+use crate::release::trial::{TIME, TrialKey};
 
-/// The time of the release. The key is one second older.
-const TIME: i64 = 1_700_000_000;
 const PACKAGE: &str = "skep_1.2.3_amd64.deb";
 
 /// A signing key, a small package, and the configuration of an apt that knows only the repository in `served`.
 struct Lab {
     folder: TempDir,
+    key: TrialKey,
 }
 
 impl Lab {
     fn new() -> Result<Self> {
         let lab = Self {
             folder: TempDir::new()?,
+            key: TrialKey::new()?,
         };
         let root = lab.folder.path().display();
-        let mut generate = gpg(Some(lab.folder.path()));
-        generate.arg(format!("--faked-system-time={}!", TIME - 1));
-        tool::run(generate.args([
-            "--passphrase=",
-            "--quick-generate-key",
-            "a@example.org",
-            "ed25519",
-            "sign",
-            "never",
-        ]))?;
-        lab.key()?.export(&lab.path("skep.asc"))?;
-
         let control = "Package: skep\nVersion: 1.2.3\nArchitecture: amd64\nMaintainer: a@example.org\nDescription: test\n";
         write(&lab.path("package/DEBIAN/control"), control)?;
         let mut build = Command::new("dpkg-deb");
@@ -45,7 +33,7 @@ impl Lab {
                 .arg(lab.path(PACKAGE)),
         )?;
 
-        let source = format!("deb [signed-by={root}/skep.asc] copy:{root}/served stable main\n");
+        let source = format!("deb [signed-by={root}/served/skep.asc] copy:{root}/served/apt stable main\n");
         write(&lab.path("etc/apt/sources.list"), &source)?;
         let settings = format!("Dir \"{root}\"; APT::Architecture amd64; APT::Sandbox::User root;\n");
         write(&lab.path("apt.conf"), &settings)?;
@@ -59,17 +47,8 @@ impl Lab {
         self.folder.path().join(name)
     }
 
-    fn key(&self) -> Result<Key> {
-        Key::find("a@example.org", Some(self.folder.path()), TIME)
-    }
-
     fn publish(&self, name: &str) -> Result<()> {
-        repository(
-            &self.path(name),
-            &[self.path(PACKAGE)],
-            &self.key()?,
-            Timestamp::from_second(TIME)?,
-        )
+        self.key.publish(&self.path(PACKAGE), &self.path(name))
     }
 
     fn apt(&self, arguments: &[&str]) -> Result<String> {
@@ -81,7 +60,7 @@ impl Lab {
 
     /// Changes the first byte of `word` in a served file, expects apt to fail, and restores the file. Returns apt's error.
     fn refusal(&self, file: &str, word: &str, arguments: &[&str]) -> Result<String> {
-        let path = self.path("served").join(file);
+        let path = self.path("served/apt").join(file);
         let original = fs::read(&path)?;
         let at = original
             .windows(word.len())
@@ -94,19 +73,6 @@ impl Lab {
         Ok(error
             .with_context(|| format!("apt took a changed {file}"))?
             .to_string())
-    }
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        let mut stop = Command::new("gpgconf");
-        if let Err(error) = tool::run(
-            stop.arg("--homedir")
-                .arg(self.folder.path())
-                .args(["--kill", "gpg-agent"]),
-        ) {
-            eprintln!("stop gpg-agent: {error:#}");
-        }
     }
 }
 
@@ -144,13 +110,9 @@ fn the_repository_carries_only_the_time_of_the_release() -> Result<()> {
             .arg(lab.path("second")),
     )?;
     // Two runs within one second would be equal with the real time, too.
-    let signed = lab.path("first/dists/stable/InRelease");
+    let signed = lab.path("first/apt/dists/stable/InRelease");
     assert!(tool::read(&signed)?.contains("Date: Tue, 14 Nov 2023 22:13:20 +0000"));
-    let status = tool::run(
-        gpg(Some(lab.folder.path()))
-            .args(["--status-fd=1", "--verify"])
-            .arg(signed),
-    )?;
+    let status = tool::run(lab.key.gpg().args(["--status-fd=1", "--verify"]).arg(signed))?;
     assert!(status.contains(&format!(" 2023-11-14 {TIME} ")), "{status}");
     Ok(())
 }
