@@ -27,10 +27,9 @@ pub fn repository(folder: &Path, packages: &[PathBuf], key: &Key, time: Timestam
     let architectures = Architecture::ALL.map(Architecture::debian);
     for architecture in &architectures {
         let list = tool::run(ftparchive(folder).args(["--arch", architecture, "packages", "pool"]))?;
-        write(
-            &suite.join(format!("main/binary-{architecture}/Packages")),
-            &format!("{list}\n"),
-        )?;
+        // apt takes an empty list, but not a list with only an empty line.
+        let list: String = list.lines().map(|line| format!("{line}\n")).collect();
+        write(&suite.join(format!("main/binary-{architecture}/Packages")), &list)?;
     }
     let mut release = ftparchive(folder);
     // There is no `Valid-Until`, because nobody signs the folder again between two releases.

@@ -35,7 +35,9 @@ impl Lab {
 
         let source = format!("deb [signed-by={root}/served/skep.asc] copy:{root}/served/apt stable main\n");
         write(&lab.path("etc/apt/sources.list"), &source)?;
-        let settings = format!("Dir \"{root}\"; APT::Architecture amd64; APT::Sandbox::User root;\n");
+        let settings = format!(
+            "Dir \"{root}\"; APT::Architecture amd64; APT::Architectures \"amd64,arm64\"; APT::Sandbox::User root;\n"
+        );
         write(&lab.path("apt.conf"), &settings)?;
         for folder in ["var/lib/apt/lists", "var/cache/apt", "downloads"] {
             fs::create_dir_all(lab.path(folder))?;
