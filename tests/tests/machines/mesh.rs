@@ -25,6 +25,8 @@ const TESTS: &[Test<Machines>] = &[("a_move_loses_no_more_than_a_drain_in_docker
 })];
 
 const PORT: u16 = 8080;
+/// Runs a command in the machine's cgroup, which has Skep's socket programs. The harness's commands are outside of that cgroup.
+const INSIDE: &str = "systemd-run --quiet --wait --pipe";
 /// The time between two requests to one host.
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,7 +116,9 @@ fn compare(machines: &Machines) -> Result<()> {
         ensure!(way == Some(Way::SkepsMesh), "{}: {way:?}", machine.name());
         // Requests from the host itself would follow rules that Docker has left in its chain DOCKER-INGRESS.
         for address in [Ipv4Addr::LOCALHOST, machine.address()] {
-            machine.sh(&format!("curl -fsS --max-time 10 http://{address}:{PORT}/"))?;
+            machine.sh(&format!(
+                "{INSIDE} curl -fsS --max-time 10 http://{address}:{PORT}/"
+            ))?;
         }
     }
     let (by_drain, by_move) = (lost(&drain), lost(&worker) + lost(&rest));
