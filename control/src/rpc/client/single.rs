@@ -32,6 +32,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a new manager looks for a leader, and waits for one answer of the leader.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(40);
 const RETRY: Duration = Duration::from_millis(200);
+const NO_MANAGER: &str = "no manager is known";
 /// Connections for logs and visits that are being opened at a time. A manager closes handshakes of an address that has too many
 /// (`core/strangers.rs`).
 const OPENING: usize = 16;
@@ -77,7 +78,7 @@ impl NodeClient {
         F: Future<Output = Result<Option<T>, Status>>,
     {
         let end = Instant::now() + deadline;
-        let mut last = "no manager is known".to_string();
+        let mut last = NO_MANAGER.to_string();
         loop {
             let mut managers = self.credentials.managers.borrow().addresses.clone();
             managers.shuffle(&mut rand::rng());
@@ -101,11 +102,13 @@ impl NodeClient {
                     {
                         last = format!("{address}: {}", described(&status));
                     }
-                    Ok(Err(status)) => {
+                    Ok(Err(status)) if Instant::now() < end => {
                         last = format!("{address}: {}", described(&status));
                         return Err(ClientError::Unreachable { last });
                     }
-                    Err(_) => last = format!("{address} did not answer in time"),
+                    _ if last == NO_MANAGER => last = format!("{address} did not answer in time"),
+                    // The deadline has cut this attempt short, so the attempt before says more.
+                    _ => last = format!("{last}; then {address} did not answer in time"),
                 }
             }
             if Instant::now() + RETRY >= end {
