@@ -160,6 +160,15 @@ mod tests {
                 pulls.pull(&engine, "web", None, true).await.is_ok(),
                 rest > Duration::ZERO
             );
+            // On a busy machine, a pull can give up before the socket has taken its connection.
+            let taken = async {
+                while asked.load(Ordering::Relaxed) < in_all {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(60), taken)
+                .await
+                .unwrap();
             assert_eq!(asked.load(Ordering::Relaxed), in_all);
         }
     }
