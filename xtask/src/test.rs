@@ -66,13 +66,14 @@ pub enum Layer {
 /// Layers that run one after the other.
 type Lane = &'static [Layer];
 
-/// The order of the layers. The lanes of a stage run side by side, because their tests mostly wait. `Ebpf` and `Unit` need much CPU.
-/// They come late in their lane, because lint needs the CPU first in CI.
-const STAGES: [&[Lane]; 2] = [
+/// The order of the layers. The lanes of a stage run side by side, because their tests mostly wait. `Unit` runs alone, because it fills
+/// all cores and its tests have short time limits. `Ebpf` comes late in its lane, because lint needs the CPU first in CI.
+const STAGES: [&[Lane]; 3] = [
+    &[&[Layer::Unit]],
     &[
         &[Layer::Swarm],
         &[Layer::Cluster, Layer::Web],
-        &[Layer::Pages, Layer::Oracle, Layer::Node, Layer::Ebpf, Layer::Unit],
+        &[Layer::Pages, Layer::Oracle, Layer::Node, Layer::Ebpf],
     ],
     MEASURING,
 ];
