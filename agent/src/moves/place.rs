@@ -17,7 +17,7 @@ use skep_swarm::model::MoveItem;
 pub enum Aside {
     /// The source's data after a move.
     Moved,
-    /// What the target had under the same name.
+    /// Data that the target node already had under the volume's name.
     Replaced,
     /// A copy that was in place on the target when the move failed.
     Unused,

@@ -103,7 +103,7 @@ impl Target for Script {
     }
 }
 
-/// One node's part, running.
+/// The running part of a move on one node.
 struct Part {
     script: Arc<Script>,
     item: watch::Sender<MoveItem>,

@@ -56,7 +56,7 @@ pub async fn write_patiently(
     write(socket, &compare()?).await
 }
 
-/// One step that Docker refuses does not hold up the other steps.
+/// Carries out the steps once. If Docker refuses a step, the other steps go on.
 async fn write(socket: &Path, difference: &Difference) -> anyhow::Result<()> {
     let mut failures = Vec::new();
     for step in &difference.steps {

@@ -18,7 +18,7 @@ pub async fn saved() -> anyhow::Result<Vec<String>> {
     saved_by("iptables", "/proc/net/ip_tables_names").await
 }
 
-/// What `ip6tables-save` prints, in the manner of [`saved`].
+/// Returns the output of `ip6tables-save`, as [`saved`] does for IPv4.
 ///
 /// # Errors
 /// When a command that is there fails.
@@ -64,7 +64,7 @@ pub async fn ruleset() -> anyhow::Result<Value> {
     }
 }
 
-/// What a command prints. `None`: there is no such command.
+/// Returns a command's output, or `None` if the command is not installed.
 ///
 /// # Errors
 /// When the command fails, or takes too long.

@@ -52,10 +52,10 @@ pub struct Mover {
 
 /// The state of all hosts and of both swarms, as read in one round.
 pub struct World {
-    /// By node id.
+    /// The facts of each host, by node id.
     pub facts: BTreeMap<String, Facts>,
     pub old: OldSwarm,
-    /// What the old swarm has, as Skep would store it.
+    /// The old swarm's objects, as Skep would store them.
     pub docker: Translated,
     /// Empty until the first host has moved.
     pub skep: ClusterState,

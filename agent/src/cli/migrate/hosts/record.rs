@@ -1,5 +1,5 @@
-//! What a move of several hosts remembers, in a file on the manager that runs the command. The file has no secrets. It stays after the
-//! move for `skep migrate undo`. While services are in neither swarm, a sealed copy of them lies beside it (`parcel.rs`).
+//! Stores the progress of a move of several hosts in a file on the manager that runs the command. The file has no secrets.
+//! The file stays after the move for `skep migrate undo`. `parcel.rs` stores the services that are in neither swarm.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

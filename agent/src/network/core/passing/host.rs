@@ -23,7 +23,7 @@ pub const TEST_PORT: u16 = 7946;
 /// The client's address in tests of whether the network carries foreign addresses. It is reserved for benchmarks (RFC 2544).
 pub const TEST_CLIENT: Ipv4Addr = Ipv4Addr::new(198, 19, 255, 254);
 
-/// What `passing.json` holds.
+/// The contents of `passing.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostTable {
     /// This host's address in `table.hosts`.

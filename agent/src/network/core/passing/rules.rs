@@ -91,7 +91,7 @@ fn add_mark(bits: u32) -> String {
     format!("ct mark set ct mark | {bits:#x}")
 }
 
-/// One match for each protocol that has ports.
+/// Returns an nftables match for each protocol that has ports.
 fn port_matches<'a>(ports: impl Iterator<Item = &'a PassedPort> + Clone) -> Vec<String> {
     let of = |protocol: Transport| {
         let ports = ports.clone().filter(|port| port.protocol == protocol);

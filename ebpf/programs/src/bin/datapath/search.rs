@@ -20,7 +20,7 @@ const MOST_TASKS: u32 = 256;
 /// The column of the row that holds the task that the search looks at, and its result.
 const COLUMN: usize = 0;
 
-/// What the steps of the loop share. The kernel wants this struct on the stack.
+/// The context of `bpf_loop`. The kernel wants this struct on the stack.
 #[repr(C)]
 struct Walk<A> {
     work: *mut Work<A>,
