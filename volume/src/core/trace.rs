@@ -1,9 +1,11 @@
 //! Reads the kernel's trace of writes to ext4, and decides which spans of a file may have changed. `io/pages.rs` gets the trace.
 //!
 //! The kernel reports each folio (a run of pages) that turns from clean to dirty, whether by `write` or through `mmap`. Further writes to a
-//! dirty folio are not reported. Other ways to change a file bypass the page cache, and make the whole file unknown.
+//! dirty folio are not reported. A direct write (`O_DIRECT`, as from MySQL) is reported when it begins and, from Linux 6.4 on, when it
+//! ends. Any other way to change a file is a *bypass*, and makes the whole file unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use super::blocks::SPAN;
@@ -13,8 +15,10 @@ pub const DIRTY: [&str; 2] = [
     "writeback/writeback_dirty_folio",
     "writeback/writeback_dirty_page",
 ];
+/// The end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache (fs/iomap/direct-io.c).
+pub const DIRECT_END: &str = "iomap/iomap_dio_complete";
 /// The other ways to change a file, each with its condition. `iomap_iter` with `IOMAP_WRITE` or `IOMAP_ZERO` is direct I/O or DAX.
-pub const BYPASSES: [(&str, &str); 7] = [
+pub const BEGINNINGS: [(&str, &str); 7] = [
     ("iomap/iomap_iter", "(flags & 3) && "),
     ("ext4/ext4_truncate_enter", ""),
     ("ext4/ext4_punch_hole", ""),
@@ -23,25 +27,38 @@ pub const BYPASSES: [(&str, &str); 7] = [
     ("ext4/ext4_insert_range", ""),
     ("ext4/ext4_journalled_write_end", ""),
 ];
-/// The kernel reports a bypass when it begins. The file stays unknown for this long, so that the bypass has surely ended.
+/// A bypass or a direct write has surely ended this long after it began.
 const DISTRUST: Duration = Duration::from_secs(60);
+/// More direct writes without a reported end count as a bypass. This limits the memory.
+const MOST_UNFINISHED: usize = 1 << 16;
+/// A direct write of more bytes counts as a bypass. One call writes at most 2 GiB (`MAX_RW_COUNT` in include/linux/fs.h).
+const LONGEST_DIRECT: u64 = 1 << 31;
 
 /// The kernel reports a folio just before a sync can find it. So a folio that was reported this recently may stay dirty.
 const FRESH: Duration = Duration::from_millis(100);
 
 /// Inode numbers come without their device. A file of the same number on another device only causes needless reading.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// `page` is the number of the folio's first page in the file.
-    Dirty {
+    File {
         inode: u64,
-        page: u64,
-    },
-    Bypass {
-        inode: u64,
+        change: Change,
     },
     /// The kernel has dropped events, or the line is unknown.
     Lost,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// The number of the folio's first page in the file.
+    Dirty(u64),
+    /// A direct write of these bytes has begun.
+    Began(Range<u64>),
+    /// A direct read or write of these bytes has ended. The kernel does not always tell which of the two.
+    Ended(Range<u64>),
+    /// A direct read or write has failed. The kernel does not tell which bytes have changed.
+    Failed,
+    Bypass,
 }
 
 pub fn parse(line: &str) -> Event {
@@ -51,16 +68,27 @@ pub fn parse(line: &str) -> Event {
             .map_or_else(|| text.parse(), |hex| u64::from_str_radix(hex, 16))
             .ok()
     };
-    match (
-        line.starts_with("writeback_dirty_"),
-        after(" ino="),
-        after(" index="),
-        after(" ino "),
-    ) {
-        (true, Some(inode), Some(page), _) => Event::Dirty { inode, page },
-        (false, _, _, Some(inode)) => Event::Bypass { inode },
-        _ => Event::Lost,
-    }
+    let read = || {
+        if line.starts_with("writeback_dirty_") {
+            return Some((after(" ino=")?, Change::Dirty(after(" index=")?)));
+        }
+        let change = if line.starts_with("iomap_iter:") && line.contains(" flags WRITE|DIRECT") {
+            // The first event of a write at the file's start has the length 0 (`iomap_length` in include/linux/iomap.h). The write's end
+            // tells the true length. Kernels that report no end report each piece of the write.
+            let (start, length) = (after(" pos ")?, after(" length ")?);
+            Change::Began(start..start.checked_add(length)?.max(1))
+        } else if line.starts_with("iomap_dio_complete:") {
+            // The offset has been advanced already. A negative result is an error.
+            match (after(" offset ")?, after(" error "), after(" ret ")) {
+                (end, Some(0), Some(length)) => Change::Ended(end.checked_sub(length)?..end),
+                _ => Change::Failed,
+            }
+        } else {
+            Change::Bypass
+        };
+        Some((after(" ino ")?, change))
+    };
+    read().map_or(Event::Lost, |(inode, change)| Event::File { inode, change })
 }
 
 /// What has happened to one file. Times count from any fixed moment.
@@ -68,76 +96,168 @@ pub fn parse(line: &str) -> Event {
 pub struct Writes {
     /// When each span was last reported.
     spans: BTreeMap<u64, Duration>,
+    /// The direct writes without a reported end, by the offset at which they end: their first byte, and when they began.
+    unfinished: BTreeMap<u64, (u64, Duration)>,
+    /// When a direct write to each span last began. An end that touches none of these spans belongs to a read.
+    written: BTreeMap<u64, Duration>,
     unknown_until: Option<Duration>,
 }
 
-impl Writes {
-    /// The event does not tell the folio's size. A folio begins at a multiple of its size, and has at most 2 MiB with pages of 4 KiB,
-    /// and at most 2,048 larger pages (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
-    pub fn note_dirty(&mut self, page: u64, page_bytes: u64, now: Duration) {
-        let pages = 1 << page.trailing_zeros().min(if page_bytes == 4096 { 9 } else { 11 });
-        let [start, end] = [page, page.saturating_add(pages)].map(|page| page.saturating_mul(page_bytes));
-        self.spans
-            .extend((start / SPAN..end.div_ceil(SPAN)).map(|span| (span, now)));
-    }
+fn spans_of(bytes: &Range<u64>) -> Range<u64> {
+    bytes.start / SPAN..bytes.end.div_ceil(SPAN)
+}
 
-    pub fn note_bypass(&mut self, now: Duration) {
-        self.unknown_until = Some(now + DISTRUST);
+impl Writes {
+    pub fn note(&mut self, change: &Change, page_bytes: u64, now: Duration) {
+        let at_now = |span| (span, now);
+        match change {
+            Change::Dirty(page) => self.spans.extend(spans_of(&folio(*page, page_bytes)).map(at_now)),
+            Change::Began(bytes) | Change::Ended(bytes) if bytes.is_empty() => {}
+            Change::Began(bytes)
+                if bytes.end - bytes.start <= LONGEST_DIRECT && self.unfinished.len() < MOST_UNFINISHED =>
+            {
+                let known = self.unfinished.entry(bytes.end).or_insert((bytes.start, now));
+                *known = (known.0.min(bytes.start), now);
+                self.written.extend(spans_of(bytes).map(at_now));
+            }
+            Change::Ended(bytes) if self.written.range(spans_of(bytes)).next().is_none() => {}
+            Change::Ended(bytes) => {
+                self.spans.extend(spans_of(bytes).map(at_now));
+                let is_inside = |_: &u64, (start, _): &mut (u64, Duration)| *start >= bytes.start;
+                self.unfinished
+                    .extract_if(bytes.start + 1..=bytes.end, is_inside)
+                    .for_each(drop);
+            }
+            Change::Failed => self.spans.extend(self.written.keys().copied().map(at_now)),
+            Change::Began(_) | Change::Bypass => self.unknown_until = Some(now + DISTRUST),
+        }
     }
 
     /// The spans that may have changed. `None`: any span may have.
     pub fn spans(&self) -> Option<BTreeSet<u64>> {
-        self.unknown_until
-            .is_none()
-            .then(|| self.spans.keys().copied().collect())
+        let unfinished = self
+            .unfinished
+            .iter()
+            .flat_map(|(end, (start, _))| spans_of(&(*start..*end)));
+        let all = self.spans.keys().copied().chain(unfinished);
+        self.unknown_until.is_none().then(|| all.collect())
     }
 
     /// The caller next writes all dirty pages to disk, and then reads what [`Writes::spans`] has named.
     pub fn reset(&mut self, now: Duration) {
         self.spans.retain(|_, reported| now < *reported + FRESH);
+        self.unfinished.retain(|_, (_, began)| now < *began + DISTRUST);
+        self.written.retain(|_, began| now < *began + DISTRUST);
         self.unknown_until.take_if(|until| *until <= now);
     }
+}
+
+/// The bytes that a folio may have, because the event does not tell its size. A folio begins at a multiple of its size, and has at most
+/// 2 MiB with pages of 4 KiB, and at most 2,048 larger pages (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
+fn folio(page: u64, page_bytes: u64) -> Range<u64> {
+    let pages = 1 << page.trailing_zeros().min(if page_bytes == 4096 { 9 } else { 11 });
+    page.saturating_mul(page_bytes)..page.saturating_add(pages).saturating_mul(page_bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const START: Duration = Duration::ZERO;
+
+    fn after(changes: &[Change]) -> Writes {
+        let mut writes = Writes::default();
+        changes.iter().for_each(|change| writes.note(change, 4096, START));
+        writes
+    }
+
     #[test]
     fn lines_of_the_kernel() {
+        let end = "iomap_dio_complete: dev 7:0 ino 0xc size 0x9000 offset 0x3000 flags DIRECT aio 1";
+        let iter = "iomap_iter: dev 7:0 ino 0xc pos 0x2000 length 0x1000 flags";
         let lines = [
             (
-                "writeback_dirty_folio: bdi 7:0: ino=12 index=3",
-                Event::Dirty { inode: 12, page: 3 },
+                "writeback_dirty_folio: bdi 7:0: ino=12 index=3".into(),
+                Change::Dirty(3),
             ),
             (
-                "ext4_punch_hole: dev 7,0 ino 12 offset 0 len 4096 mode KEEP_SIZE|PUNCH_HOLE",
-                Event::Bypass { inode: 12 },
+                "ext4_punch_hole: dev 7,0 ino 12 offset 0 len 4096 mode KEEP_SIZE|PUNCH_HOLE".into(),
+                Change::Bypass,
             ),
             (
-                "iomap_iter: dev 7:0 ino 0x1f pos 0x0 length 0x1000 flags WRITE|DIRECT (0x11)",
-                Event::Bypass { inode: 31 },
+                format!("{iter} WRITE|DIRECT (0x11)"),
+                Change::Began(0x2000..0x3000),
             ),
-            ("CPU:1 [LOST 42 EVENTS]", Event::Lost),
-            ("writeback_dirty_folio: bdi 7:0: ino 12 index 3", Event::Lost),
+            (
+                "iomap_iter: dev 7:0 ino 0xc pos 0x0 length 0x0 status 0 flags WRITE|DIRECT".into(),
+                Change::Began(0..1),
+            ),
+            (format!("{iter} WRITE|DAX (0x101)"), Change::Bypass),
+            (format!("{end} error 0 ret 4096"), Change::Ended(0x2000..0x3000)),
+            (format!("{end} error 0 ret -5"), Change::Failed),
+            (format!("{end} error -5 ret -5"), Change::Failed),
         ];
-        for (line, event) in lines {
-            assert_eq!(parse(line), event, "{line}");
+        for (line, change) in lines {
+            assert_eq!(parse(&line), Event::File { inode: 12, change }, "{line}");
+        }
+        for line in [
+            "CPU:1 [LOST 42 EVENTS]",
+            "writeback_dirty_folio: bdi 7:0: ino 12 index 3",
+        ] {
+            assert_eq!(parse(line), Event::Lost, "{line}");
         }
     }
 
     #[test]
     fn a_folio_may_be_as_large_as_its_place_allows_and_a_bypass_counts_until_it_has_surely_ended() {
-        let (mut writes, start) = (Writes::default(), Duration::ZERO);
-        [255, 1024, 2304]
-            .into_iter()
-            .for_each(|page| writes.note_dirty(page, 4096, start));
-        writes.reset(start + FRESH / 2);
+        let mut writes = after(&[255, 1024, 2304].map(Change::Dirty));
+        writes.reset(START + FRESH / 2);
         assert_eq!(writes.spans(), Some([0, 4, 5, 9].into()));
-        writes.note_bypass(start);
-        writes.reset(start + DISTRUST / 2);
+        writes.note(&Change::Bypass, 4096, START);
+        writes.reset(START + DISTRUST / 2);
         assert_eq!(writes.spans(), None);
-        writes.reset(start + DISTRUST);
+        writes.reset(START + DISTRUST);
         assert_eq!(writes.spans(), Some([].into()));
+    }
+
+    #[test]
+    fn a_direct_write_counts_until_its_end_is_reported_or_has_surely_come() {
+        let (slow, fast) = (3 * SPAN..5 * SPAN, 7 * SPAN..7 * SPAN + 512);
+        let piece = Change::Began(4 * SPAN..slow.end);
+        let mut writes = after(&[
+            Change::Began(slow),
+            piece,
+            Change::Began(fast.clone()),
+            Change::Ended(fast),
+        ]);
+        assert_eq!(writes.spans(), Some([3, 4, 7].into()));
+        writes.reset(START + DISTRUST / 2);
+        assert_eq!(writes.spans(), Some([3, 4].into()));
+        writes.reset(START + DISTRUST);
+        assert_eq!(writes.spans(), Some([].into()));
+    }
+
+    #[test]
+    fn the_end_tells_the_length_of_a_write_at_the_start_of_a_file() {
+        let mut writes = after(&[Change::Began(0..1), Change::Ended(0..2 * SPAN)]);
+        assert_eq!(writes.spans(), Some([0, 1].into()));
+        writes.reset(START + FRESH);
+        assert_eq!(writes.spans(), Some([].into()));
+    }
+
+    #[test]
+    fn a_read_changes_nothing_and_cannot_hide_the_end_of_a_write() {
+        let page = SPAN..SPAN + 4096;
+        for end in [Change::Ended(page.clone()), Change::Failed] {
+            let mut writes = after(&[
+                Change::Began(page.clone()),
+                Change::Ended(0..4096),
+                Change::Ended(page.clone()),
+            ]);
+            assert_eq!(writes.spans(), Some([1].into()));
+            writes.reset(START + FRESH);
+            writes.note(&end, 4096, START + FRESH);
+            assert_eq!(writes.spans(), Some([1].into()));
+        }
     }
 }

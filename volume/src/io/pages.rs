@@ -22,7 +22,7 @@ use skep_plumbing::chain;
 use tokio::time::Instant;
 
 use super::folder::Folder;
-use crate::core::trace::{BYPASSES, DIRTY, Event, Writes, parse};
+use crate::core::trace::{BEGINNINGS, Change, DIRECT_END, DIRTY, Event, Writes, parse};
 
 const TRACEFS: &str = "/sys/kernel/tracing";
 const PREFIX: &str = "skep-";
@@ -123,7 +123,7 @@ impl Watch {
             .iter()
             .map(|inode| Some(changes.get(inode)?.as_ref().map(|spans| spans.contains(&0))))
             .collect();
-        match seen == [Some(Some(true)), Some(None), Some(None)] {
+        match seen == [Some(Some(true)), Some(Some(true)), Some(None)] {
             true => Ok(()),
             false => Err(io::Error::other(format!("its self-test has failed ({seen:?})"))),
         }
@@ -206,7 +206,8 @@ impl Tracer {
             .into_iter()
             .find(|name| file("events").join(name).exists())
             .unwrap_or(DIRTY[0]);
-        let events = BYPASSES.into_iter().chain([(dirty, "")]);
+        let direct_end = Some((DIRECT_END, "")).filter(|_| file("events").join(DIRECT_END).exists());
+        let events = BEGINNINGS.into_iter().chain([(dirty, "")]).chain(direct_end);
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE)?
             .ok_or(io::ErrorKind::Unsupported)?
             .unsigned_abs();
@@ -280,17 +281,16 @@ impl Tracer {
     }
 
     fn note(&mut self, event: Event) {
+        let (page_bytes, now) = (self.page_bytes, now());
         for files in self.watches.values_mut() {
-            match event {
-                Event::Dirty { inode, page } => files
-                    .get_mut(&inode)
+            match &event {
+                Event::File { inode, change } => files
+                    .get_mut(inode)
                     .into_iter()
-                    .for_each(|writes| writes.note_dirty(page, self.page_bytes, now())),
-                Event::Bypass { inode } => files
-                    .get_mut(&inode)
-                    .into_iter()
-                    .for_each(|writes| writes.note_bypass(now())),
-                Event::Lost => files.values_mut().for_each(|writes| writes.note_bypass(now())),
+                    .for_each(|writes| writes.note(change, page_bytes, now)),
+                Event::Lost => files
+                    .values_mut()
+                    .for_each(|writes| writes.note(&Change::Bypass, page_bytes, now)),
             }
         }
     }

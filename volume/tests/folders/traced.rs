@@ -75,6 +75,44 @@ async fn writes_during_passes_are_not_missed() {
     disk.assert_copied();
 }
 
+/// Writes as InnoDB does: 16 direct writes at a time, through the kernel's asynchronous I/O. No span is written to twice.
+const INNODB: &str = "import ctypes, mmap, os, struct, time
+call, context, file = ctypes.CDLL(None).syscall, ctypes.c_void_p(), os.open('table', os.O_RDWR | os.O_DIRECT)
+io_setup, io_submit, io_getevents = (206, 209, 208) if os.uname().machine == 'x86_64' else (0, 2, 4)
+page, events = mmap.mmap(-1, 16384), ctypes.create_string_buffer(32 * 16)
+page[:], address = os.urandom(16384), ctypes.addressof(ctypes.c_char.from_buffer(page))
+assert call(io_setup, 16, ctypes.byref(context)) == 0
+for span in range(24):
+    blocks = [ctypes.create_string_buffer(struct.pack('QIIHhIQQq16x', 0, 0, 0, 1, 0, file, address, 16384, (span << 20) + (n << 16)))
+              for n in range(16)]
+    assert call(io_submit, context, 16, (ctypes.c_void_p * 16)(*map(ctypes.addressof, blocks))) == 16
+    assert call(io_getevents, context, 16, 16, events, None) == 16 and struct.unpack_from('16xq', events) == (16384,)
+    time.sleep(0.03)";
+
+#[tokio::test]
+async fn direct_writes_are_found_without_reading_the_whole_file() {
+    let disk = Disk::new(EXT4);
+    let (mut session, _) = start(&disk, 1100).await;
+    sh(
+        &disk.source,
+        "dd if=/dev/urandom of=table bs=16k count=1 seek=200 oflag=direct conv=notrunc status=none",
+    );
+    let read = session.pass().await.read;
+    assert!((1..=2 * MIB).contains(&read), "{read}");
+    let mut writer = Command::new("/usr/bin/python3");
+    let mut writer = writer
+        .args(["-c", INNODB])
+        .current_dir(&disk.source)
+        .spawn()
+        .unwrap();
+    while writer.try_wait().unwrap().is_none() {
+        session.pass().await;
+    }
+    assert!(writer.wait().unwrap().success());
+    session.finish().await;
+    disk.assert_copied();
+}
+
 /// A long write goes on after it has set the time stamp. Here the stamps have whole seconds, and files settle much sooner than that.
 #[tokio::test]
 async fn a_reported_write_counts_although_the_time_stamp_is_unchanged() {
@@ -92,15 +130,17 @@ async fn a_reported_write_counts_although_the_time_stamp_is_unchanged() {
 /// Reads lines `WAY OFFSET`, changes the file in that way, and answers with an empty line. Its mapping lives through all passes.
 const WRITER: &str = "import ctypes, mmap, os, sys
 file, direct = os.open('table', os.O_RDWR), os.open('table', os.O_RDWR | os.O_DIRECT)
-mapped, page = mmap.mmap(file, 8 << 20), mmap.mmap(-1, 4096)
+mapped, page, long = mmap.mmap(file, 8 << 20), mmap.mmap(-1, 4096), mmap.mmap(-1, 5 << 20)
 fallocate = lambda mode, at: ctypes.CDLL(None).fallocate(file, mode, ctypes.c_long(at), ctypes.c_long(8192))
 for line in sys.stdin:
     way, at = line.split()[0], int(line.split()[1])
     page[:], size = os.urandom(4096), os.fstat(file).st_size
+    long[-4096:] = page[:]
     if way == 'write': os.pwrite(file, page, at - 100)
     if way == 'much': os.pwrite(file, os.urandom(5 << 20), at)
     if way == 'mmap': mapped[at:at + 9] = page[:9]
     if way == 'direct': os.pwrite(direct, page, at)
+    if way == 'head': os.pwrite(direct, long, 0)
     if way == 'splice': os.copy_file_range(file, file, 4096, 0, at)
     if way == 'grow': os.ftruncate(file, size + at + 1)
     if way == 'append': os.pwrite(file, page[:77], size)
@@ -110,16 +150,19 @@ for line in sys.stdin:
     if way in ('punch', 'zero', 'collapse', 'insert'): assert fallocate(dict(punch=3, zero=16, collapse=8, insert=32)[way], at) == 0
     print(flush=True)";
 
-/// A bypass of the page cache makes all later passes read the whole file, so only the last step of a case may be one.
+/// A bypass makes all later passes read the whole file, so only the last step of a case may be one.
 #[test]
 fn every_way_to_write_is_found() {
     let disk = Disk::new(EXT4);
-    let cached = [
-        "write", "much", "mmap", "mmap", "splice", "grow", "append", "sync", "evict", "pass", "pass",
+    let tracked = [
+        "write", "much", "mmap", "mmap", "direct", "splice", "grow", "append", "sync", "evict", "pass",
+        "pass",
     ];
     let place = || (1..1500u64).prop_map(|page| page * 4096);
-    let steps = vec((prop::sample::select(cached.to_vec()), place()), 1..12);
-    for last in ["mmap", "direct", "cut", "punch", "zero", "collapse", "insert"] {
+    let steps = vec((prop::sample::select(tracked.to_vec()), place()), 1..12);
+    for last in [
+        "mmap", "direct", "head", "cut", "punch", "zero", "collapse", "insert",
+    ] {
         check(1, &(&steps, place()), async |(steps, at)| {
             let (mut session, _) = start(&disk, 500).await;
             let mut writer = Command::new("/usr/bin/python3");
