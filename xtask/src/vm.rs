@@ -29,19 +29,27 @@ use crate::{build_agent, build_ebpf, step};
 /// Targets whose tests say how the kernel behaves, and which of them. Without KVM a CPU is too slow for the leases of ingress addresses,
 /// for a flood, and for as many packets as a restart is measured by; Linux 6.1 has no tcx, and does not count what is in a map:
 /// none of this is a fault.
-const TARGETS: [(&str, &str); 3] = [
+const TARGETS: [(&str, &str); 4] = [
     (
         "ebpf",
         "--skip with_tcx --skip a_flow_costs --skip syn_flood --skip loses_no_packet",
     ),
     ("wireguard", ""),
     ("network", "--skip an_ingress_address"),
+    ("folders", ""),
 ];
 /// The target that runs `vm/swarm.sh` with a release build.
 const SWARM: &str = "swarm";
 /// The target that moves two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is named.
 const MACHINES: &str = "machines";
-const NAMES: [&str; TARGETS.len() + 2] = [TARGETS[0].0, TARGETS[1].0, TARGETS[2].0, SWARM, MACHINES];
+const NAMES: [&str; TARGETS.len() + 2] = [
+    TARGETS[0].0,
+    TARGETS[1].0,
+    TARGETS[2].0,
+    TARGETS[3].0,
+    SWARM,
+    MACHINES,
+];
 const MEMORY_OF_TESTS: &str = "6G";
 /// The smallest host that `docs/install.md` allows.
 const MEMORY_OF_SWARM: &str = "512M";

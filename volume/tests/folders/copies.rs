@@ -11,7 +11,7 @@ use skep_volume::{Error, Options};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::disk::{Disk, EXT4, XFS, assert_same, sh};
+use crate::disk::{BTRFS, Disk, EXT4, XFS, assert_same, sh};
 use crate::random::{Changes, apply, changes, check};
 use crate::session::{SETTLE, breaking_pipe, options};
 
@@ -178,8 +178,17 @@ fn write(disk: &Disk, mebibytes: u32) {
 }
 
 #[tokio::test]
-async fn with_reflinks_the_freeze_reads_no_large_file() {
-    let disk = Disk::new(XFS);
+async fn on_xfs_the_freeze_reads_no_large_file() {
+    freeze_with_reflinks(XFS).await;
+}
+
+#[tokio::test]
+async fn on_btrfs_the_freeze_reads_no_large_file() {
+    freeze_with_reflinks(BTRFS).await;
+}
+
+async fn freeze_with_reflinks(mkfs: &str) {
+    let disk = Disk::new(mkfs);
     write(&disk, 8);
     let mut pair = Pair::start(&disk).await;
     pair.copier.catch_up().await.unwrap();

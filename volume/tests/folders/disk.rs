@@ -11,6 +11,7 @@ pub const EXT4: &str = "mkfs.ext4 -q -b 4096 -I 256";
 /// Inodes of 128 bytes have time stamps in whole seconds, and no time of birth.
 pub const EXT4_WITH_SECONDS: &str = "mkfs.ext4 -q -b 4096 -I 128";
 pub const XFS: &str = "mkfs.xfs -q";
+pub const BTRFS: &str = "mkfs.btrfs -q";
 
 pub struct Disk {
     base: TempDir,

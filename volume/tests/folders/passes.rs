@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use skep_volume::{Options, Progress};
 
-use crate::disk::{Disk, EXT4, EXT4_WITH_SECONDS, XFS, sh};
+use crate::disk::{BTRFS, Disk, EXT4, EXT4_WITH_SECONDS, XFS, sh};
 use crate::session::{Session, options};
 
 const SIZE: u64 = 50 << 20;
@@ -109,6 +109,11 @@ async fn a_write_through_mmap_is_found_on_ext4() {
 #[tokio::test]
 async fn a_write_through_mmap_is_found_on_xfs() {
     write_through_mmap(&Disk::new(XFS)).await;
+}
+
+#[tokio::test]
+async fn a_write_through_mmap_is_found_on_btrfs() {
+    write_through_mmap(&Disk::new(BTRFS)).await;
 }
 
 #[tokio::test]

@@ -174,13 +174,20 @@ pub const NEEDS: &[Need] = &[
     },
     Need {
         purpose: Purpose::Tests,
-        what: "rsync, tools for ACLs and extended attributes, and mkfs for ext4 and XFS",
+        what: "rsync, tools for ACLs and extended attributes, and mkfs for ext4, XFS and btrfs",
         why: "tests copy folders on these file systems, and rsync compares the result",
-        source: Source::Packages(&["rsync", "acl", "attr", "e2fsprogs", "xfsprogs"]),
+        source: Source::Packages(&["rsync", "acl", "attr", "e2fsprogs", "xfsprogs", "btrfs-progs"]),
         is_there: || {
-            ["rsync", "setfacl", "setfattr", "mkfs.ext4", "mkfs.xfs"]
-                .into_iter()
-                .all(in_path)
+            [
+                "rsync",
+                "setfacl",
+                "setfattr",
+                "mkfs.ext4",
+                "mkfs.xfs",
+                "mkfs.btrfs",
+            ]
+            .into_iter()
+            .all(in_path)
         },
     },
     Need {
