@@ -5,6 +5,14 @@
 const LEAST_BYTES: u64 = 1 << 20;
 const LEAST_FILES: u64 = 16;
 
+/// ext4 counts up to this many blocks as free that not even root gets (`ext4_set_resv_clusters` in fs/ext4/super.c).
+const HELD_BACK: u64 = 4096;
+
+/// How many blocks root can still write, from those that statvfs(3) calls free and those that it calls available to all users.
+pub fn blocks_for_root(free: u64, available: u64) -> u64 {
+    available.max(free.saturating_sub(HELD_BACK))
+}
+
 /// What a file system has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
@@ -33,6 +41,13 @@ impl Room {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn root_gets_its_reserve_but_not_the_blocks_that_ext4_holds_back() {
+        assert_eq!(blocks_for_root(4096, 0), 0);
+        assert_eq!(blocks_for_root(50_000, 0), 50_000 - 4096);
+        assert_eq!(blocks_for_root(1000, 1000), 1000);
+    }
 
     #[test]
     fn a_file_system_is_full_until_it_has_some_room_again() {

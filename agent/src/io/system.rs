@@ -10,7 +10,7 @@ use nix::net::if_::InterfaceFlags;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use crate::core::address::Interface;
-use crate::core::room::Room;
+use crate::core::room::{Room, blocks_for_root};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SystemError {
@@ -82,11 +82,12 @@ pub fn memory() -> Result<u64, SystemError> {
 /// What the kernel says of the directory.
 pub fn room(directory: &Path) -> std::io::Result<Room> {
     let found = statvfs(directory)?;
+    let blocks = blocks_for_root(found.blocks_free(), found.blocks_available());
     // A file system that counts none has no limit of its own.
     let free = |all: u64, free: u64| (all > 0).then_some(free);
     Ok(Room {
         is_read_only: found.flags().contains(FsFlags::ST_RDONLY),
-        bytes: free(found.blocks(), found.blocks_free() * found.fragment_size()),
+        bytes: free(found.blocks(), blocks * found.fragment_size()),
         files: free(found.files(), found.files_free()),
     })
 }
