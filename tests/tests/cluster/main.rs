@@ -47,7 +47,10 @@ fn main() -> ExitCode {
     // `lone` mostly waits for time-outs.
     let [lone, others, moves] = std::thread::scope(|scope| {
         let lone = scope.spawn(|| suite::run(|| Ok(()), lone::TESTS));
-        let others = suite::run(|| Ok(()), &[life::TESTS, rescue::TESTS, passing::TESTS].concat());
+        let others = suite::run(
+            || Ok(()),
+            &[life::TESTS, rescue::TESTS, passing::TESTS, &moves::full::tests()].concat(),
+        );
         let moves = suite::run_mended(moves::Site::build, moves::Site::mend, &moves::tests());
         [lone.join().unwrap_or(ExitCode::FAILURE), others, moves]
     });

@@ -6,6 +6,7 @@
 
 mod backups;
 mod copies;
+pub mod full;
 mod site;
 
 use anyhow::{Context, Result, ensure};

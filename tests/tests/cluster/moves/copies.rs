@@ -1,10 +1,10 @@
 //! Copies the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer to another node, goes back to an earlier instant,
 //! and fails over. Afterwards, every database passes its own check and has each commit that it confirmed before the copy's instant.
 //!
-//! CI cuts the source off while its agent is down, and the copy takes over by itself. `SKEP_COPY_FAULTS=N` adds N rounds in which agents
-//! and the holder are killed during copies and during a fail-over by hand.
+//! CI cuts the source off while its agent is down, and the copy takes over by itself. `SKEP_COPY_FAULTS=N` adds a pause of the
+//! whole source, and N rounds in which agents and the holder are killed during copies and during a fail-over by hand.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -13,6 +13,10 @@ use skep_tests::{Node, swarm, wait};
 
 use super::backups::{PATIENCE, PAUSE, refusal, skep, status, wait_for_words};
 use super::site::{DATABASES, Site};
+
+/// Succeeds if the group of the process PID is frozen, with either version of cgroups.
+const IS_FROZEN: &str = "group() { sed -n \"s/^$1://p\" /proc/PID/cgroup; }; cd /sys/fs/cgroup
+    grep -qsx 'FROZEN\\|frozen 1' freezer$(group '.*:freezer')/freezer.state .$(group 0:)/cgroup.events";
 
 fn now_ns() -> Result<i64> {
     Ok(SystemTime::now()
@@ -47,6 +51,9 @@ pub fn copies(site: &Site) -> Result<()> {
     let result = (|| {
         go_back(site)?;
         cut_off(site)?;
+        if rounds > 0 {
+            woken(site).context("a pause of the source")?;
+        }
         (0..rounds).try_for_each(|round| kills(site, round).with_context(|| format!("round {round}")))
     })();
     let result = result.with_context(|| format!("{:?}", skep(any, "volume copies")));
@@ -103,6 +110,61 @@ fn cut_off(site: &Site) -> Result<()> {
     home.heal_behind()?;
     home.start_agent()?;
     result?;
+    came_back(site, home, holder)?;
+    label(holder, "--label-rm=skep.volume.failover")
+}
+
+/// The source stands still until its copy has taken over, as a paused virtual machine does. It wakes without a network, so only its
+/// own lease can stop the old task.
+fn woken(site: &Site) -> Result<()> {
+    let home = site.home()?;
+    label(home, "--label-add=skep.volume.failover=20s")?;
+    wait_for_words("after 20 s", || skep(home, "volume copies"))?;
+    let (kept, _, holder) = wait_for_copy(site, home)?;
+    let (task, mut confirmed) = (site.task()?, Vec::new());
+    let pid = home
+        .engine(&["inspect", "--format={{.State.Pid}}", &task.id])?
+        .ok()?;
+    // The last commits must be missing from the copy, or the new task's first commit would not show.
+    home.stop_agent(Signal::SIGKILL)?;
+    let last = site.confirmed()?[3];
+    wait::until("more commits", PATIENCE, || {
+        Ok((site.confirmed()?[3] > last + 1).then_some(()))
+    })?;
+    home.cut_behind()?;
+    let frozen = home
+        .pause_during(|| {
+            confirmed = site.confirmed()?;
+            site.wait_for_older_data(&kept).map(drop)
+        })
+        .and_then(|()| {
+            let (woke, is_frozen) = (Instant::now(), IS_FROZEN.replace("PID", &pid));
+            wait::every(Duration::from_millis(5), "the freeze", PATIENCE, || {
+                Ok(home.exec(&["sh", "-c", &is_frozen])?.success().then_some(()))
+            })?;
+            println!(
+                "    the old task was frozen {:.0?} after its node woke",
+                woke.elapsed()
+            );
+            Ok(())
+        });
+    // The old task may have confirmed a commit before it was frozen.
+    site.forget_commits()?;
+    home.heal_behind()?;
+    home.start_agent()?;
+    frozen?;
+    site.wait_for("the end of the fail-over", |of| of.is_finished)?;
+    let count = home
+        .exec(&[
+            "sh",
+            "-c",
+            "cat /var/lib/docker/volumes/counter.newer-*/_data/lines | wc -l",
+        ])?
+        .ok()?;
+    ensure!(
+        count.parse::<u64>()? >= confirmed[3],
+        "{count} of {confirmed:?} commits were kept aside"
+    );
     came_back(site, home, holder)?;
     label(holder, "--label-rm=skep.volume.failover")
 }

@@ -302,6 +302,13 @@ impl Site {
         Ok(firsts)
     }
 
+    /// Empties the lists of confirmed commits.
+    pub fn forget_commits(&self) -> Result<()> {
+        DATABASES
+            .iter()
+            .try_for_each(|name| Ok(fs::write(self.witness.join(name), "")?))
+    }
+
     /// Checks that no other node has data that a task could start on, and that no work folder is left. Removes what was kept aside.
     pub fn check_leftovers(&self, home: &Node) -> Result<()> {
         for node in &self.cluster.nodes {
