@@ -12,8 +12,10 @@ pub mod ingress;
 pub mod net;
 mod report;
 pub mod scale;
+pub mod small;
 mod statistics;
 mod stress;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -54,7 +56,11 @@ pub fn run(agent: &Agent) -> Result<()> {
     create(&cluster, true)?;
     programs(&cluster)?;
     for node in &cluster.nodes {
-        println!("agent of {}: PSS {:.1} MiB", node.name(), pss_kib(node)? / 1024.0);
+        println!(
+            "agent of {}: PSS {:.1} MiB",
+            node.name(),
+            usage::memory_kib(node.agent()?, "Pss")? / 1024.0
+        );
     }
     Ok(())
 }
@@ -199,14 +205,4 @@ fn verified_instructions(node: &Node) -> Result<BTreeMap<u64, u64>> {
         }
     }
     Ok(found)
-}
-
-fn pss_kib(node: &Node) -> Result<f64> {
-    let path = format!("/proc/{}/smaps_rollup", node.agent()?.pid);
-    let text = fs::read_to_string(&path).with_context(|| path.clone())?;
-    let line = text
-        .lines()
-        .find_map(|line| line.strip_prefix("Pss:"))
-        .context("no Pss")?;
-    Ok(line.trim().trim_end_matches("kB").trim().parse()?)
 }

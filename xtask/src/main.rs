@@ -110,6 +110,8 @@ enum BenchOf {
     Data(bench::data::Options),
     /// Three managers with up to thousands of light nodes: speed, CPU time, memory and bytes.
     Scale(bench::scale::Options),
+    /// The memory and the idle CPU time of 12 real nodes with 30 stacks, beside Docker's own Swarm mode.
+    Small(bench::Agent),
 }
 
 fn main() -> ExitCode {
@@ -131,6 +133,7 @@ fn main() -> ExitCode {
             Some(BenchOf::Gateway(options)) => bench::gateway::run(&options),
             Some(BenchOf::Net(options)) => bench::net::run(&options),
             Some(BenchOf::Scale(options)) => bench::scale::run(&options),
+            Some(BenchOf::Small(agent)) => bench::small::run(&agent),
             Some(BenchOf::Data(options)) => bench::data::run(&options),
         },
         Command::Demo { down: true, .. } => demo::down(),

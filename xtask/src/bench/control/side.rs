@@ -5,10 +5,11 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use skep_tests::{Cluster, Node, swarm};
 
 use super::api;
+use crate::bench::usage;
 
 /// The longest anything may take before it counts as stuck.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -203,16 +204,5 @@ pub fn until_within(
 
 /// PSS of the control plane's process in KiB: the agent's, or dockerd's where there is none.
 fn memory(node: &Node) -> Result<f64> {
-    let process = node.agent().or_else(|_| node.dockerd())?;
-    let path = format!("/proc/{}/smaps_rollup", process.pid);
-    let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
-    let line = text.lines().find_map(|line| line.strip_prefix("Pss:"));
-    let kib: f64 = line
-        .context("no Pss")?
-        .trim()
-        .trim_end_matches("kB")
-        .trim()
-        .parse()?;
-    ensure!(kib > 0.0, "{path}: no memory");
-    Ok(kib)
+    usage::memory_kib(node.agent().or_else(|_| node.dockerd())?, "Pss")
 }

@@ -8,6 +8,7 @@ use skep_tests::Node;
 
 use super::api;
 use super::side::{Side, until, until_within};
+use crate::bench::usage;
 
 const REPLICAS: usize = 6;
 const SCALED: usize = 30;
@@ -232,22 +233,9 @@ pub fn waiting(side: &Side) -> Result<f64> {
     Ok(used / WATCHED.as_secs_f64())
 }
 
-/// Time that the control plane's process has run, in seconds (proc_pid_stat(5), fields 14 and 15).
+/// The seconds that the control plane's process has run.
 fn cpu_seconds(node: &Node) -> Result<f64> {
-    let pid = node.agent().or_else(|_| node.dockerd())?.pid;
-    let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let fields: Vec<&str> = text
-        .rsplit(')')
-        .next()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect();
-    let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<f64>().ok());
-    let (user, system) = ticks(11)
-        .zip(ticks(12))
-        .with_context(|| format!("/proc/{pid}/stat: {text}"))?;
-    // USER_HZ is 100 on every architecture that Linux tells user space of.
-    Ok((user + system) / 100.0)
+    usage::cpu_s(node.agent().or_else(|_| node.dockerd())?)
 }
 
 /// What a swarm adds to the process, and the whole of the agent, which is a process of its own.

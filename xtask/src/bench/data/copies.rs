@@ -9,12 +9,11 @@ use serde_json::Value;
 use skep_tests::{Node, swarm, wait};
 
 use super::folder::{FILE_MB, MB, PAGE, PATIENCE, change_pages, sh};
+use crate::bench::usage;
 
 const PAUSE: Duration = Duration::from_millis(250);
 /// The rounds that are watched while the task writes.
 const ROUNDS: usize = 3;
-/// The unit of the times in /proc/PID/stat.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Times are in seconds.
 #[derive(Serialize)]
@@ -46,19 +45,9 @@ fn next_instant(manager: &Node, since: f64) -> Result<(f64, f64)> {
 
 /// The share of a core that the node's agent and its ended children take in this time.
 fn load(node: &Node, time: Duration) -> Result<f64> {
-    let path = format!("/proc/{}/stat", node.agent()?.pid);
-    let ticks = || -> Result<f64> {
-        let text = std::fs::read_to_string(&path)?;
-        let fields = text.rsplit_once(") ").context("no name in stat")?.1.split(' ');
-        Ok(fields
-            .skip(11)
-            .take(4)
-            .map(str::parse::<f64>)
-            .sum::<Result<f64, _>>()?)
-    };
-    let before = ticks()?;
+    let before = usage::cpu_s(node.agent()?)?;
     std::thread::sleep(time);
-    Ok((ticks()? - before) / TICKS_PER_SECOND / time.as_secs_f64())
+    Ok((usage::cpu_s(node.agent()?)? - before) / time.as_secs_f64())
 }
 
 fn sent_bytes(source: &Node) -> Result<u64> {

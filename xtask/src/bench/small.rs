@@ -1,0 +1,101 @@
+//! `cargo xtask bench small`: the memory and the idle CPU time of a manager and a worker in a swarm of 12 real nodes with 30
+//! stacks, for Docker Swarm and for Skep. Counts dockerd and the agent, but not containerd and the containers.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use serde_json::{Value, json};
+use skep_tests::{Cluster, Node, swarm};
+
+use super::agent::Agent;
+use super::report::{Report, table};
+use super::usage;
+use crate::setup::{self, Purpose, need_root};
+use crate::step;
+
+const NODES: usize = 12;
+const MANAGERS: usize = 3;
+const STACKS: usize = 30;
+const PATIENCE: Duration = Duration::from_secs(300);
+/// The work of the deployment is over after this time.
+const SETTLE: Duration = Duration::from_secs(10);
+/// How long the swarm is left alone. The agent returns its unused memory once a minute.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// Measures, prints a table, and writes target/bench/small.json.
+pub fn run(agent: &Agent) -> Result<()> {
+    need_root("measuring")?;
+    setup::run(Purpose::BENCH, false)?;
+    let binary = agent.binary()?;
+    let nodes = || Cluster::builder("small").nodes(NODES);
+    let mut rows = step::timed("Docker Swarm", || {
+        measure("Docker Swarm", &nodes().without_agent().build()?)
+    })?;
+    rows.extend(step::timed("Skep", || {
+        measure("Skep", &nodes().agent(binary).build()?)
+    })?);
+    let lines = rows.iter().map(|row| {
+        let text = |key: &str| row[key].as_str().unwrap_or("-");
+        let number = |key: &str| {
+            row[key]
+                .as_f64()
+                .map_or("-".to_string(), |number| format!("{number:.1}"))
+        };
+        let numbers = ["dockerd_mib", "agent_mib", "dockerd_percent", "agent_percent"].map(number);
+        format!("{}|{}|{}", text("side"), text("role"), numbers.join("|"))
+    });
+    let head = "swarm|node|dockerd (MiB)|agent (MiB)|dockerd (% of a core)|agent (% of a core)";
+    Report::new("small", &json!(rows), vec![table(head, lines)]).show(agent)
+}
+
+/// Each stack is an overlay network and a service with two tasks.
+fn measure(side: &str, cluster: &Cluster) -> Result<Vec<Value>> {
+    swarm::form_with(cluster, MANAGERS)?;
+    let first = cluster.node(1);
+    let names: Vec<String> = (0..STACKS).map(|number| format!("stack{number}")).collect();
+    for name in &names {
+        first.docker_ok(&["network", "create", "--driver", "overlay", name])?;
+        let create = [
+            "service",
+            "create",
+            "--detach",
+            "--no-resolve-image",
+            "--replicas",
+            "2",
+        ];
+        first.docker_ok(&[&create[..], &["--name", name, "--network", name, "skep-test"]].concat())?;
+    }
+    for name in &names {
+        swarm::wait_for_replicas(first, name, "2/2", PATIENCE)?;
+    }
+    sleep(SETTLE);
+    let listed = swarm::nodes(first)?;
+    let leads = |node: &&Node| {
+        listed
+            .iter()
+            .any(|[name, _, role]| name == node.name() && role == "Leader")
+    };
+    let leader = cluster.nodes.iter().find(leads).context("no manager leads")?;
+    let watched = [("leader", leader), ("worker", cluster.node(NODES))];
+    let mut rows: Vec<Value> = watched
+        .iter()
+        .map(|(role, _)| json!({"side": side, "role": role}))
+        .collect();
+    let mut processes = Vec::new();
+    for (row, (_, node)) in watched.iter().enumerate() {
+        let agent = node.agent().ok().map(|agent| ("agent", agent));
+        for (program, process) in agent.into_iter().chain([("dockerd", node.dockerd()?)]) {
+            processes.push((row, program, usage::cpu_s(process)?, process));
+        }
+    }
+    let began = Instant::now();
+    sleep(IDLE);
+    for (row, program, before, process) in processes {
+        let percent = 100.0 * (usage::cpu_s(process)? - before) / began.elapsed().as_secs_f64();
+        rows[row][format!("{program}_percent")] = percent.into();
+        // The RSS, not the PSS: on a real host, no other node shares the pages of the program.
+        rows[row][format!("{program}_mib")] = (usage::memory_kib(process, "Rss")? / 1024.0).into();
+    }
+    Ok(rows)
+}
