@@ -81,9 +81,21 @@ pub fn traced() -> Result<PathBuf> {
 fn put(built: &Path, object: &Path) -> Result<()> {
     let partial = object.with_extension(format!("o.{}", std::process::id()));
     std::fs::copy(built, &partial).with_context(|| format!("copy {}", built.display()))?;
+    strip(&partial)?;
     std::fs::rename(&partial, object).with_context(|| format!("move to {}", object.display()))?;
     let size = std::fs::metadata(object)?.len();
     println!("build-ebpf: wrote {} ({size} bytes)", object.display());
+    Ok(())
+}
+
+/// Removes DWARF, which is four fifths of the object. The kernel and the loader read only BTF, which stays.
+fn strip(object: &Path) -> Result<()> {
+    let program = format!("llvm-objcopy-{}", Compiler::find()?.llvm_major()?);
+    if crate::setup::in_path(&program) {
+        output_of(Command::new(program).arg("--strip-debug").arg(object))?;
+    } else {
+        println!("build-ebpf: {program} is missing, so the object keeps its debug information");
+    }
     Ok(())
 }
 

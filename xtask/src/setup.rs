@@ -12,6 +12,7 @@ use anyhow::{Result, bail};
 use self::apt::{install_packages, refresh_package_lists};
 pub use self::needs::VIRTIOFSD;
 use self::needs::{NEEDS, Need, Source};
+pub use self::programs::in_path;
 use self::programs::install_crate;
 pub use self::purpose::Purpose;
 use crate::architecture::Architecture;
