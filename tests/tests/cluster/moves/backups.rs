@@ -226,7 +226,8 @@ fn kill_during_freeze(site: &Site, home: &Node, other: &Node) -> Result<()> {
         };
         let script = format!(
             "until [ -s /run/skep/frozen ] && grep -qx 'FROZEN\\|1' $(cat /run/skep/frozen); do sleep 0.005; done
-             guard=$(pgrep -f '^skep volume freeze'); kill -9 {agent} {}",
+             guard=$(pgrep -f '^skep volume freeze'); victims=\"{agent} {}\"; kill -9 $victims
+             for pid in $victims; do while [ -e /proc/$pid ]; do sleep 0.05; done; done",
             if kills_guard { "$guard" } else { "" }
         );
         skep(other, "volume backup postgres --detach")?;
