@@ -38,6 +38,8 @@ const TARGETS: [(&str, &str); 4] = [
     ("network", "--skip an_ingress_address"),
     ("folders", ""),
 ];
+/// The tests of `folders` that depend on the kernel: on its tracer, its reflinks and its time stamps.
+const FOLDER_TESTS: &str = "traced freeze_reads mmap";
 /// The target that runs `vm/swarm.sh` with a release build.
 const SWARM: &str = "swarm";
 /// The target that moves two machines from Docker Swarm to Skep (`vm/mesh.rs`). It runs only if it is named.
@@ -171,10 +173,11 @@ fn run_tests(machine: &Machine, options: &Options) -> Result<()> {
             })?,
             false => String::new(),
         };
-        commands.push(format!(
-            "{helpers} {program} {skipped} {}",
-            options.filters.join(" ")
-        ));
+        let filters = match name == "folders" && options.filters.is_empty() {
+            true => FOLDER_TESTS.to_string(),
+            false => options.filters.join(" "),
+        };
+        commands.push(format!("{helpers} {program} {skipped} {filters}"));
     }
     if options.has(MACHINES) {
         build_ebpf::run()?;
