@@ -58,7 +58,7 @@ impl Copier {
 
     /// Notes the last changes. If no program has written meanwhile, they make an instant. The inner error says that one has written.
     ///
-    /// Where the file system has reflinks, this takes milliseconds. Elsewhere it reads the files that were written to just before.
+    /// This reads what was written just before. If that is much and the file system has reflinks, it takes a reflink instead.
     pub async fn capture(&mut self) -> Result<Result<Pass, Error>, Error> {
         let capture = |all: &mut Folders, link: &Link| {
             link.hold();

@@ -19,6 +19,8 @@ pub type Hash = u128;
 pub const HOLE: Hash = 0;
 /// Stands for a block with unknown contents. It differs from every real hash.
 const UNKNOWN: Hash = 1;
+/// Stands for a block that was not read, because it has not changed. [`Blocks::complete`] replaces this value.
+pub const UNREAD: Hash = 2;
 static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK]));
 
 pub fn hash(data: &[u8]) -> Hash {
@@ -27,11 +29,49 @@ pub fn hash(data: &[u8]) -> Hash {
     Hash::from_le_bytes(first)
 }
 
+/// Some blocks of a file: for the number of a span, one bit for each of its blocks.
+pub type Marks = BTreeMap<u64, u64>;
+
+/// The blocks that hold these bytes, as entries of [`Marks`].
+pub fn marks_of(bytes: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> {
+    const WIDTH: u64 = BLOCKS_IN_SPAN as u64;
+    let (first, end) = (bytes.start / BLOCK as u64, bytes.end.div_ceil(BLOCK as u64));
+    (first / WIDTH..end.div_ceil(WIDTH)).map(move |span| {
+        let (below, above) = (
+            first.saturating_sub(span * WIDTH),
+            ((span + 1) * WIDTH).saturating_sub(end),
+        );
+        (span, (u64::MAX << below) & (u64::MAX >> above))
+    })
+}
+
+/// Adds the blocks that hold these bytes.
+pub fn mark(marks: &mut Marks, bytes: &Range<u64>) {
+    marks_of(bytes).for_each(|(span, bits)| *marks.entry(span).or_default() |= bits);
+}
+
+/// The size of the blocks in bytes.
+pub fn marked_bytes<'a>(bits: impl IntoIterator<Item = &'a u64>) -> u64 {
+    bits.into_iter()
+        .map(|bits| u64::from(bits.count_ones()) * BLOCK as u64)
+        .sum()
+}
+
 /// The hashes of one file, by the number of the span. Holes at the end of a span, and spans that are only a hole, take no memory.
 #[derive(Debug, Default)]
 pub struct Blocks(BTreeMap<u64, Vec<Hash>>);
 
 impl Blocks {
+    /// The hashes of a span, with the stored hash in the place of each [`UNREAD`].
+    pub fn complete(&self, span: u64, hashes: &[Hash]) -> Vec<Hash> {
+        let stored = self.0.get(&span).map_or(&[][..], Vec::as_slice);
+        let complete = |(block, hash): (usize, &Hash)| match *hash {
+            UNREAD => stored.get(block).copied().unwrap_or(HOLE),
+            hash => hash,
+        };
+        hashes.iter().enumerate().map(complete).collect()
+    }
+
     /// Stores the hashes of a span, and returns the earlier ones.
     pub fn replace(&mut self, span: u64, hashes: &[Hash]) -> Vec<Hash> {
         let old = match hashes.iter().rposition(|hash| *hash != HOLE) {
@@ -104,6 +144,24 @@ pub fn differences(old: &[Hash], new: &[Hash]) -> Vec<(Range<usize>, Fill)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn marks_cover_each_block_that_has_one_of_the_bytes() {
+        let block = BLOCK as u64;
+        let marks = |bytes| marks_of(&bytes).collect::<Vec<_>>();
+        assert_eq!(marks(block - 1..2 * block), [(0, 0b11)]);
+        assert_eq!(
+            marks(SPAN - 1..2 * SPAN + 1),
+            [(0, 1 << 63), (1, u64::MAX), (2, 1)]
+        );
+    }
+
+    #[test]
+    fn an_unread_block_keeps_its_hash() {
+        let mut blocks = Blocks::default();
+        blocks.replace(0, &[7, 8]);
+        assert_eq!(blocks.complete(0, &[UNREAD, 9, UNREAD]), [7, 9, HOLE]);
+    }
 
     #[test]
     fn neighbours_of_one_kind_form_a_run() {

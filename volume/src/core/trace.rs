@@ -1,31 +1,45 @@
-//! Reads the kernel's trace of writes to ext4, and decides which spans of a file may have changed. `io/pages.rs` gets the trace.
+//! Reads the kernel's trace of writes to ext4 and XFS, and decides which blocks of a file may have changed. `io/pages.rs` gets the trace.
 //!
 //! The kernel reports each folio (a run of pages) that turns from clean to dirty, whether by `write` or through `mmap`. Further writes to a
 //! dirty folio are not reported. A direct write (`O_DIRECT`, as from MySQL) is reported when it begins and, from Linux 6.4 on, when it
 //! ends. Any other way to change a file is a *bypass*, and makes the whole file unknown.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::blocks::SPAN;
+use super::blocks::{Marks, SPAN, mark, marks_of};
 
 /// The names of the event for a dirty folio, from Linux 5.17 on and before (mm/page-writeback.c, `folio_account_dirtied`).
 pub const DIRTY: [&str; 2] = [
     "writeback/writeback_dirty_folio",
     "writeback/writeback_dirty_page",
 ];
-/// The end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache (fs/iomap/direct-io.c).
-pub const DIRECT_END: &str = "iomap/iomap_dio_complete";
-/// The other ways to change a file, each with its condition. `iomap_iter` with `IOMAP_WRITE` or `IOMAP_ZERO` is direct I/O or DAX.
-pub const BEGINNINGS: [(&str, &str); 7] = [
-    ("iomap/iomap_iter", "(flags & 3) && "),
-    ("ext4/ext4_truncate_enter", ""),
-    ("ext4/ext4_punch_hole", ""),
-    ("ext4/ext4_zero_range", ""),
-    ("ext4/ext4_collapse_range", ""),
-    ("ext4/ext4_insert_range", ""),
-    ("ext4/ext4_journalled_write_end", ""),
+/// The start of a direct write or of a write through DAX, and its condition: `IOMAP_WRITE` or `IOMAP_ZERO`, with `IOMAP_DIRECT` or
+/// `IOMAP_DAX` (include/linux/iomap.h).
+pub const DIRECT: (&str, &str) = ("iomap/iomap_iter", "(flags & 3) && (flags & 272) && ");
+/// Events that are used only if the kernel has all of their group. Without its group, a file system fails the self-test.
+pub const GROUPS: [&[&str]; 4] = [
+    &[
+        "ext4/ext4_truncate_enter",
+        "ext4/ext4_punch_hole",
+        "ext4/ext4_zero_range",
+        "ext4/ext4_collapse_range",
+        "ext4/ext4_insert_range",
+        "ext4/ext4_journalled_write_end",
+    ],
+    &[
+        "xfs/xfs_setattr",
+        "xfs/xfs_free_file_space",
+        "xfs/xfs_zero_file_space",
+        "xfs/xfs_collapse_file_space",
+        "xfs/xfs_insert_file_space",
+        "xfs/xfs_reflink_remap_extent_dest",
+    ],
+    // From Linux 6.10 on, two files can exchange their contents.
+    &["xfs/xfs_exchrange_before"],
+    // The end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache.
+    &["iomap/iomap_dio_complete"],
 ];
 /// A bypass or a direct write has surely ended this long after it began.
 const DISTRUST: Duration = Duration::from_secs(60);
@@ -94,8 +108,8 @@ pub fn parse(line: &str) -> Event {
 /// What has happened to one file. Times count from any fixed moment.
 #[derive(Default)]
 pub struct Writes {
-    /// When each span was last reported.
-    spans: BTreeMap<u64, Duration>,
+    /// The reported blocks of each span (see [`Marks`]), and when the last of them was reported.
+    spans: BTreeMap<u64, (u64, Duration)>,
     /// The direct writes without a reported end, by the offset at which they end: their first byte, and when they began.
     unfinished: BTreeMap<u64, (u64, Duration)>,
     /// When a direct write to each span last began. An end that touches none of these spans belongs to a read.
@@ -109,43 +123,54 @@ fn spans_of(bytes: &Range<u64>) -> Range<u64> {
 
 impl Writes {
     pub fn note(&mut self, change: &Change, page_bytes: u64, now: Duration) {
-        let at_now = |span| (span, now);
         match change {
-            Change::Dirty(page) => self.spans.extend(spans_of(&folio(*page, page_bytes)).map(at_now)),
+            Change::Dirty(page) => self.report(&folio(*page, page_bytes), now),
             Change::Began(bytes) | Change::Ended(bytes) if bytes.is_empty() => {}
             Change::Began(bytes)
                 if bytes.end - bytes.start <= LONGEST_DIRECT && self.unfinished.len() < MOST_UNFINISHED =>
             {
                 let known = self.unfinished.entry(bytes.end).or_insert((bytes.start, now));
                 *known = (known.0.min(bytes.start), now);
-                self.written.extend(spans_of(bytes).map(at_now));
+                self.written.extend(spans_of(bytes).map(|span| (span, now)));
             }
             Change::Ended(bytes) if self.written.range(spans_of(bytes)).next().is_none() => {}
             Change::Ended(bytes) => {
-                self.spans.extend(spans_of(bytes).map(at_now));
+                self.report(bytes, now);
                 let is_inside = |_: &u64, (start, _): &mut (u64, Duration)| *start >= bytes.start;
                 self.unfinished
                     .extract_if(bytes.start + 1..=bytes.end, is_inside)
                     .for_each(drop);
             }
-            Change::Failed => self.spans.extend(self.written.keys().copied().map(at_now)),
+            Change::Failed => self
+                .spans
+                .extend(self.written.keys().map(|span| (*span, (u64::MAX, now)))),
             Change::Began(_) | Change::Bypass => self.unknown_until = Some(now + DISTRUST),
         }
     }
 
-    /// The spans that may have changed. `None`: any span may have.
-    pub fn spans(&self) -> Option<BTreeSet<u64>> {
-        let unfinished = self
-            .unfinished
-            .iter()
-            .flat_map(|(end, (start, _))| spans_of(&(*start..*end)));
-        let all = self.spans.keys().copied().chain(unfinished);
-        self.unknown_until.is_none().then(|| all.collect())
+    fn report(&mut self, bytes: &Range<u64>, now: Duration) {
+        for (span, bits) in marks_of(bytes) {
+            let known = self.spans.entry(span).or_default();
+            *known = (known.0 | bits, now);
+        }
     }
 
-    /// The caller next writes all dirty pages to disk, and then reads what [`Writes::spans`] has named.
+    /// The blocks that may have changed. `None`: any block may have.
+    pub fn marks(&self) -> Option<Marks> {
+        let mut marks: Marks = self
+            .spans
+            .iter()
+            .map(|(span, (bits, _))| (*span, *bits))
+            .collect();
+        for (end, (start, _)) in &self.unfinished {
+            mark(&mut marks, &(*start..*end));
+        }
+        self.unknown_until.is_none().then_some(marks)
+    }
+
+    /// The caller next writes all dirty pages to disk, and then reads what [`Writes::marks`] has named.
     pub fn reset(&mut self, now: Duration) {
-        self.spans.retain(|_, reported| now < *reported + FRESH);
+        self.spans.retain(|_, (_, reported)| now < *reported + FRESH);
         self.unfinished.retain(|_, (_, began)| now < *began + DISTRUST);
         self.written.retain(|_, began| now < *began + DISTRUST);
         self.unknown_until.take_if(|until| *until <= now);
@@ -164,6 +189,10 @@ mod tests {
     use super::*;
 
     const START: Duration = Duration::ZERO;
+
+    fn spans(writes: &Writes) -> Option<Vec<u64>> {
+        Some(writes.marks()?.into_keys().collect())
+    }
 
     fn after(changes: &[Change]) -> Writes {
         let mut writes = Writes::default();
@@ -212,12 +241,12 @@ mod tests {
     fn a_folio_may_be_as_large_as_its_place_allows_and_a_bypass_counts_until_it_has_surely_ended() {
         let mut writes = after(&[255, 1024, 2304].map(Change::Dirty));
         writes.reset(START + FRESH / 2);
-        assert_eq!(writes.spans(), Some([0, 4, 5, 9].into()));
+        assert_eq!(spans(&writes), Some([0, 4, 5, 9].into()));
         writes.note(&Change::Bypass, 4096, START);
         writes.reset(START + DISTRUST / 2);
-        assert_eq!(writes.spans(), None);
+        assert_eq!(spans(&writes), None);
         writes.reset(START + DISTRUST);
-        assert_eq!(writes.spans(), Some([].into()));
+        assert_eq!(spans(&writes), Some([].into()));
     }
 
     #[test]
@@ -230,19 +259,19 @@ mod tests {
             Change::Began(fast.clone()),
             Change::Ended(fast),
         ]);
-        assert_eq!(writes.spans(), Some([3, 4, 7].into()));
+        assert_eq!(spans(&writes), Some([3, 4, 7].into()));
         writes.reset(START + DISTRUST / 2);
-        assert_eq!(writes.spans(), Some([3, 4].into()));
+        assert_eq!(spans(&writes), Some([3, 4].into()));
         writes.reset(START + DISTRUST);
-        assert_eq!(writes.spans(), Some([].into()));
+        assert_eq!(spans(&writes), Some([].into()));
     }
 
     #[test]
     fn the_end_tells_the_length_of_a_write_at_the_start_of_a_file() {
         let mut writes = after(&[Change::Began(0..1), Change::Ended(0..2 * SPAN)]);
-        assert_eq!(writes.spans(), Some([0, 1].into()));
+        assert_eq!(spans(&writes), Some([0, 1].into()));
         writes.reset(START + FRESH);
-        assert_eq!(writes.spans(), Some([].into()));
+        assert_eq!(spans(&writes), Some([].into()));
     }
 
     #[test]
@@ -254,10 +283,10 @@ mod tests {
                 Change::Ended(0..4096),
                 Change::Ended(page.clone()),
             ]);
-            assert_eq!(writes.spans(), Some([1].into()));
+            assert_eq!(spans(&writes), Some([1].into()));
             writes.reset(START + FRESH);
             writes.note(&end, 4096, START + FRESH);
-            assert_eq!(writes.spans(), Some([1].into()));
+            assert_eq!(spans(&writes), Some([1].into()));
         }
     }
 }

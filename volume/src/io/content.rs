@@ -11,7 +11,7 @@ use rustix::fs::{self, OFlags, SeekFrom};
 use rustix::io::Errno;
 
 use super::folder::{Folder, unless_changed};
-use crate::core::blocks::{self, BLOCK, HOLE, Hash, SPAN};
+use crate::core::blocks::{self, BLOCK, HOLE, Hash, Marks, SPAN, UNREAD};
 use crate::core::entry::Entry;
 use crate::error::Error;
 
@@ -23,7 +23,12 @@ pub struct Job<'a> {
     pub entry: &'a Entry,
     /// A snapshot of the file, which is read instead of the file.
     pub snapshot: Option<&'a File>,
-    spans: Range<u64>,
+    part: Part,
+}
+
+enum Part {
+    Spans(Range<u64>),
+    Blocks(Marks),
 }
 
 /// Divides a file into jobs of at least 64 MiB. There are 64 jobs at most, because a sparse file can have almost any size.
@@ -36,37 +41,31 @@ pub fn jobs<'a>(file: usize, path: &'a [u8], entry: &'a Entry) -> impl Iterator<
         path,
         entry,
         snapshot: None,
-        spans: start..count.min(start + step),
+        part: Part::Spans(start..count.min(start + step)),
     })
 }
 
-/// Divides some spans of a file into jobs. The numbers of the spans must rise.
-pub fn jobs_for<'a>(
-    file: usize,
-    path: &'a [u8],
-    entry: &'a Entry,
-    spans: impl Iterator<Item = u64>,
-) -> Vec<Job<'a>> {
-    let mut jobs: Vec<Job> = Vec::new();
-    for span in spans.take_while(|span| *span < entry.stamp.size.div_ceil(SPAN)) {
-        match jobs.last_mut() {
-            Some(job) if job.spans.end == span && span - job.spans.start < 16 => job.spans.end += 1,
-            _ => jobs.push(Job {
-                file,
-                path,
-                entry,
-                snapshot: None,
-                spans: span..span + 1,
-            }),
-        }
-    }
-    jobs
+/// Divides some blocks of a file into jobs of 64 spans.
+pub fn jobs_for<'a>(file: usize, path: &'a [u8], entry: &'a Entry, marks: &Marks) -> Vec<Job<'a>> {
+    let inside = marks.range(..entry.stamp.size.div_ceil(SPAN));
+    let spans = Vec::from_iter(inside.map(|(span, bits)| (*span, *bits)));
+    let job = |spans: &[(u64, u64)]| Job {
+        file,
+        path,
+        entry,
+        snapshot: None,
+        part: Part::Blocks(spans.iter().copied().collect()),
+    };
+    spans.chunks(64).map(job).collect()
 }
 
 impl Job<'_> {
     /// Holes count, too.
     pub fn bytes(&self) -> u64 {
-        self.entry.stamp.size.min(self.spans.end * SPAN) - self.spans.start * SPAN
+        match &self.part {
+            Part::Spans(spans) => self.entry.stamp.size.min(spans.end * SPAN) - spans.start * SPAN,
+            Part::Blocks(marks) => blocks::marked_bytes(marks.values()),
+        }
     }
 }
 
@@ -78,6 +77,7 @@ pub fn most_threads() -> usize {
 pub enum Piece<'a> {
     /// Spans without any data.
     Holes(Range<u64>),
+    /// In a job from [`jobs_for`], the other blocks have the hash [`UNREAD`], and their data means nothing.
     Span {
         number: u64,
         data: &'a [u8],
@@ -164,31 +164,62 @@ fn read_job(
         return visit(Piece::Gone);
     };
     let mut extents = Extents { file, current: 0..0 };
-    let mut number = job.spans.start;
-    while number < job.spans.end {
-        let start = number * SPAN;
-        let first_with_data = (extents.next_data(start).map_err(&failed)? / SPAN).min(job.spans.end);
-        if first_with_data > number {
-            visit(Piece::Holes(number..first_with_data))?;
-            number = first_with_data;
-            continue;
+    let mut read = |spans: Range<u64>, bits: u64| {
+        let mut number = spans.start;
+        while number < spans.end {
+            let start = number * SPAN;
+            let first_with_data = (extents.next_data(start).map_err(&failed)? / SPAN).min(spans.end);
+            if first_with_data > number {
+                visit(Piece::Holes(number..first_with_data))?;
+                number = first_with_data;
+                continue;
+            }
+            let data = &mut buffer[..(job.entry.stamp.size - start).min(SPAN) as usize];
+            let hashes = read_span(&mut extents, start, data, bits).map_err(&failed)?;
+            visit(Piece::Span {
+                number,
+                data,
+                hashes: &hashes,
+            })?;
+            number += 1;
         }
-        let data = &mut buffer[..(job.entry.stamp.size - start).min(SPAN) as usize];
-        let hashes = read_span(&mut extents, start, data).map_err(&failed)?;
-        visit(Piece::Span {
-            number,
-            data,
-            hashes: &hashes,
-        })?;
-        number += 1;
+        Ok(())
+    };
+    match &job.part {
+        Part::Spans(spans) => read(spans.clone(), u64::MAX),
+        Part::Blocks(marks) => marks
+            .iter()
+            .try_for_each(|(span, bits)| read(*span..span + 1, *bits)),
     }
-    Ok(())
 }
 
-fn read_span(extents: &mut Extents, start: u64, data: &mut [u8]) -> Result<Vec<Hash>, Errno> {
+/// Reads and hashes the blocks that have a bit in `bits`.
+fn read_span(extents: &mut Extents, start: u64, data: &mut [u8], bits: u64) -> Result<Vec<Hash>, Errno> {
+    let (count, mut hashes) = (data.len().div_ceil(BLOCK), Vec::new());
+    while hashes.len() < count {
+        let first = hashes.len();
+        let wanted = (bits >> first).trailing_ones() as usize;
+        if wanted == 0 {
+            hashes.push(UNREAD);
+            continue;
+        }
+        let end = data.len().min((first + wanted) * BLOCK);
+        let run = &mut data[first * BLOCK..end];
+        read_at(extents.file, run, start + (first * BLOCK) as u64)?;
+        for block in run.chunks(BLOCK) {
+            let offset = start + (hashes.len() * BLOCK) as u64;
+            let has_data = extents.next_data(offset)? < offset + block.len() as u64;
+            hashes.push(if has_data { blocks::hash(block) } else { HOLE });
+        }
+    }
+    Ok(hashes)
+}
+
+/// Zeros follow the end of the file.
+fn read_at(file: &File, data: &mut [u8], offset: u64) -> Result<(), Errno> {
     let mut filled = 0;
     while filled < data.len() {
-        match rustix::io::pread(extents.file, &mut data[filled..], start + filled as u64) {
+        match rustix::io::pread(file, &mut data[filled..], offset + filled as u64) {
             Ok(0) => break,
             Ok(count) => filled += count,
             Err(Errno::INTR) => {}
@@ -196,12 +227,7 @@ fn read_span(extents: &mut Extents, start: u64, data: &mut [u8]) -> Result<Vec<H
         }
     }
     data[filled..].fill(0);
-    let hashes = data.chunks(BLOCK).enumerate().map(|(index, block)| {
-        let offset = start + (index * BLOCK) as u64;
-        let has_data = extents.next_data(offset)? < offset + block.len() as u64;
-        Ok(if has_data { blocks::hash(block) } else { HOLE })
-    });
-    hashes.collect()
+    Ok(())
 }
 
 /// Finds the data in a sparse file.

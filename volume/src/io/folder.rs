@@ -20,6 +20,8 @@ type Result<T, E = Errno> = std::result::Result<T, E>;
 /// The longest path that one system call takes, in bytes.
 const PATH_MAX: usize = 4095;
 const EXT4: u32 = 0xEF53;
+const XFS: u32 = 0x5846_5342;
+const BTRFS: u32 = 0x9123_683E;
 
 pub struct Folder {
     root: OwnedFd,
@@ -60,15 +62,14 @@ impl Folder {
         }
     }
 
-    pub fn is_on_ext4(&self) -> bool {
-        fs::fstatfs(&self.root).is_ok_and(|system| system.f_type as u32 == EXT4)
+    /// Whether the kernel's tracer can report all writes to this file system (`core/trace.rs`).
+    pub fn can_be_traced(&self) -> bool {
+        fs::fstatfs(&self.root).is_ok_and(|system| matches!(system.f_type as u32, EXT4 | XFS))
     }
 
     /// Whether each write to a page that is on disk changes the file's ctime, even a write through `mmap`. These file systems do that
     /// in `page_mkwrite`. tmpfs does not, and ZFS, NFS and FUSE change the ctime later or never.
     pub fn has_reliable_stamps(&self) -> bool {
-        const XFS: u32 = 0x5846_5342;
-        const BTRFS: u32 = 0x9123_683E;
         fs::fstatfs(&self.root).is_ok_and(|system| matches!(system.f_type as u32, EXT4 | XFS | BTRFS))
     }
 }

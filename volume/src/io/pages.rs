@@ -1,5 +1,5 @@
-//! Asks the kernel which parts of large files on ext4 are written to, so that a pass need not read the whole files. `core/trace.rs`
-//! explains the events.
+//! Asks the kernel which parts of large files on ext4 and XFS are written to, so that a pass need not read the whole files.
+//! `core/trace.rs` explains the events.
 //!
 //! The events come from an instance of the kernel's tracer (Documentation/trace/ftrace.rst), which all sessions of a process share. The
 //! kernel filters them by inode. Without the tracer, or if its self-test fails, passes read whole files.
@@ -22,22 +22,23 @@ use skep_plumbing::chain;
 use tokio::time::Instant;
 
 use super::folder::Folder;
-use crate::core::trace::{BEGINNINGS, Change, DIRECT_END, DIRTY, Event, Writes, parse};
+use crate::core::blocks::Marks;
+use crate::core::trace::{Change, DIRECT, DIRTY, Event, GROUPS, Writes, parse};
 
 const TRACEFS: &str = "/sys/kernel/tracing";
 const PREFIX: &str = "skep-";
 /// The buffer of each processor holds about 8,000 events, and is emptied this often.
 const BUFFER_KB: &str = "512";
 const READ: Duration = Duration::from_millis(100);
-/// The kernel takes a filter of less than 4,096 bytes, and an inode needs up to 17.
-const MOST_INODES: usize = 230;
+/// The kernel takes a filter of less than 4,096 bytes, and an inode needs up to 20 on a disk of 4 PiB.
+const MOST_INODES: usize = 200;
 /// After this many reads without an end, the events come faster than they can be read.
 const MOST_READS: usize = 20_000;
 
 static SHARED: Mutex<Weak<Mutex<Tracer>>> = Mutex::new(Weak::new());
 
-/// For each watched inode, the spans that may have changed. `None`: any span may have.
-pub type Changes = BTreeMap<u64, Option<BTreeSet<u64>>>;
+/// For each watched inode, the blocks that may have changed. `None`: any block may have.
+pub type Changes = BTreeMap<u64, Option<Marks>>;
 
 /// The time since the first call.
 pub fn now() -> Duration {
@@ -52,7 +53,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// `folder` must be on ext4.
+    /// `folder` must be on ext4 or XFS.
     pub fn start(folder: &Folder) -> io::Result<Watch> {
         let tracer = shared_tracer()?;
         let number = {
@@ -77,18 +78,18 @@ impl Watch {
         tracer.set_filter()
     }
 
-    /// The changes since the last call with `resets`. After such a call, the caller must sync the file system, and then read these spans.
+    /// The changes since the last call with `resets`. After such a call, the caller must sync the file system, and then read these blocks.
     pub fn changes(&self, resets: bool) -> Changes {
         let mut tracer = self.tracer.lock();
         tracer.read_events();
         tracer.check_events();
         let files = tracer.watches.get_mut(&self.number).into_iter().flatten();
         let take = |(inode, writes): (&u64, &mut Writes)| {
-            let spans = writes.spans();
+            let marks = writes.marks();
             if resets {
                 writes.reset(now());
             }
-            (*inode, spans)
+            (*inode, marks)
         };
         files.map(take).collect()
     }
@@ -121,7 +122,7 @@ impl Watch {
         self.follow(&[])?;
         let seen: Vec<_> = inodes
             .iter()
-            .map(|inode| Some(changes.get(inode)?.as_ref().map(|spans| spans.contains(&0))))
+            .map(|inode| Some(changes.get(inode)?.as_ref().map(|marks| marks.contains_key(&0))))
             .collect();
         match seen == [Some(Some(true)), Some(Some(true)), Some(None)] {
             true => Ok(()),
@@ -206,8 +207,13 @@ impl Tracer {
             .into_iter()
             .find(|name| file("events").join(name).exists())
             .unwrap_or(DIRTY[0]);
-        let direct_end = Some((DIRECT_END, "")).filter(|_| file("events").join(DIRECT_END).exists());
-        let events = BEGINNINGS.into_iter().chain([(dirty, "")]).chain(direct_end);
+        let groups = GROUPS
+            .into_iter()
+            .filter(|group| group.iter().all(|name| file("events").join(name).exists()));
+        let events = groups
+            .flatten()
+            .map(|name| (*name, ""))
+            .chain([(dirty, ""), DIRECT]);
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE)?
             .ok_or(io::ErrorKind::Unsupported)?
             .unsigned_abs();

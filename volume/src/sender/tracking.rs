@@ -1,4 +1,4 @@
-//! Decides which files of a session the kernel watches (`io/pages.rs`): the largest ones, on ext4.
+//! Decides which files of a session the kernel watches (`io/pages.rs`): the largest ones, on ext4 and XFS.
 
 use std::cmp::Reverse;
 use std::io;
@@ -25,7 +25,7 @@ pub struct Tracking {
 impl Tracking {
     /// Whether the next pass would be too early to have watched the files that it finds.
     pub fn needs_scan(&self, folder: &Folder) -> bool {
-        self.inodes.is_none() && folder.is_on_ext4()
+        self.inodes.is_none() && folder.can_be_traced()
     }
 
     pub fn note(&mut self, tree: &Tree) {
@@ -60,14 +60,14 @@ impl Tracking {
     pub fn changes(&self, folder: &Folder) -> Changes {
         self.watch
             .as_ref()
-            .filter(|_| folder.is_on_ext4())
+            .filter(|_| folder.can_be_traced())
             .map(|watch| watch.changes(false))
             .unwrap_or_default()
     }
 
     fn follow(&mut self, folder: &Folder) -> io::Result<()> {
         let inodes = self.inodes.as_deref().unwrap_or_default();
-        if inodes.is_empty() || self.has_failed || !folder.is_on_ext4() {
+        if inodes.is_empty() || self.has_failed || !folder.can_be_traced() {
             self.watch = None;
             return Ok(());
         }

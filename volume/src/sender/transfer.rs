@@ -1,6 +1,6 @@
 //! Sends the contents and attributes that differ, after the target has got its names.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
 use std::fs;
 use std::ops::Range;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
 
-use crate::core::blocks::{self, BLOCK, Fill, Hash, SPAN};
+use crate::core::blocks::{self, BLOCK, Fill, Hash, Marks, SPAN, UNREAD};
 use crate::core::entry::{Entry, Time};
 use crate::core::path;
 use crate::core::replica::{File, Replica};
@@ -23,6 +23,8 @@ use crate::io::pages::{Changes, now};
 
 /// Reading a smaller file takes less time than a snapshot of it.
 const LEAST_FOR_SNAPSHOT: u64 = 1 << 20;
+/// A snapshot first writes the file's dirty pages to disk. Reading fewer changed bytes takes less time.
+const LEAST_CHANGED_FOR_SNAPSHOT: u64 = 16 << 20;
 /// Each snapshot is an open file.
 const MOST_SNAPSHOTS: usize = 256;
 
@@ -37,6 +39,8 @@ pub struct Snapshot {
     path: Vec<u8>,
     entry: Entry,
     file: fs::File,
+    /// `None`: the whole file has to be read.
+    marks: Option<Marks>,
 }
 
 /// How far a copy is. Sizes are in bytes.
@@ -73,16 +77,16 @@ impl Transfer<'_> {
     ) -> Result<u64, Error> {
         let mut jobs = Vec::new();
         for (number, (file, (path, entry))) in replica.files.iter_mut().zip(self.sources).enumerate() {
-            let spans = self.changed_spans(file, entry);
+            let marks = self.changed_blocks(file, entry);
             if !file.is_current(entry) {
                 file.settled = None;
                 self.send_size(file, path, entry.stamp.size)?;
-                if let Some(spans) = spans {
-                    jobs.extend(content::jobs_for(number, path, entry, spans.into_iter()));
-                    continue;
-                }
+                let is_much = match &marks {
+                    Some(marks) => blocks::marked_bytes(marks.values()) >= LEAST_CHANGED_FOR_SNAPSHOT,
+                    None => entry.stamp.size >= LEAST_FOR_SNAPSHOT,
+                };
                 if let Some(list) = &mut snapshots
-                    && entry.stamp.size >= LEAST_FOR_SNAPSHOT
+                    && is_much
                     && list.len() < MOST_SNAPSHOTS
                 {
                     // Without a snapshot, the file is read now. That also reports an error of the file itself.
@@ -93,11 +97,12 @@ impl Transfer<'_> {
                             path,
                             entry,
                             file,
+                            marks,
                         });
                         continue;
                     }
                 }
-                jobs.extend(content::jobs(number, path, entry));
+                jobs.extend(jobs_of(number, path, entry, marks.as_ref()));
             }
         }
         let to_read = jobs.iter().map(Job::bytes).fold(0, u64::saturating_add);
@@ -126,33 +131,39 @@ impl Transfer<'_> {
         Ok(to_read)
     }
 
-    /// The spans that the pass has to read, or `None` for the whole file. Also notes whether the next pass may rely on the trace.
-    fn changed_spans(&self, file: &mut File, entry: &Entry) -> Option<BTreeSet<u64>> {
+    /// The blocks that the pass has to read, or `None` for the whole file. Also notes whether the next pass may rely on the trace.
+    fn changed_blocks(&self, file: &mut File, entry: &Entry) -> Option<Marks> {
         let (inode, size) = (entry.stamp.inode, entry.stamp.size);
         let (watched, was_tracked) = (self.changes.get(&inode.number), file.tracked == Some(inode));
         // A pass that has not synced leaves dirty pages from before the watch, and the kernel would not report writes to these.
         file.tracked = Some(inode).filter(|_| watched.is_some() && (was_tracked || !self.is_last));
         let since = file.partly_read_since.take();
         let is_due = !self.is_last && since.is_some_and(|since| now() - since >= WHOLE_AGAIN);
-        let spans = watched.filter(|_| was_tracked && !is_due).cloned().flatten();
+        let marks = watched.filter(|_| was_tracked && !is_due).cloned().flatten();
         // A long write goes on after it has set the file's time stamp.
-        if was_tracked && spans.as_ref().is_none_or(|spans| !spans.is_empty()) {
+        if was_tracked && marks.as_ref().is_none_or(|marks| !marks.is_empty()) {
             file.settled = None;
         }
-        let mut spans = spans?;
+        let mut marks = marks?;
         file.partly_read_since = since.or_else(|| (!file.is_current(entry)).then(now));
         if file.size != size {
             let new = file.size.min(size) / SPAN..size.div_ceil(SPAN);
-            spans.extend(Some(new).filter(|new| new.end - new.start <= MOST_NEW_SPANS)?);
+            let new = Some(new).filter(|new| new.end - new.start <= MOST_NEW_SPANS)?;
+            marks.extend(new.map(|span| (span, u64::MAX)));
         }
-        Some(spans)
+        Some(marks)
     }
 
     /// Sends the contents that [`Self::send`] has left out. The replica must not have changed since.
     pub fn send_snapshots(&self, replica: &mut Replica, snapshots: &[Snapshot]) -> Result<(), Error> {
         let mut jobs = Vec::new();
         for snapshot in snapshots {
-            for mut job in content::jobs(snapshot.number, &snapshot.path, &snapshot.entry) {
+            for mut job in jobs_of(
+                snapshot.number,
+                &snapshot.path,
+                &snapshot.entry,
+                snapshot.marks.as_ref(),
+            ) {
                 job.snapshot = Some(&snapshot.file);
                 jobs.push(job);
             }
@@ -187,10 +198,12 @@ impl Transfer<'_> {
                     (hole.length, Vec::from_iter(had_data.then_some(Body::Hole(hole))))
                 }
                 Piece::Span { number, data, hashes } => {
-                    let old = replica.lock().replace_span(job.file, number, hashes)?;
+                    let new = replica.lock().files[job.file].blocks.complete(number, hashes);
+                    let old = replica.lock().replace_span(job.file, number, &new)?;
+                    let unread = hashes.iter().filter(|hash| **hash == UNREAD).count();
                     (
-                        data.len() as u64,
-                        changes_of_span(number * SPAN, data, &old, hashes),
+                        data.len().saturating_sub(unread * BLOCK) as u64,
+                        changes_of_span(number * SPAN, data, &old, &new),
                     )
                 }
             };
@@ -225,6 +238,14 @@ impl Transfer<'_> {
             self.link.send(path, Body::Attributes(attributes))?;
         }
         Ok(true)
+    }
+}
+
+/// The jobs for the marked blocks of a file, or for the whole file.
+fn jobs_of<'a>(number: usize, path: &'a [u8], entry: &'a Entry, marks: Option<&Marks>) -> Vec<Job<'a>> {
+    match marks {
+        Some(marks) => content::jobs_for(number, path, entry, marks),
+        None => content::jobs(number, path, entry).collect(),
     }
 }
 

@@ -202,6 +202,24 @@ async fn freeze_with_reflinks(mkfs: &str) {
 }
 
 #[tokio::test]
+async fn on_xfs_only_the_reported_blocks_of_a_reflink_are_sent() {
+    let disk = Disk::new(XFS);
+    write(&disk, 20);
+    let mut pair = Pair::start(&disk).await;
+    pair.copier.catch_up().await.unwrap();
+    write(&disk, 17);
+    remember(&disk, 1);
+    assert_eq!(pair.copier.capture().await.unwrap().unwrap().read, 0);
+    write(&disk, 18);
+    pair.copier.end_round(commit(1)).await.unwrap();
+    pair.round(2).await.unwrap();
+    remember(&disk, 2);
+    pair.end().await;
+    assert_instant(&disk, &disk.target, 1, 1).await;
+    assert_instant(&disk, &disk.target, 2, 2).await;
+}
+
+#[tokio::test]
 async fn idle_data_needs_no_freeze_and_no_history() {
     let disk = Disk::new(EXT4);
     write(&disk, 2);

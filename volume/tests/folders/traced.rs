@@ -1,4 +1,4 @@
-//! On ext4, a pass reads only the parts of a large file that the kernel has reported. No way to write to a file may get past that.
+//! On ext4 and XFS, a pass reads only the parts of a large file that the kernel has reported. No way to write to a file may get past that.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use crate::disk::{Disk, EXT4, EXT4_WITH_SECONDS, sh};
+use crate::disk::{Disk, EXT4, EXT4_WITH_SECONDS, XFS, sh};
 use crate::random::check;
 use crate::session::Session;
 
@@ -42,15 +42,24 @@ async fn start(disk: &Disk, skipped: u32) -> (Session, File) {
 }
 
 #[tokio::test]
-async fn a_write_to_a_large_file_makes_a_pass_read_only_its_neighbourhood() {
-    let disk = Disk::new(EXT4);
+async fn on_ext4_a_pass_reads_only_the_neighbourhood_of_a_write() {
+    read_the_neighbourhood(EXT4).await;
+}
+
+#[tokio::test]
+async fn on_xfs_a_pass_reads_only_the_neighbourhood_of_a_write() {
+    read_the_neighbourhood(XFS).await;
+}
+
+async fn read_the_neighbourhood(mkfs: &str) {
+    let disk = Disk::new(mkfs);
     let (mut session, table) = start(&disk, 900).await;
-    table.write_all_at(b"new", 3 * MIB).unwrap();
-    let read = session.pass().await.read;
-    assert!((1..=2 * MIB).contains(&read), "{read}");
+    // This page is in a hole, so it is no part of a large folio.
+    table.write_all_at(b"new", 9 * MIB + 4096).unwrap();
+    assert_eq!(session.pass().await.read, 16 << 10);
     table.write_all_at(b"newer", 3 * MIB).unwrap();
     let read = session.finish().await.read;
-    assert!((1..=2 * MIB).contains(&read), "{read}");
+    assert!((1..=3 * MIB).contains(&read), "{read}");
     disk.assert_copied();
 }
 
@@ -150,18 +159,29 @@ for line in sys.stdin:
     if way in ('punch', 'zero', 'collapse', 'insert'): assert fallocate(dict(punch=3, zero=16, collapse=8, insert=32)[way], at) == 0
     print(flush=True)";
 
-/// A bypass makes all later passes read the whole file, so only the last step of a case may be one.
 #[test]
-fn every_way_to_write_is_found() {
-    let disk = Disk::new(EXT4);
+fn on_ext4_every_way_to_write_is_found() {
+    find_every_way_to_write(EXT4);
+}
+
+/// Here, `splice` makes a reflink.
+#[test]
+fn on_xfs_every_way_to_write_is_found() {
+    find_every_way_to_write(XFS);
+}
+
+/// A bypass makes all later passes read the whole file, so only the last step of a case may be one.
+fn find_every_way_to_write(mkfs: &str) {
+    let disk = Disk::new(mkfs);
     let tracked = [
-        "write", "much", "mmap", "mmap", "direct", "splice", "grow", "append", "sync", "evict", "pass",
-        "pass",
+        "write", "much", "mmap", "mmap", "direct", "grow", "append", "sync", "evict", "pass", "pass",
     ];
+    // XFS reports each change of the size by `ftruncate` as a bypass, which would hide what the last step does.
+    let tracked = Vec::from_iter(tracked.into_iter().filter(|way| mkfs != XFS || *way != "grow"));
     let place = || (1..1500u64).prop_map(|page| page * 4096);
-    let steps = vec((prop::sample::select(tracked.to_vec()), place()), 1..12);
+    let steps = vec((prop::sample::select(tracked), place()), 1..12);
     for last in [
-        "mmap", "direct", "head", "cut", "punch", "zero", "collapse", "insert",
+        "mmap", "direct", "head", "splice", "cut", "punch", "zero", "collapse", "insert",
     ] {
         check(1, &(&steps, place()), async |(steps, at)| {
             let (mut session, _) = start(&disk, 500).await;
