@@ -1,10 +1,12 @@
 //! A file system in memory for one test, in a mount namespace of the test's thread. A test can have only one.
 //! Also compares two folders.
 
+use std::any::Any;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
+use parking_lot::RwLock;
 use tempfile::TempDir;
 
 pub const EXT4: &str = "mkfs.ext4 -q -b 4096 -I 256";
@@ -13,7 +15,11 @@ pub const EXT4_WITH_SECONDS: &str = "mkfs.ext4 -q -b 4096 -I 128";
 pub const XFS: &str = "mkfs.xfs -q";
 pub const BTRFS: &str = "mkfs.btrfs -q";
 
+/// Each disk holds this lock. The disk of a test that must run alone holds it for writing.
+static TURN: RwLock<()> = RwLock::new(());
+
 pub struct Disk {
+    _turn: Box<dyn Any>,
     base: TempDir,
     pub source: PathBuf,
     pub target: PathBuf,
@@ -22,16 +28,19 @@ pub struct Disk {
 impl Disk {
     /// Makes the empty folders `source` and `target` on a new file system.
     pub fn new(mkfs: &str) -> Self {
-        Self::mount(&format!(
-            "truncate -s 400M image; {mkfs} image; mount -o loop image disk"
-        ))
+        Self::mount(&on_image(mkfs), Box::new(TURN.read()))
+    }
+
+    /// Like [`Disk::new`], but no other test has a disk at the same time.
+    pub fn alone(mkfs: &str) -> Self {
+        Self::mount(&on_image(mkfs), Box::new(TURN.write()))
     }
 
     pub fn tmpfs() -> Self {
-        Self::mount("true")
+        Self::mount("true", Box::new(TURN.read()))
     }
 
-    fn mount(script: &str) -> Self {
+    fn mount(script: &str, turn: Box<dyn Any>) -> Self {
         unshare(CloneFlags::CLONE_NEWNS).expect("this test needs root");
         let base = tempfile::tempdir().unwrap();
         sh(
@@ -43,7 +52,12 @@ impl Disk {
             &format!("mkdir disk; {script}; mkdir disk/source disk/target"),
         );
         let (source, target) = (base.path().join("disk/source"), base.path().join("disk/target"));
-        Self { base, source, target }
+        Self {
+            _turn: turn,
+            base,
+            source,
+            target,
+        }
     }
 
     /// The target folder as a power cut would leave it: a copy of the disk, without what only the page cache has.
@@ -58,6 +72,10 @@ impl Disk {
     pub fn assert_copied(&self) {
         assert_same(&self.source, &self.target);
     }
+}
+
+fn on_image(mkfs: &str) -> String {
+    format!("truncate -s 400M image; {mkfs} image; mount -o loop image disk")
 }
 
 impl Drop for Disk {

@@ -14,8 +14,8 @@ const SIZE: u64 = 50 << 20;
 
 #[tokio::test]
 async fn only_changed_files_are_read_and_only_changed_blocks_travel() {
-    // On ext4, the trace of other tests' writes to an inode of the same number would cause more reading.
-    let disk = Disk::new(XFS);
+    // Writes to btrfs are not traced, so a pass reads each changed file completely.
+    let disk = Disk::new(BTRFS);
     sh(
         &disk.source,
         &format!("head -c {SIZE} /dev/urandom > table; head -c 5M /dev/urandom > untouched"),

@@ -1,5 +1,6 @@
 //! Random changes between and during passes, with broken connections and damage to the target. The last pass must repair everything.
 
+use std::cell::Cell;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{FileExt, PermissionsExt, lchown, symlink};
@@ -7,7 +8,7 @@ use std::path::Path;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestRunner};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
 use rustix::fs::{CWD, FallocateFlags, Mode, RenameFlags, XattrFlags};
 
 use crate::disk::{Disk, EXT4, sh};
@@ -171,7 +172,8 @@ fn the_last_pass_makes_the_target_identical() {
     });
 }
 
-/// Runs a test with random input. `PROPTEST_CASES` replaces the number of cases.
+/// Runs a test with random input. Every run has the same input, so that a new failure comes from a change of the code. `PROPTEST_CASES`
+/// replaces the number of cases, and makes new input for each run.
 pub fn check<S: Strategy>(cases: u32, strategy: &S, test: impl AsyncFn(S::Value)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -183,7 +185,9 @@ pub fn check<S: Strategy>(cases: u32, strategy: &S, test: impl AsyncFn(S::Value)
         ..Config::default()
     };
     if std::env::var_os("PROPTEST_CASES").is_none() {
+        thread_local!(static CALLS: Cell<u64> = const { Cell::new(0) });
         config.cases = cases;
+        config.rng_seed = RngSeed::Fixed(CALLS.replace(CALLS.get() + 1));
     }
     let result = TestRunner::new(config).run(strategy, |input| {
         runtime.block_on(test(input));

@@ -17,12 +17,14 @@ const MIB: u64 = 1 << 20;
 
 /// A session after which the target has the file `table`. Most of that file is a hole, which keeps the test short.
 ///
-/// The trace does not tell disks apart, and tests run side by side. So each test skips another number of inodes first.
+/// The trace does not tell disks apart, and tests run side by side. So each test skips another number of inodes first. The skipped inodes
+/// stay in use. Otherwise the files of the tracer's self-test would get them, and the writes of other tests would fail that self-test.
 async fn start(disk: &Disk, skipped: u32) -> (Session, File) {
     sh(
         &disk.source,
         &format!(
-            "rm -rf ./* ../target/*; touch $(seq {skipped}) table; rm [0-9]*; head -c 6M /dev/urandom >table; truncate -s 24M table"
+            "rm -rf ./* ../target/* ../skipped; touch $(seq {skipped}) table; mkdir ../skipped; mv [0-9]* ../skipped
+             head -c 6M /dev/urandom >table; truncate -s 24M table"
         ),
     );
     // On the source's file system, the receiver would write dirty pages back, too.
@@ -52,7 +54,8 @@ async fn on_xfs_a_pass_reads_only_the_neighbourhood_of_a_write() {
 }
 
 async fn read_the_neighbourhood(mkfs: &str) {
-    let disk = Disk::new(mkfs);
+    // The writes of other tests could overflow the tracer's buffer. The pass would then read the whole file.
+    let disk = Disk::alone(mkfs);
     let (mut session, table) = start(&disk, 900).await;
     // This page is in a hole, so it is no part of a large folio.
     table.write_all_at(b"new", 9 * MIB + 4096).unwrap();
@@ -100,7 +103,7 @@ for span in range(24):
 
 #[tokio::test]
 async fn direct_writes_are_found_without_reading_the_whole_file() {
-    let disk = Disk::new(EXT4);
+    let disk = Disk::alone(EXT4);
     let (mut session, _) = start(&disk, 1100).await;
     sh(
         &disk.source,
