@@ -27,8 +27,9 @@ use crate::core::trace::{Change, DIRECT, DIRTY, Event, GROUPS, Writes, parse};
 
 const TRACEFS: &str = "/sys/kernel/tracing";
 const PREFIX: &str = "skep-";
-/// The buffer of each processor holds about 8,000 events, and is emptied this often.
-const BUFFER_KB: &str = "512";
+/// The processors share a buffer of this size, but each gets at least the second size. A MiB holds about 16,000 events.
+const BUFFER_KIB: (usize, usize) = (8192, 512);
+/// The buffers are emptied this often.
 const READ: Duration = Duration::from_millis(100);
 /// The kernel takes a filter of less than 4,096 bytes, and an inode needs up to 20 on a disk of 4 PiB.
 const MOST_INODES: usize = 200;
@@ -196,9 +197,13 @@ impl Tracer {
                 fs::write(file("options").join(option), "0")?;
             }
         }
+        let processors = fs::read_dir(file("per_cpu"))?.count().max(1);
         for (name, value) in [
             ("options/overwrite", "1"),
-            ("buffer_size_kb", BUFFER_KB),
+            (
+                "buffer_size_kb",
+                &(BUFFER_KIB.0 / processors).max(BUFFER_KIB.1).to_string(),
+            ),
             ("tracing_on", "1"),
         ] {
             fs::write(file(name), value)?;
