@@ -36,6 +36,9 @@ pub struct Options {
     /// The seconds between two copies.
     #[arg(long, default_value_t = 60)]
     every: u64,
+    /// Leaves rsync out.
+    #[arg(long)]
+    alone: bool,
     #[command(flatten)]
     agent: Agent,
 }
@@ -61,9 +64,13 @@ pub fn run(options: &Options) -> Result<()> {
         step::timed(&format!("write {megabytes} MB on {system}"), || {
             prepare(&cluster, system, megabytes)
         })?;
-        let rsync = step::timed("copy with rsync", || with_rsync(source, target, megabytes))?;
+        let rsync = || step::timed("copy with rsync", || with_rsync(source, target, megabytes));
+        let rsync = (!options.alone).then(rsync).transpose()?;
         let (skep, restart) = step::timed("move with Skep", || with_skep(source, target, megabytes))?;
-        for (way, figures) in [("Skep", skep), ("rsync", rsync)] {
+        for (way, figures) in [("Skep", skep)]
+            .into_iter()
+            .chain(rsync.map(|rsync| ("rsync", rsync)))
+        {
             let Figures {
                 first_pass,
                 silence,
