@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::blocks::{Marks, SPAN, mark, marks_of};
+use super::blocks::{Marks, mark, marks_of};
 
 /// The names of the event for a dirty folio, from Linux 5.17 on and before (mm/page-writeback.c, `folio_account_dirtied`).
 pub const DIRTY: [&str; 2] = [
@@ -35,12 +35,14 @@ pub const GROUPS: [&[&str]; 4] = [
         "xfs/xfs_collapse_file_space",
         "xfs/xfs_insert_file_space",
         "xfs/xfs_reflink_remap_extent_dest",
+        "xfs/xfs_swap_extent_before",
     ],
     // From Linux 6.10 on, two files can exchange their contents.
     &["xfs/xfs_exchrange_before"],
-    // The end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache.
-    &["iomap/iomap_dio_complete"],
+    &[DIRECT_END],
 ];
+/// The end of a direct read or write. The kernel reports it after it has dropped the stale pages from its cache.
+pub const DIRECT_END: &str = "iomap/iomap_dio_complete";
 /// A bypass or a direct write has surely ended this long after it began.
 const DISTRUST: Duration = Duration::from_secs(60);
 /// More direct writes without a reported end count as a bypass. This limits the memory.
@@ -68,10 +70,8 @@ pub enum Change {
     Dirty(u64),
     /// A direct write of these bytes has begun.
     Began(Range<u64>),
-    /// A direct read or write of these bytes has ended. The kernel does not always tell which of the two.
+    /// A direct read or write of these bytes has ended. The kernel does not always tell which of the two, so both count as changes.
     Ended(Range<u64>),
-    /// A direct read or write has failed. The kernel does not tell which bytes have changed.
-    Failed,
     Bypass,
 }
 
@@ -95,7 +95,9 @@ pub fn parse(line: &str) -> Event {
             // The offset has been advanced already. A negative result is an error.
             match (after(" offset ")?, after(" error "), after(" ret ")) {
                 (end, Some(0), Some(length)) => Change::Ended(end.checked_sub(length)?..end),
-                _ => Change::Failed,
+                // The program tries again after EAGAIN, and the write stays unfinished until then.
+                _ if line.contains(" error -11 ") => Change::Ended(0..0),
+                _ => Change::Bypass,
             }
         } else {
             Change::Bypass
@@ -106,34 +108,39 @@ pub fn parse(line: &str) -> Event {
 }
 
 /// What has happened to one file. Times count from any fixed moment.
-#[derive(Default)]
 pub struct Writes {
     /// The reported blocks of each span (see [`Marks`]), and when the last of them was reported.
     spans: BTreeMap<u64, (u64, Duration)>,
     /// The direct writes without a reported end, by the offset at which they end: their first byte, and when they began.
     unfinished: BTreeMap<u64, (u64, Duration)>,
-    /// When a direct write to each span last began. An end that touches none of these spans belongs to a read.
-    written: BTreeMap<u64, Duration>,
+    /// Until then, the start of a direct write counts as a bypass.
+    is_new_until: Duration,
     unknown_until: Option<Duration>,
 }
 
-fn spans_of(bytes: &Range<u64>) -> Range<u64> {
-    bytes.start / SPAN..bytes.end.div_ceil(SPAN)
-}
-
 impl Writes {
+    /// `hears_ends`: the kernel has [`DIRECT_END`]. Without it, a direct write that began just before `now` is never reported. So a file that
+    /// gets direct writes is read completely until that write has surely ended.
+    pub fn new(now: Duration, hears_ends: bool) -> Writes {
+        Writes {
+            spans: BTreeMap::new(),
+            unfinished: BTreeMap::new(),
+            is_new_until: if hears_ends { now } else { now + DISTRUST },
+            unknown_until: None,
+        }
+    }
+
     pub fn note(&mut self, change: &Change, page_bytes: u64, now: Duration) {
+        let has_room = self.unfinished.len() < MOST_UNFINISHED;
         match change {
             Change::Dirty(page) => self.report(&folio(*page, page_bytes), now),
             Change::Began(bytes) | Change::Ended(bytes) if bytes.is_empty() => {}
             Change::Began(bytes)
-                if bytes.end - bytes.start <= LONGEST_DIRECT && self.unfinished.len() < MOST_UNFINISHED =>
+                if bytes.end - bytes.start <= LONGEST_DIRECT && has_room && self.is_new_until <= now =>
             {
                 let known = self.unfinished.entry(bytes.end).or_insert((bytes.start, now));
                 *known = (known.0.min(bytes.start), now);
-                self.written.extend(spans_of(bytes).map(|span| (span, now)));
             }
-            Change::Ended(bytes) if self.written.range(spans_of(bytes)).next().is_none() => {}
             Change::Ended(bytes) => {
                 self.report(bytes, now);
                 let is_inside = |_: &u64, (start, _): &mut (u64, Duration)| *start >= bytes.start;
@@ -141,9 +148,6 @@ impl Writes {
                     .extract_if(bytes.start + 1..=bytes.end, is_inside)
                     .for_each(drop);
             }
-            Change::Failed => self
-                .spans
-                .extend(self.written.keys().map(|span| (*span, (u64::MAX, now)))),
             Change::Began(_) | Change::Bypass => self.unknown_until = Some(now + DISTRUST),
         }
     }
@@ -172,21 +176,21 @@ impl Writes {
     pub fn reset(&mut self, now: Duration) {
         self.spans.retain(|_, (_, reported)| now < *reported + FRESH);
         self.unfinished.retain(|_, (_, began)| now < *began + DISTRUST);
-        self.written.retain(|_, began| now < *began + DISTRUST);
         self.unknown_until.take_if(|until| *until <= now);
     }
 }
 
-/// The bytes that a folio may have, because the event does not tell its size. A folio begins at a multiple of its size, and has at most
-/// 2 MiB with pages of 4 KiB, and at most 2,048 larger pages (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
+/// The bytes that a folio may have, because the event does not tell its size. A folio begins at a multiple of its size. It is at most
+/// as large as a huge page, which has one page for each entry of a page table (`MAX_PAGECACHE_ORDER` in include/linux/pagemap.h).
 fn folio(page: u64, page_bytes: u64) -> Range<u64> {
-    let pages = 1 << page.trailing_zeros().min(if page_bytes == 4096 { 9 } else { 11 });
+    let pages = 1 << page.trailing_zeros().min((page_bytes / 8).ilog2());
     page.saturating_mul(page_bytes)..page.saturating_add(pages).saturating_mul(page_bytes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::blocks::SPAN;
 
     const START: Duration = Duration::ZERO;
 
@@ -195,7 +199,7 @@ mod tests {
     }
 
     fn after(changes: &[Change]) -> Writes {
-        let mut writes = Writes::default();
+        let mut writes = Writes::new(START, true);
         changes.iter().for_each(|change| writes.note(change, 4096, START));
         writes
     }
@@ -223,8 +227,9 @@ mod tests {
             ),
             (format!("{iter} WRITE|DAX (0x101)"), Change::Bypass),
             (format!("{end} error 0 ret 4096"), Change::Ended(0x2000..0x3000)),
-            (format!("{end} error 0 ret -5"), Change::Failed),
-            (format!("{end} error -5 ret -5"), Change::Failed),
+            (format!("{end} error 0 ret -5"), Change::Bypass),
+            (format!("{end} error -11 ret -11"), Change::Ended(0..0)),
+            (format!("{end} error -5 ret -5"), Change::Bypass),
         ];
         for (line, change) in lines {
             assert_eq!(parse(&line), Event::File { inode: 12, change }, "{line}");
@@ -275,18 +280,16 @@ mod tests {
     }
 
     #[test]
-    fn a_read_changes_nothing_and_cannot_hide_the_end_of_a_write() {
-        let page = SPAN..SPAN + 4096;
-        for end in [Change::Ended(page.clone()), Change::Failed] {
-            let mut writes = after(&[
-                Change::Began(page.clone()),
-                Change::Ended(0..4096),
-                Change::Ended(page.clone()),
-            ]);
-            assert_eq!(spans(&writes), Some([1].into()));
-            writes.reset(START + FRESH);
-            writes.note(&end, 4096, START + FRESH);
-            assert_eq!(spans(&writes), Some([1].into()));
-        }
+    fn a_direct_write_from_before_the_watch_is_not_missed() {
+        assert_eq!(
+            spans(&after(&[Change::Ended(SPAN..SPAN + 512)])),
+            Some([1].into())
+        );
+        let mut deaf = Writes::new(START, false);
+        deaf.note(&Change::Began(0..512), 4096, START);
+        assert_eq!(spans(&deaf), None);
+        deaf.reset(START + DISTRUST);
+        deaf.note(&Change::Began(0..512), 4096, START + DISTRUST);
+        assert_eq!(spans(&deaf), Some([0].into()));
     }
 }

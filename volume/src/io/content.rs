@@ -135,7 +135,11 @@ pub fn snapshot(folder: &Folder, path: &[u8], entry: &Entry) -> Result<File, Err
     let original = open(folder, path, entry)?;
     let snapshot = fs::openat(folder.root(), ".", flags, fs::Mode::RUSR)?;
     fs::ioctl_ficlone(&snapshot, original)?;
-    Ok(snapshot.into())
+    // Before Linux 6.13, XFS hides an error in the middle of a clone (commit 7ce31f20a077).
+    match fs::fstat(&snapshot)?.st_size.unsigned_abs() == entry.stamp.size {
+        true => Ok(snapshot.into()),
+        false => Err(Errno::NOSPC),
+    }
 }
 
 /// The runs of data in a part of a sparse file.

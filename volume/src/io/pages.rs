@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::folder::Folder;
 use crate::core::blocks::Marks;
-use crate::core::trace::{Change, DIRECT, DIRTY, Event, GROUPS, Writes, parse};
+use crate::core::trace::{Change, DIRECT, DIRECT_END, DIRTY, Event, GROUPS, Writes, parse};
 
 const TRACEFS: &str = "/sys/kernel/tracing";
 const PREFIX: &str = "skep-";
@@ -72,10 +72,12 @@ impl Watch {
         let mut old = tracer.watches.remove(&self.number).unwrap_or_default();
         let room = MOST_INODES.saturating_sub(tracer.watches.values().map(BTreeMap::len).sum());
         let inodes: BTreeSet<u64> = inodes.iter().take(room).copied().collect();
+        let unseen = || Writes::new(now(), tracer.hears_ends);
         let new = inodes
             .into_iter()
-            .map(|inode| (inode, old.remove(&inode).unwrap_or_default()));
-        tracer.watches.insert(self.number, new.collect());
+            .map(|inode| (inode, old.remove(&inode).unwrap_or_else(unseen)))
+            .collect();
+        tracer.watches.insert(self.number, new);
         tracer.set_filter()
     }
 
@@ -95,7 +97,7 @@ impl Watch {
         files.map(take).collect()
     }
 
-    /// Checks that this kernel reports a plain write, a direct write and a hole as expected.
+    /// Checks that this kernel reports a plain write, a direct write, a hole and a cut as expected.
     fn test(&self, folder: &Folder) -> io::Result<()> {
         let (buffer, flags) = (vec![1; 8192], OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC);
         let page = &buffer[buffer.as_ptr().align_offset(4096)..][..4096];
@@ -103,6 +105,7 @@ impl Watch {
         let files = [
             open(OFlags::empty())?,
             open(OFlags::DIRECT)?,
+            open(OFlags::empty())?,
             open(OFlags::empty())?,
         ];
         let inodes = files
@@ -119,13 +122,15 @@ impl Watch {
             0,
             4096,
         )?;
+        files[3].set_len(0)?;
         let changes = self.changes(false);
         self.follow(&[])?;
         let seen: Vec<_> = inodes
             .iter()
             .map(|inode| Some(changes.get(inode)?.as_ref().map(|marks| marks.contains_key(&0))))
             .collect();
-        match seen == [Some(Some(true)), Some(Some(true)), Some(None)] {
+        let direct = self.tracer.lock().hears_ends.then_some(true);
+        match seen == [Some(Some(true)), Some(direct), Some(None), Some(None)] {
             true => Ok(()),
             false => Err(io::Error::other(format!("its self-test has failed ({seen:?})"))),
         }
@@ -170,6 +175,7 @@ struct Tracer {
     /// The start of a line that is not complete yet.
     rest: Vec<u8>,
     page_bytes: u64,
+    hears_ends: bool,
     last_number: u64,
     watches: BTreeMap<u64, BTreeMap<u64, Writes>>,
 }
@@ -224,6 +230,7 @@ impl Tracer {
             .unsigned_abs();
         Ok(Tracer {
             pipe,
+            hears_ends: file("events").join(DIRECT_END).exists(),
             events: events
                 .map(|(name, condition)| (file("events").join(name), condition))
                 .collect(),
