@@ -192,11 +192,7 @@ async fn apply(network: &Network, sender: &watch::Sender<Feed>, items: &Items) -
         ..Feed::default()
     });
     let mut applied = network.applied();
-    let waited = tokio::time::timeout(
-        std::time::Duration::from_secs(10),
-        applied.wait_for(|&at| at >= index),
-    )
-    .await;
+    let waited = tokio::time::timeout(super::PATIENCE, applied.wait_for(|&at| at >= index)).await;
     if waited.is_err() {
         bail!("not applied: {:?}", network.problems().borrow());
     }

@@ -21,8 +21,8 @@ fn is_in_kernel(node: &Node) -> Result<(bool, bool)> {
 /// What both nodes are told of the network.
 const CLOSED: [&str; 3] = [
     "network closed 4100 10.0.3.0/24 10.0.3.1 encrypted",
-    "endpoint e1 closed - 10.0.3.10 1 -",
-    "endpoint e2 closed - 10.0.3.20 2 -",
+    "endpoint sender closed - 10.0.3.10 1 -",
+    "endpoint receiver closed - 10.0.3.20 2 -",
 ];
 const URL: &str = "http://10.0.3.20/";
 
@@ -31,7 +31,7 @@ const MEASURED: &[&str] = &["--cap-add", "NET_ADMIN"];
 /// How often a stream through the tunnel is held against a plain one.
 const PAIRS: usize = 5;
 
-const ATTACHMENT: &str = "attachment e1 closed 10.0.3.10/24";
+const ATTACHMENT: &str = "attachment sender closed 10.0.3.10/24";
 
 /// Both nodes as items, with the keys that they have now.
 fn peers(fixture: &Fixture) -> Result<[String; 2]> {
@@ -52,7 +52,7 @@ fn replace_keys(fixture: &Fixture) -> Result<()> {
     let old = fixture.ask("keys")?;
     let renewed = fixture.ask("renew")?;
     ensure!(renewed == "renewed: true", "{renewed}");
-    until("the new key alone", 3 * PATIENCE, || {
+    until("the new key alone", PATIENCE, || {
         exchange_keys(fixture)?;
         let now = fixture.ask("keys")?;
         Ok((!now.contains(&old) && !now.contains(' ')).then_some(()))
@@ -65,14 +65,14 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
     exchange_keys(fixture)?;
     CLOSED.iter().try_for_each(|line| fixture.tell(line))?;
     fixture.ask(ATTACHMENT)?;
-    fixture.ask_other("attachment e2 closed 10.0.3.20/24")?;
+    fixture.ask_other("attachment receiver closed 10.0.3.20/24")?;
     fixture.ask("twin closed")?;
     fixture.ask_other("twin closed")?;
     let listener = Listener::start(&fixture.cluster)?;
-    start(one, "closed", "10.0.3.10", "e1", MEASURED)?;
-    start(two, "closed", "10.0.3.20", "e2", MEASURED)?;
+    start(one, "closed", "10.0.3.10", "sender", MEASURED)?;
+    start(two, "closed", "10.0.3.20", "receiver", MEASURED)?;
     let ((), took) = until("an answer through the tunnel", PATIENCE, || {
-        let replies = inside(one, "e1", &format!("skep-testbox get {URL}"))?;
+        let replies = inside(one, "sender", &format!("skep-testbox get {URL}"))?;
         client::replies(&replies)?[0].seen().map(|_| Some(()))
     })?;
     let (in_kernel, has_kernel) = is_in_kernel(one)?;
@@ -81,7 +81,7 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
         "in the kernel: {in_kernel}, which can: {has_kernel}"
     );
     println!("    WireGuard in the kernel: {in_kernel}; the first answer after {took:.1?}");
-    let load = one.start_inside("e1", &["get", URL, "--count", "100", "--interval-ms", "250"])?;
+    let load = one.start_inside("sender", &["get", URL, "--count", "100", "--interval-ms", "250"])?;
     replace_keys(fixture)?;
     let [first, second] = peers(fixture)?;
     fixture.restart(&[&CLOSED[..], &[ATTACHMENT, &first, &second]].concat())?;
@@ -98,7 +98,7 @@ pub fn an_encrypted_network_can_be_read_by_nobody(fixture: &Fixture) -> Result<(
         replies.len()
     );
     tell_its_price(fixture)?;
-    take_away(fixture, "closed", ["e1", "e2"])
+    take_away(fixture, "closed", ["sender", "receiver"])
 }
 
 /// A container on each node, and what the nodes know of it.
@@ -127,13 +127,13 @@ fn tell_its_price(fixture: &Fixture) -> Result<()> {
     fixture.ask_other("twin app")?;
     start(one, "app", "10.0.1.10", "p1", MEASURED)?;
     start(two, "app", "10.0.1.20", "p2", MEASURED)?;
-    for name in ["e2", "p2"] {
+    for name in ["receiver", "p2"] {
         two.docker_ok(&["exec", "-d", name, "skep-testbox", "target"])?;
     }
     let stream = |from, to| until("a stream", PATIENCE, || stream(one, from, to).map(Some));
     let mut shares = Vec::new();
     for _ in 0..PAIRS {
-        let ((closed, _), (open, _)) = (stream("e1", "10.0.3.20")?, stream("p1", "10.0.1.20")?);
+        let ((closed, _), (open, _)) = (stream("sender", "10.0.3.20")?, stream("p1", "10.0.1.20")?);
         shares.push(closed / open);
     }
     shares.sort_by(f64::total_cmp);

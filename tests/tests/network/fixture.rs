@@ -100,7 +100,8 @@ impl Fixture {
     }
 }
 
-/// A container that serves on port 80.
+/// Starts a container that serves on port 80. `name` must not be a hexadecimal number such as `c2`: Docker takes an unknown name for the
+/// prefix of an id, and would remove another container whose id begins with it.
 pub fn start(node: &Node, network: &str, address: &str, name: &str, more: &[&str]) -> Result<String> {
     // Of a test that failed.
     node.docker(&["rm", "-f", name])?;

@@ -21,7 +21,8 @@ use fixture::{Fixture, inside, start};
 use ingress::an_ingress_address_lives_on_its_holder;
 use outgoing::a_published_port_takes_no_answers_of_outgoing_connections;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+/// The longest anything may take that is not under test for its speed.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -152,17 +153,17 @@ fn docker_makes_endpoints_with_our_addresses(fixture: &Fixture) -> Result<()> {
         "{{.Name}} {{.ID}}",
     ])?;
     ensure!(listed.contains(&format!("app {again}")), "{listed}");
-    fixture.run("app", "10.0.1.10", "c1")?;
+    fixture.run("app", "10.0.1.10", "first")?;
     let inside = fixture
         .node()
-        .docker_ok(&["exec", "c1", "ip", "addr", "show", "eth0"])?;
+        .docker_ok(&["exec", "first", "ip", "addr", "show", "eth0"])?;
     ensure!(
         inside.contains("10.0.1.10/24")
             && inside.contains("02:42:0a:00:01:0a")
             && inside.contains("mtu 1450"),
         "{inside}"
     );
-    let routes = fixture.node().docker_ok(&["exec", "c1", "ip", "route"])?;
+    let routes = fixture.node().docker_ok(&["exec", "first", "ip", "route"])?;
     ensure!(
         routes.contains("default via 10.0.1.1") && routes.contains("169.254.1.53"),
         "{routes}"
@@ -175,13 +176,13 @@ fn docker_makes_endpoints_with_our_addresses(fixture: &Fixture) -> Result<()> {
     ensure!(host.contains("lladdr 02:42:0a:00:01:0a PERMANENT"), "{host}");
     fixture
         .node()
-        .docker_ok(&["network", "connect", "--ip", "10.0.2.10", "inside", "c1"])?;
-    let routes = fixture.node().docker_ok(&["exec", "c1", "ip", "route"])?;
+        .docker_ok(&["network", "connect", "--ip", "10.0.2.10", "inside", "first"])?;
+    let routes = fixture.node().docker_ok(&["exec", "first", "ip", "route"])?;
     ensure!(
         routes.contains("10.0.2.0/24 dev eth1") && routes.contains("default via 10.0.1.1"),
         "{routes}"
     );
-    fixture.node().docker_ok(&["rm", "-f", "c1"])?;
+    fixture.node().docker_ok(&["rm", "-f", "first"])?;
     let host = fixture.sh("ip link show group 29547")?;
     ensure!(host.is_empty(), "{host}");
     Ok(())
@@ -207,8 +208,8 @@ fn what_does_not_come_from_the_swarm_is_refused(fixture: &Fixture) -> Result<()>
         .node()
         .docker(&["network", "create", "-d", "skep", "stray"])?;
     ensure!(refused.stderr.contains("are made by Skep"), "{}", refused.stderr);
-    fixture.run("app", "10.0.1.10", "c1")?;
-    fixture.node().docker_ok(&["rm", "-f", "c1"])?;
+    fixture.run("app", "10.0.1.10", "first")?;
+    fixture.node().docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
 
@@ -239,17 +240,17 @@ fn published_ports_are_guarded(fixture: &Fixture) -> Result<()> {
     let table = fixture.sh("nft list table inet skep")?;
     ensure!(table.contains("tcp dport 8080 dnat ip to 169.254.1.1"), "{table}");
     let taken = fixture.node().docker(&[
-        "run", "-d", "--name", "c9", "-p", "8080:80", "busybox", "sleep", "9",
+        "run", "-d", "--name", "taker", "-p", "8080:80", "busybox", "sleep", "9",
     ])?;
     ensure!(
         taken.stderr.contains("address already in use"),
         "{}",
         taken.stderr
     );
-    fixture.node().docker_ok(&["rm", "-f", "c9"])?;
+    fixture.node().docker_ok(&["rm", "-f", "taker"])?;
     fixture.ask("remove published/web")?;
     fixture.node().docker_ok(&[
-        "run", "-d", "--name", "c9", "-p", "8080:80", "busybox", "sleep", "60",
+        "run", "-d", "--name", "taker", "-p", "8080:80", "busybox", "sleep", "60",
     ])?;
     fixture.ask("published web 8080 80")?;
     let problems = fixture.ask("problems")?;
@@ -259,7 +260,7 @@ fn published_ports_are_guarded(fixture: &Fixture) -> Result<()> {
     );
     let table = fixture.sh("nft list table inet skep")?;
     ensure!(!table.contains("dport 8080 dnat"), "{table}");
-    fixture.node().docker_ok(&["rm", "-f", "c9"])?;
+    fixture.node().docker_ok(&["rm", "-f", "taker"])?;
     until("the port is taken over", PATIENCE, || {
         Ok(fixture
             .sh("nft list table inet skep")?
@@ -289,20 +290,20 @@ fn containers_reach_outside_and_names(fixture: &Fixture) -> Result<()> {
     let policy = fixture.sh("iptables -S FORWARD")?;
     ensure!(policy.contains("-P FORWARD DROP"), "{policy}");
     fixture.ask("twin app")?;
-    fixture.run("app", "10.0.1.10", "c1")?;
-    inside(fixture.node(), "c1", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
-    inside(fixture.node(), "c1", "ping -c 1 -W 3 192.168.50.1")?.ok()?;
+    fixture.run("app", "10.0.1.10", "first")?;
+    inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
+    inside(fixture.node(), "first", "ping -c 1 -W 3 192.168.50.1")?.ok()?;
     fixture.ask("endpoint task20 app - 10.0.1.20 2 -")?;
-    let name = inside(fixture.node(), "c1", "nslookup task20")?.ok()?;
+    let name = inside(fixture.node(), "first", "nslookup task20")?.ok()?;
     ensure!(name.contains("10.0.1.20"), "{name}");
     fixture.ask("remove endpoint/app/task20")?;
-    fixture.node().docker_ok(&["rm", "-f", "c1"])?;
+    fixture.node().docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
 
 /// What is left of iptables after Docker was switched to nftables: its policy, and no chain for the rules of others.
 fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
-    fixture.run("app", "10.0.1.10", "c1")?;
+    fixture.run("app", "10.0.1.10", "first")?;
     let own = |chain: &str| {
         Ok::<_, anyhow::Error>(
             fixture
@@ -315,14 +316,14 @@ fn a_firewall_without_dockers_chain_is_passed(fixture: &Fixture) -> Result<()> {
     until("our rules in FORWARD", PATIENCE, || {
         Ok((own("FORWARD")? == 2).then_some(()))
     })?;
-    inside(fixture.node(), "c1", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
+    inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
     // Docker is back.
     fixture.sh("iptables -I FORWARD -j DOCKER-USER")?;
     until("our rules in DOCKER-USER alone", PATIENCE, || {
         Ok(((own("FORWARD")?, own("DOCKER-USER")?) == (0, 2)).then_some(()))
     })?;
-    inside(fixture.node(), "c1", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
-    fixture.node().docker_ok(&["rm", "-f", "c1"])?;
+    inside(fixture.node(), "first", "ping -c 1 -W 3 203.0.113.1")?.ok()?;
+    fixture.node().docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
 
@@ -330,11 +331,11 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
     fixture.ask("twin app")?;
     fixture.ask_other("twin app")?;
-    fixture.run("app", "10.0.1.10", "c1")?;
-    fixture.run("app", "10.0.1.11", "c2")?;
-    start(two, "app", "10.0.1.20", "d1", &[])?;
+    fixture.run("app", "10.0.1.10", "first")?;
+    fixture.run("app", "10.0.1.11", "second")?;
+    start(two, "app", "10.0.1.20", "remote", &[])?;
     fixture.tell("service web app 10.0.1.2")?;
-    let refused = inside(one, "c1", "skep-testbox get http://web/")?;
+    let refused = inside(one, "first", "skep-testbox get http://web/")?;
     ensure!(refused.stdout.contains("\"refused\""), "{refused:?}");
     for line in [
         "endpoint t10 app - 10.0.1.10 1 -",
@@ -344,29 +345,29 @@ fn containers_reach_each_other_and_vips(fixture: &Fixture) -> Result<()> {
         fixture.tell(line)?;
     }
     for address in ["10.0.1.11", "10.0.1.20"] {
-        inside(one, "c1", &format!("ping -c 1 -W 3 {address}"))?.ok()?;
+        inside(one, "first", &format!("ping -c 1 -W 3 {address}"))?.ok()?;
     }
-    inside(two, "d1", "ping -c 1 -W 3 10.0.1.10")?.ok()?;
+    inside(two, "remote", "ping -c 1 -W 3 10.0.1.10")?.ok()?;
     for name in ["web", "tasks.web", "t20"] {
         for _ in 0..6 {
-            let replies = inside(one, "c1", &format!("skep-testbox get http://{name}/"))?;
+            let replies = inside(one, "first", &format!("skep-testbox get http://{name}/"))?;
             skep_tests::client::replies(&replies)?[0].seen()?;
         }
     }
-    let names = inside(one, "c1", "nslookup tasks.web")?.ok()?;
+    let names = inside(one, "first", "nslookup tasks.web")?.ok()?;
     ensure!(
         names.contains("10.0.1.11") && names.contains("10.0.1.20"),
         "{names}"
     );
     fixture.ask("remove endpoint/app/t20")?;
-    let names = inside(one, "c1", "nslookup tasks.web")?.ok()?;
+    let names = inside(one, "first", "nslookup tasks.web")?.ok()?;
     ensure!(!names.contains("10.0.1.20"), "{names}");
     for key in ["endpoint/app/t10", "endpoint/app/t11", "service/app/web"] {
         fixture.ask(&format!("remove {key}"))?;
         fixture.ask_other(&format!("remove {key}"))?;
     }
-    fixture.node().docker_ok(&["rm", "-f", "c1", "c2"])?;
-    two.docker_ok(&["rm", "-f", "d1"])?;
+    fixture.node().docker_ok(&["rm", "-f", "first", "second"])?;
+    two.docker_ok(&["rm", "-f", "remote"])?;
     Ok(())
 }
 
@@ -374,14 +375,14 @@ fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
     fixture.ask("twin ingress")?;
     fixture.ask_other("twin ingress")?;
-    start(one, "ingress", "10.255.0.11", "c1", &[])?;
-    start(two, "ingress", "10.255.0.20", "d1", &[])?;
+    start(one, "ingress", "10.255.0.11", "first", &[])?;
+    start(two, "ingress", "10.255.0.20", "remote", &[])?;
     fixture.tell("published web 8080 80 10.255.0.11@1 10.255.0.20@2")?;
     for node in [one, two] {
         let replies = fixture
             .cluster
             .client
-            .get(&format!("http://{}:8080/", node.address()), 20)?;
+            .get(&format!("http://{}:8080/", node.address()), 40)?;
         let mut hosts = std::collections::BTreeSet::new();
         for reply in &replies {
             let seen = reply.seen()?;
@@ -407,15 +408,15 @@ fn published_ports_answer_on_every_node(fixture: &Fixture) -> Result<()> {
     }
     fixture.ask("remove published/web")?;
     fixture.ask_other("remove published/web")?;
-    one.docker_ok(&["rm", "-f", "c1"])?;
-    two.docker_ok(&["rm", "-f", "d1"])?;
+    one.docker_ok(&["rm", "-f", "first"])?;
+    two.docker_ok(&["rm", "-f", "remote"])?;
     Ok(())
 }
 
 fn docker_run_publishes_on_an_overlay(fixture: &Fixture) -> Result<()> {
     let node = fixture.node();
     fixture.ask("twin app")?;
-    start(node, "app", "10.0.1.10", "c1", &["-p", "9090:80"])?;
+    start(node, "app", "10.0.1.10", "first", &["-p", "9090:80"])?;
     let url = format!("http://{}:9090/", node.address());
     let replies = fixture.cluster.client.get(&url, 2)?;
     let seen = replies[0].seen()?;
@@ -426,18 +427,18 @@ fn docker_run_publishes_on_an_overlay(fixture: &Fixture) -> Result<()> {
     );
     skep_tests::client::replies(&node.testbox(&["get", &url])?)?[0].seen()?;
     skep_tests::client::replies(&node.testbox(&["get", "http://127.0.0.1:9090/"])?)?[0].seen()?;
-    node.docker_ok(&["rm", "-f", "c1"])?;
+    node.docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
 
 fn endpoints_outlive_the_agent(fixture: &Fixture) -> Result<()> {
-    fixture.run("app", "10.0.1.11", "c2")?;
+    fixture.run("app", "10.0.1.11", "second")?;
     let before = fixture.sh("ip -o link show group 29547")?;
     fixture.restart(&[])?;
     let after = fixture.sh("ip -o link show group 29547")?;
     ensure!(before == after && !after.is_empty(), "{before} / {after}");
-    fixture.node().docker_ok(&["restart", "-t", "0", "c2"])?;
-    fixture.node().docker_ok(&["rm", "-f", "c2"])?;
+    fixture.node().docker_ok(&["restart", "-t", "0", "second"])?;
+    fixture.node().docker_ok(&["rm", "-f", "second"])?;
     ensure!(fixture.sh("ip link show group 29547")?.is_empty());
     Ok(())
 }

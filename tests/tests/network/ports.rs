@@ -9,7 +9,7 @@ use super::fixture::{Fixture, inside, start};
 pub fn ten_thousand_ports_follow_their_task(fixture: &Fixture) -> Result<()> {
     let node = fixture.node();
     fixture.ask("twin ingress")?;
-    start(node, "ingress", "10.255.0.11", "c1", &[])?;
+    start(node, "ingress", "10.255.0.11", "first", &[])?;
     fixture.ask("published wide 10000-19999 80 10.255.0.99@1")?;
     fixture.ask("published wide 10000-19999 80 10.255.0.11@1")?;
     let problems = fixture.ask("problems")?;
@@ -22,7 +22,7 @@ pub fn ten_thousand_ports_follow_their_task(fixture: &Fixture) -> Result<()> {
     let table = fixture.sh("nft list table inet skep")?;
     ensure!(table.contains("dport 10000-19999 dnat"), "{table}");
     fixture.ask("remove published/wide")?;
-    node.docker_ok(&["rm", "-f", "c1"])?;
+    node.docker_ok(&["rm", "-f", "first"])?;
     Ok(())
 }
 
@@ -31,32 +31,32 @@ pub fn the_resolver_has_only_dns(fixture: &Fixture) -> Result<()> {
     for network in ["ingress", "inside", "app"] {
         fixture.ask(&format!("twin {network}"))?;
     }
-    start(node, "ingress", "10.255.0.11", "c1", &[])?;
-    start(node, "inside", "10.0.2.10", "c2", &[])?;
+    start(node, "ingress", "10.255.0.11", "first", &[])?;
+    start(node, "inside", "10.0.2.10", "second", &[])?;
     fixture.ask("published web 8080 80 10.255.0.11@1")?;
     // A name server of the user's must not get the questions for the node's.
     fixture.ask("published names 53/udp 80 10.255.0.11@1")?;
     fixture.ask("endpoint task20 inside - 10.0.2.20 2 -")?;
     let get = |address: &str| {
         let line = format!("skep-testbox get http://{address}:8080/ --timeout-ms 2000");
-        anyhow::Ok(inside(node, "c2", &line)?.stdout)
+        anyhow::Ok(inside(node, "second", &line)?.stdout)
     };
     let is_closed = || {
         let answer = get("169.254.1.53")?;
         ensure!(answer.contains("\"refused\""), "{answer}");
-        let name = inside(node, "c2", "nslookup task20")?.ok()?;
+        let name = inside(node, "second", "nslookup task20")?.ok()?;
         ensure!(name.contains("10.0.2.20"), "{name}");
         anyhow::Ok(())
     };
     is_closed()?;
     // With a second network that is not internal, the container has the node's own addresses, too.
-    node.docker_ok(&["network", "connect", "--ip", "10.0.1.10", "app", "c2"])?;
+    node.docker_ok(&["network", "connect", "--ip", "10.0.1.10", "app", "second"])?;
     is_closed()?;
     let answer = get(&node.address().to_string())?;
     ensure!(answer.contains("hostname"), "{answer}");
     for key in ["published/web", "published/names", "endpoint/inside/task20"] {
         fixture.ask(&format!("remove {key}"))?;
     }
-    node.docker_ok(&["rm", "-f", "c1", "c2"])?;
+    node.docker_ok(&["rm", "-f", "first", "second"])?;
     Ok(())
 }
