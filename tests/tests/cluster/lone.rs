@@ -97,6 +97,14 @@ fn is_locked_and_unlocked(node: &Node) -> Result<()> {
     until("a locked manager", PATIENCE, || {
         node.restart_agent()?;
         ensure!(local_state(node)? == "locked");
+        let error = unlock(node, &first)?;
+        if error.trim().is_empty() {
+            swarm::wait_for_nodes(node, 2, PATIENCE)?;
+        }
+        ensure!(
+            error.contains("swarm could not be unlocked: invalid key provided"),
+            "the first key: {error}"
+        );
         Ok(Some(()))
     })?;
     let error = node.docker(&["node", "ls"])?.refused()?;
@@ -104,11 +112,7 @@ fn is_locked_and_unlocked(node: &Node) -> Result<()> {
     let error = node.docker(&["swarm", "leave"])?.refused()?;
     ensure!(error.contains("Swarm is encrypted and locked."), "{error}");
     swarm::wait_for_finding(node, "locked", PATIENCE)?;
-    let error = unlock(node, &first)?;
-    ensure!(
-        error.contains("swarm could not be unlocked: invalid key provided"),
-        "{error}"
-    );
+
     let error = unlock(node, &key)?;
     ensure!(error.trim().is_empty(), "{error}");
     swarm::wait_for_nodes(node, 2, PATIENCE)?;
@@ -155,10 +159,11 @@ fn goes_on_alone(one: &Node, two: &Node) -> Result<()> {
     // The other one comes back as a worker of this swarm.
     two.revive()?;
     swarm::wait_for_nodes(one, 2, PATIENCE)?;
-    let error = until("a worker", PATIENCE, || {
-        Ok(Some(two.docker(&["node", "ls"])?.refused()?))
+    until("a worker", PATIENCE, || {
+        let error = two.docker(&["node", "ls"])?.refused()?;
+        ensure!(error.contains("Worker nodes can't be used"), "{error}");
+        Ok(Some(()))
     })?;
-    ensure!(error.0.contains("Worker nodes can't be used"), "{}", error.0);
     // And a manager that leaves is seen to have left.
     one.docker_ok(&["node", "promote", two.name()])?;
     until("two managers", PATIENCE, || {

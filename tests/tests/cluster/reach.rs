@@ -79,10 +79,14 @@ fn a_host_behind_a_closed_port_is_named_and_gets_no_tasks(cluster: &Cluster) -> 
     ensure!(warnings.contains(probes), "{warnings}");
     // Whoever is asked says it once, and blames no other node.
     for node in &cluster.nodes {
-        let status = node.skep(&["status", "--all"])?;
-        let told = |text: &str| status.matches(text).count() == 1;
-        ensure!(told("receive UDP 4789") && told("receive UDP 7946"), "{status}");
-        ensure!(told(vxlan) && told(probes), "{}: {status}", node.name());
+        // A manager takes the status from its own state, which may be behind that of the first node.
+        until("the fault in the status", PATIENCE, || {
+            let status = node.skep(&["status", "--all"])?;
+            let told = |text: &str| status.matches(text).count() == 1;
+            ensure!(told("receive UDP 4789") && told("receive UDP 7946"), "{status}");
+            ensure!(told(vxlan) && told(probes), "{}: {status}", node.name());
+            Ok(Some(()))
+        })?;
     }
     wait_for_message(cluster, first, &[])?;
     let tested = first.skep_output(&["test", "network"])?;

@@ -73,6 +73,10 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
         }
         if round == 1 {
             an_agent_that_stops_hands_over(stage)?;
+            // Without a leader, only an answer shows that the new agent has started its DNS server.
+            until("names after the restart", PATIENCE, || {
+                swarm::resolve(stage.node(tasks[0].node), &tasks[0].name, "lasting").map(Some)
+            })?;
         }
         round += 1;
         std::thread::sleep(Duration::from_secs(2));

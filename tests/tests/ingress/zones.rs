@@ -147,11 +147,10 @@ fn a_zone_needs_port_53_on_every_node(stage: &Stage) -> Result<()> {
     let (manager, node) = (stage.leader()?, stage.node(5));
     let own = node.address().to_string();
     let rival = node.start_testbox(&["names", "a.example 203.0.113.1", "--listen", &own])?;
-    let error = until("a refusal", PATIENCE, || {
-        let output = manager.skep_output(&["dns", "zone", "add", ZONE])?;
-        Ok(Some(output.refused()?))
+    until("the other name server", PATIENCE, || {
+        dig(stage, &own, &["+notcp"], &[("a.example", "A")]).map(Some)
     })?;
-    let error = error.0;
+    let error = manager.skep_output(&["dns", "zone", "add", ZONE])?.refused()?;
     for word in ["node5", "53/udp", &own, "skep-testbox", "nothing was changed"] {
         ensure!(error.contains(word), "{word} is not in: {error}");
     }

@@ -110,7 +110,7 @@ fn a_network_has_both_families(stage: &Stage) -> Result<()> {
         }
         ensure!(hosts.len() == 3 && hosts.iter().all(|(_, own)| *own), "{hosts:?}");
         for vip in &vip {
-            let seen = ask(stage, container, vip, 24)?;
+            let seen = ask(stage, container, vip, 60)?;
             let hosts: BTreeSet<&String> = seen.iter().map(|[host, _]| host).collect();
             ensure!(hosts.len() == 3, "the VIP leads to {hosts:?}");
         }

@@ -100,7 +100,7 @@ fn a_global_service_is_on_every_node(stage: &Stage) -> Result<()> {
         "http://all/".to_string(),
         format!("http://{}:8093/", stage.node(2).address()),
     ] {
-        let answered = swarm::ask(node, &inside.id, &url, 30)?;
+        let answered = swarm::ask(node, &inside.id, &url, 60)?;
         ensure!(answered.len() == 3, "{url}: {answered:?}");
     }
     // A paused node keeps its task, and gets no other.

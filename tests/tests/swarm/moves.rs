@@ -18,8 +18,8 @@ pub const TESTS: &[Test<Stage>] = &[("data_moves_with_its_task", data_moves_with
 
 const FOLDER: &str = "/srv/moved/files";
 /// Appends the next number to a file in the volume and in the folder, and ends only between two numbers.
-const WRITER: &str = "trap 'exit 0' TERM; touch /data/log; n=$(wc -l </data/log); \
-    while :; do n=$((n+1)); echo $n >>/data/log; echo $n >>/files/log; sleep 0.05; done";
+const WRITER: &str = "trap 'end=1' TERM; touch /data/log; n=$(wc -l </data/log); \
+    until [ $end ]; do n=$((n+1)); echo $n >>/data/log; echo $n >>/files/log; sleep 0.05; done";
 const FIREWALL: &str = "nft add table inet moves; nft add chain inet moves in '{ type filter hook input priority 0; }'; \
     nft add rule inet moves in tcp dport 7947 drop";
 

@@ -30,14 +30,17 @@ fn a_certificate_is_ordered(stage: &Stage) -> Result<()> {
     .with_context(|| server.log())?;
     println!("    ordered, and on all nodes after {took:.1?}");
     // Its order has ended, and is not shown any more.
-    let listed = stage
-        .node(2)
-        .skep(&["gateway", "certificate", "ls", "--output", "json"])?;
-    let listed: Value = serde_json::from_str(&listed)?;
-    let rows = listed["certificates"].as_array().context("no list")?;
-    let its_own = rows.iter().filter(|row| row["title"] == "bank.example.com");
-    let states: Vec<&Value> = its_own.map(|row| &row["state"]).collect();
-    ensure!(states == ["valid"], "{listed}");
+    until("the end of the order", PATIENCE, || {
+        let listed = stage
+            .node(2)
+            .skep(&["gateway", "certificate", "ls", "--output", "json"])?;
+        let listed: Value = serde_json::from_str(&listed)?;
+        let rows = listed["certificates"].as_array().context("no list")?;
+        let its_own = rows.iter().filter(|row| row["title"] == "bank.example.com");
+        let states: Vec<&Value> = its_own.map(|row| &row["state"]).collect();
+        ensure!(states == ["valid"], "{listed}");
+        Ok(Some(()))
+    })?;
     end(stage)
 }
 

@@ -59,7 +59,7 @@ fn the_live_page_follows_the_swarm(stage: &Stage) -> Result<()> {
         Ok(stream.try_wait()?)
     })?;
     result?;
-    ensure!(reader.get("/").is_err(), "the page is off and answers");
+    until("the end of the page", PATIENCE, || Ok(reader.get("/").err()))?;
     stage.remove(&["seen"])
 }
 

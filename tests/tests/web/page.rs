@@ -4,7 +4,7 @@
 use anyhow::{Result, ensure};
 use rcgen::{CertificateParams, KeyPair};
 use skep_tests::suite::Test;
-use skep_tests::{swarm, tools, workspace};
+use skep_tests::{swarm, tools, until, workspace};
 
 use super::PATIENCE;
 use super::stage::Stage;
@@ -60,7 +60,9 @@ fn has_its_name(stage: &Stage) -> Result<()> {
     let to = format!("{NAME}:2378:{}", node.address());
     let url = format!("https://{NAME}:2378/");
     let ask = ["curl", "-sS", "--cacert", &cert, "--resolve", &to, &url];
-    let page = stage.cluster.client.exec(&ask)?.ok()?;
+    let (page, _) = until("the page with its certificate", PATIENCE, || {
+        stage.cluster.client.exec(&ask)?.ok().map(Some)
+    })?;
     ensure!(page.contains("<title>Skep</title>"), "{page}");
     ensure!(
         !node.skep(&["ui"])?.contains(NAME),

@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use skep_tests::suite::Test;
@@ -51,10 +52,16 @@ fn stacks_for_traefik_work_unchanged(stage: &Stage) -> Result<()> {
     for (name, file) in &files {
         let text = fs::read_to_string(file)?;
         for line in text.lines() {
+            // The tasks of all stacks start at the same time. After a failure, the other checks only complete the report.
+            let patience = if wrong.is_empty() {
+                2 * PATIENCE
+            } else {
+                PATIENCE / 4
+            };
             let outcome = match line.split_once(' ').map(|(_, rest)| rest.split_once(' ')) {
-                Some(Some(("ask", rest))) if line.starts_with('#') => check(stage, rest, &[2]),
+                Some(Some(("ask", rest))) if line.starts_with('#') => check(stage, rest, &[2], patience),
                 Some(Some(("always", rest))) if line.starts_with('#') => {
-                    check(stage, rest, &[1, 2, 3].repeat(4))
+                    check(stage, rest, &[1, 2, 3].repeat(4), patience)
                 }
                 Some(Some(("list", rest))) if line.starts_with('#') => listed(stage, rest),
                 _ => Ok(()),
@@ -85,14 +92,14 @@ fn files() -> Result<Vec<(String, PathBuf)>> {
 }
 
 /// Asks through each of `nodes` in turn. The first node is the one that was told of the stack.
-fn check(stage: &Stage, line: &str, nodes: &[usize]) -> Result<()> {
+fn check(stage: &Stage, line: &str, nodes: &[usize], patience: Duration) -> Result<()> {
     let (question, answer) = line.split_once(" = ").context("no answer")?;
     let (status, text) = answer.split_once(' ').unwrap_or((answer, ""));
     let mut words = question.split(' ');
     let url = words.next().context("no URL")?;
     let options: Vec<&str> = words.collect();
     let mut last = None;
-    let found = until("the answer", PATIENCE / 4, || {
+    let found = until("the answer", patience, || {
         for node in nodes {
             let page = stage.ask(*node, url, &options)?;
             if page.status.to_string() != status || !page.text.to_lowercase().contains(&text.to_lowercase()) {

@@ -266,7 +266,10 @@ fn ended(stage: &Stage) -> Result<()> {
         error.contains("the swarm removes its container by itself"),
         "{error}"
     );
-    let script = "docker attach --no-stdin web.1 & sleep 1; docker kill web.1 > /dev/null; wait $! || echo \"ended with $?\"";
+    // The task is killed when the attached client has received a line of its output.
+    let script = r#"heard=$(mktemp); docker attach --no-stdin web.1 > $heard &
+        until grep -q attached $heard; do kill -0 $!; docker exec web.1 sh -c 'echo attached > /proc/1/fd/1'; sleep 0.1; done
+        rm $heard; docker kill web.1 > /dev/null; wait $! || echo "ended with $?""#;
     let said = shell(asked, script)?;
     ensure!(said == "ended with 137", "{said}");
     let mut id = tasks[0].id.clone();
