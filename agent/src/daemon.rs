@@ -27,6 +27,7 @@ mod join;
 mod leave;
 mod moved;
 mod page;
+mod progress;
 mod reach;
 mod reconnect;
 mod restart;

@@ -5,6 +5,7 @@ mod clock;
 mod commands;
 mod disk;
 mod packets;
+mod progress;
 
 use std::fs::{self, File};
 use std::io::{Read, Write};

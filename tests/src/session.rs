@@ -5,11 +5,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::{Client, Load};
-use crate::node::Node;
+use crate::command;
+use crate::node::{COMMAND_DEADLINE, Node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -61,30 +63,61 @@ pub struct Session {
 }
 
 /// Sessions under way; they end when this is dropped.
-pub struct Sessions(Load);
+pub struct Sessions {
+    /// Is dropped before `load`, which waits for the program's end.
+    inside: Option<Inside>,
+    load: Load,
+}
+
+/// The command that tells a program in a container to end, until that command has run. The docker CLI passes no signal on to `exec`.
+struct Inside(Mutex<Option<Command>>);
+
+impl Inside {
+    fn end(&self) -> Result<()> {
+        let Some(mut kill) = self.0.lock().take() else {
+            return Ok(());
+        };
+        let output = command::run(&mut kill, COMMAND_DEADLINE)?;
+        ensure!(
+            output.success() || output.stderr.contains("No such process"),
+            "{output}"
+        );
+        Ok(())
+    }
+}
+
+impl Drop for Inside {
+    fn drop(&mut self) {
+        if let Err(error) = self.end() {
+            eprintln!("end of the sessions in a container: {error:#}");
+        }
+    }
+}
 
 impl Sessions {
-    /// Starts `skep-testbox session ...`, wherever `command` runs it, and returns when all are open.
-    fn start(command: Command, count: usize) -> Result<Self> {
-        let mut load = Load::spawn(command)?;
+    /// Returns when `load`, which runs `skep-testbox session ...`, has opened all sessions.
+    fn open(mut load: Load, inside: Option<Inside>, count: usize) -> Result<Self> {
         let line = load.line()?;
         let Open { opened } = parse(&line)?;
         if opened != count {
             let rest = load.output()?;
             anyhow::bail!("{opened} of {count} sessions could be opened: {rest}");
         }
-        Ok(Self(load))
+        Ok(Self { inside, load })
     }
 
     /// Waits for the end of their time; how each fared, in the order of opening.
     pub fn finish(self) -> Result<Vec<Session>> {
-        self.0.output()?.lines().map(parse).collect()
+        self.load.output()?.lines().map(parse).collect()
     }
 
     /// Tells them to end now, with a last sign of life each. Does nothing if all have ended.
     pub fn end(&self) -> Result<()> {
-        match self.0.tell_to_end() {
-            Err(_) if !self.0.is_running() => Ok(()),
+        if let Some(inside) = &self.inside {
+            return inside.end();
+        }
+        match self.load.tell_to_end() {
+            Err(_) if !self.load.is_running() => Ok(()),
             told => told,
         }
     }
@@ -221,8 +254,8 @@ impl Client {
         interval: Duration,
     ) -> Result<Sessions> {
         let arguments = session_arguments(address, kind, count, length, interval);
-        let command = self.command(&arguments.each_ref().map(String::as_str));
-        Sessions::start(command, count).with_context(|| format!("{} sessions with {address}", kind.name()))
+        let load = self.start(&arguments.each_ref().map(String::as_str))?;
+        Sessions::open(load, None, count).with_context(|| format!("{} sessions with {address}", kind.name()))
     }
 
     /// Opens `count` WebSockets with `host` through `address` (`ADDRESS:PORT`), and returns when all are open. Messages go to and fro.
@@ -297,9 +330,13 @@ impl Node {
         length: Duration,
         interval: Duration,
     ) -> Result<Sessions> {
-        let mut command = self.engine_command(&["exec", container, "skep-testbox"]);
+        let script = r#"echo $$; exec skep-testbox "$@""#;
+        let mut command = self.engine_command(&["exec", container, "sh", "-c", script, "sh"]);
         command.args(session_arguments(address, kind, count, length, interval));
-        Sessions::start(command, count).with_context(|| format!("{} sessions with {address}", kind.name()))
+        let mut load = Load::spawn(command)?;
+        let kill = self.engine_command(&["exec", container, "kill", load.line()?.trim()]);
+        Sessions::open(load, Some(Inside(Mutex::new(Some(kill)))), count)
+            .with_context(|| format!("{} sessions with {address}", kind.name()))
     }
 
     /// As [`Client::start_connects`], from inside a container of this node.

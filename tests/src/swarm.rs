@@ -28,11 +28,20 @@ pub trait Docker {
     fn docker_ok(&self, arguments: &[&str]) -> Result<String> {
         self.docker(arguments)?.ok()
     }
+
+    /// See [`Node::wait_until_all_applied`]. Machines do not wait, because their swarm may be Docker's or that of an older release.
+    fn wait_until_all_applied(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 impl Docker for Node {
     fn docker(&self, arguments: &[&str]) -> Result<Output> {
         Node::docker(self, arguments)
+    }
+
+    fn wait_until_all_applied(&self) -> Result<()> {
+        Node::wait_until_all_applied(self)
     }
 }
 
@@ -175,7 +184,7 @@ pub fn replicas(node: &impl Docker, service: &str) -> Result<String> {
         .to_string())
 }
 
-/// Waits until the service shows `wanted`, such as `6/6`; how long it took.
+/// Waits until the service shows `wanted`, such as `6/6`, and then until all nodes know its tasks. Returns how long the first wait took.
 pub fn wait_for_replicas(
     node: &impl Docker,
     service: &str,
@@ -187,7 +196,8 @@ pub fn wait_for_replicas(
         ensure!(now == wanted, "{now}");
         Ok(Some(()))
     });
-    reached.map(|((), took)| took).map_err(|error| {
+    let reached = reached.and_then(|((), took)| node.wait_until_all_applied().map(|()| took));
+    reached.map_err(|error| {
         let tasks = node.docker_ok(&["service", "ps", "--no-trunc", service]);
         anyhow!(
             "{error:#}\n{}",

@@ -18,7 +18,7 @@ use skep_swarm::model::{Flow, TaskState};
 use tokio::sync::broadcast;
 use tokio::time::{sleep, timeout};
 
-use super::{Daemon, State, errors, findings, managers, reach};
+use super::{Daemon, State, errors, findings, managers, progress, reach};
 use crate::alerts;
 use crate::certificates::core::shown::certificates;
 use crate::certificates::core::stock::Known;
@@ -57,6 +57,10 @@ pub async fn page(daemon: &Daemon, path: &str) -> Option<Value> {
             Some(json!(known))
         }
         "measure" => Some(json!(measure(&daemon.common, daemon.view().as_ref()).await)),
+        "progress" => Some(match daemon.view() {
+            Some(view) => progress::page(&view).await,
+            None => Value::Null,
+        }),
         "net/drops" => Some(drops(daemon).await),
         "net/flows" => Some(flows(daemon).await),
         "net/tunnel" => Some(tunnel(daemon)),

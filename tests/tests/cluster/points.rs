@@ -67,6 +67,7 @@ fn a_service_reaches_its_replicas_spread_over_the_nodes(cluster: &Cluster) -> Re
     let printed =
         node.docker_ok(&[&create[..], &["-p", "8080:80", "-p", "8080:80/udp", "skep-test"]].concat())?;
     ensure!(printed.contains("converged"), "{printed}");
+    node.wait_until_all_applied()?;
     for node in &cluster.nodes {
         ensure!(swarm::replicas(node, "web")? == "6/6");
     }
@@ -102,8 +103,8 @@ fn every_node_serves_the_published_port(cluster: &Cluster) -> Result<()> {
     for node in &cluster.nodes {
         let address = format!("{}:8080", node.address());
         for arguments in [
-            ["get", &format!("http://{address}/"), "--count", "80"],
-            ["udp", &address, "--count", "80"],
+            ["get", &format!("http://{address}/"), "--count", "120"],
+            ["udp", &address, "--count", "120"],
         ] {
             let replies = client::replies(&cluster.client.testbox(&arguments)?)?;
             let mut hosts = BTreeSet::new();
@@ -188,7 +189,7 @@ fn the_vip_reaches_all_tasks_from_every_node(cluster: &Cluster) -> Result<()> {
             .iter()
             .find(|task| task.node == number)
             .context("no task on the node")?;
-        ensure!(swarm::ask(node, &from.name, "http://web/", 80)? == expected);
+        ensure!(swarm::ask(node, &from.name, "http://web/", 120)? == expected);
         // ICMP echo of the VIP and of a task elsewhere.
         let elsewhere = swarm::resolve(node, &from.name, "tasks.web")?;
         let vip = swarm::resolve(node, &from.name, "web")?;
@@ -232,6 +233,7 @@ fn scale_and_remove_leave_nothing(cluster: &Cluster) -> Result<()> {
     until("removal of the network", PATIENCE, || {
         node.docker_ok(&["network", "rm", "app"]).map(Some)
     })?;
+    node.wait_until_all_applied()?;
     let reply = &cluster
         .client
         .get(&format!("http://{}:8080/", node.address()), 1)?[0];

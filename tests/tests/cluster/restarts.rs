@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::session::Sessions;
 use skep_tests::suite::Test;
-use skep_tests::{Cluster, Session, SessionKind, swarm, until};
+use skep_tests::{Cluster, Node, Session, SessionKind, swarm, until};
 
 use super::PATIENCE;
 
@@ -37,6 +37,8 @@ pub const TESTS: &[Test<Cluster>] = &[
 const LONGEST_GAP_MS: u64 = 1000;
 /// The kernel stops an interface for some milliseconds to give it its first clsact qdisc.
 const LONGEST_GAP_OF_QDISC_MS: u64 = 2000;
+/// Sessions go on for this long after the new agent has written its tables.
+const AFTERMATH: Duration = Duration::from_secs(2);
 
 /// From the client to all tasks through node 1, and from a container there to the VIP.
 fn start(cluster: &Cluster, length: Duration) -> Result<Vec<Sessions>> {
@@ -71,17 +73,15 @@ fn start(cluster: &Cluster, length: Duration) -> Result<Vec<Sessions>> {
     Ok(sessions)
 }
 
-/// Does `change` under sessions; all of them go on.
-fn under_sessions(
-    cluster: &Cluster,
-    what: &str,
-    length: Duration,
-    longest_gap_ms: u64,
-    change: impl Fn() -> Result<()>,
-) -> Result<()> {
-    let sessions = start(cluster, length)?;
+/// Does `change` under sessions, which must all go on. Returns their longest gap in ms.
+fn under_sessions(cluster: &Cluster, what: &str, change: impl Fn() -> Result<()>) -> Result<u64> {
+    let sessions = start(cluster, 3 * PATIENCE)?;
     sleep(Duration::from_secs(1));
     change()?;
+    swarm::wait_for_nodes(cluster.node(1), 3, PATIENCE)?;
+    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", PATIENCE)?;
+    sleep(AFTERMATH);
+    sessions.iter().try_for_each(Sessions::end)?;
     let mut all: Vec<Session> = Vec::new();
     for started in sessions {
         all.extend(started.finish()?);
@@ -96,43 +96,46 @@ fn under_sessions(
         all.len()
     );
     ensure!(broken.is_empty(), "{what}: {broken:?}");
-    ensure!(gap < longest_gap_ms, "{what}: a gap of {gap} ms");
-    swarm::wait_for_nodes(cluster.node(1), 3, PATIENCE)?;
-    swarm::wait_for_replicas(cluster.node(1), "web", "6/6", PATIENCE)?;
+    Ok(gap)
+}
+
+/// A loaded machine can pause a client or a task, which also shows as a gap. So `changes` run a second time after a long gap: a gap that
+/// the changes cause comes again. A broken session always fails the test.
+fn has_short_gaps(limit_ms: u64, changes: impl Fn() -> Result<Vec<u64>>) -> Result<()> {
+    let is_short = |gaps: &[u64]| gaps.iter().all(|gap| *gap < limit_ms);
+    let first = changes()?;
+    if !is_short(&first) {
+        let second = changes()?;
+        ensure!(
+            is_short(&second),
+            "gaps of {first:?} ms, and then of {second:?} ms"
+        );
+    }
     Ok(())
 }
 
 fn sessions_outlive_agents_that_are_restarted(cluster: &Cluster) -> Result<()> {
     // An agent that starts slowly looks like this, too: its probe port is open, and nothing answers there.
     let pause = || cluster.node(2).pause_agent(Duration::from_secs(2));
-    under_sessions(
-        cluster,
-        "node2 paused",
-        Duration::from_secs(6),
-        LONGEST_GAP_MS,
-        pause,
-    )?;
-    for number in [1, 2] {
-        let what = format!("node{number} restarted");
-        under_sessions(cluster, &what, Duration::from_secs(12), LONGEST_GAP_MS, || {
-            cluster.node(number).restart_agent()
-        })?;
-    }
-    Ok(())
+    has_short_gaps(LONGEST_GAP_MS, || {
+        Ok(vec![
+            under_sessions(cluster, "node2 paused", pause)?,
+            under_sessions(cluster, "node1 restarted", || cluster.node(1).restart_agent())?,
+            under_sessions(cluster, "node2 restarted", || cluster.node(2).restart_agent())?,
+        ])
+    })
 }
 
 /// Longer than the others need to miss a node that is really gone.
 fn sessions_outlive_agents_that_are_killed_and_stay_away(cluster: &Cluster) -> Result<()> {
-    for number in [1, 2] {
-        let what = format!("agent of node{number} killed");
-        under_sessions(cluster, &what, Duration::from_secs(14), LONGEST_GAP_MS, || {
-            let node = cluster.node(number);
+    let kill = |node: &Node| {
+        under_sessions(cluster, &format!("agent of {} killed", node.name()), || {
             node.stop_agent(Signal::SIGKILL)?;
             sleep(Duration::from_secs(4));
             node.start_agent()
-        })?;
-    }
-    Ok(())
+        })
+    };
+    has_short_gaps(LONGEST_GAP_MS, || cluster.nodes[..2].iter().map(kill).collect())
 }
 
 fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> Result<()> {
@@ -184,18 +187,11 @@ fn the_only_task_gets_connections_while_its_agent_is_away(cluster: &Cluster) -> 
 
 fn sessions_outlive_a_change_to_clsact_and_back(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(2);
-    for options in [&["--attach", "clsact"][..], &["--attach", "auto"], &[]] {
-        let what = format!("node2 restarted with {options:?}");
-        under_sessions(
-            cluster,
-            &what,
-            Duration::from_secs(12),
-            LONGEST_GAP_OF_QDISC_MS,
-            || {
-                node.set_agent_options(options)?;
-                node.restart_agent()
-            },
-        )?;
+    let restart = |options: &[&str]| {
+        let gap = under_sessions(cluster, &format!("node2 restarted with {options:?}"), || {
+            node.set_agent_options(options)?;
+            node.restart_agent()
+        })?;
         let filters = node
             .exec(&["tc", "filter", "show", "dev", "eth0", "ingress"])?
             .ok()?;
@@ -204,6 +200,8 @@ fn sessions_outlive_a_change_to_clsact_and_back(cluster: &Cluster) -> Result<()>
             by_filter == options.contains(&"clsact"),
             "with {options:?}: {filters}"
         );
-    }
-    Ok(())
+        Ok(gap)
+    };
+    let all: [&[&str]; 3] = [&["--attach", "clsact"], &["--attach", "auto"], &[]];
+    has_short_gaps(LONGEST_GAP_OF_QDISC_MS, || all.into_iter().map(restart).collect())
 }

@@ -73,12 +73,13 @@ fn bad_labels_are_refused(stage: &Stage) -> Result<()> {
             .refused()?;
         ensure!(error.contains(words), "{label}: {error}");
     }
-    ensure!(!node.docker_ok(&["service", "ls"])?.contains("bad"));
+    let names = node.docker_ok(&["service", "ls", "--format", "{{.Name}}"])?;
+    ensure!(!names.contains("bad"), "{names}");
     Ok(())
 }
 
 fn hosts(stage: &Stage, url: &str) -> Result<BTreeSet<String>> {
-    let replies = stage.cluster.client.get(url, 20)?;
+    let replies = stage.cluster.client.get(url, 40)?;
     Ok(client::count_by_host(&replies)?.into_keys().collect())
 }
 
@@ -258,7 +259,7 @@ fn a_port_of_the_host_sees_the_clients_address(stage: &Stage) -> Result<()> {
         "--quiet",
         "--name",
         "hosted",
-        super::stage::BRIEFLY,
+        "--detach",
         "--constraint",
         "node.hostname==node3",
         "--publish",

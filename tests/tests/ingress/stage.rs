@@ -43,8 +43,8 @@ pub struct Entry {
     pub reason: Option<String>,
 }
 
-/// The CLI watches a service for this long after the service has converged. Meanwhile, all nodes learn of the new tasks.
-pub const BRIEFLY: &str = "--update-monitor=2s";
+/// The CLI watches a service for this long after the service has converged.
+const BRIEFLY: &str = "--update-monitor=1s";
 
 /// Where each node writes what its hook was called with.
 const HOOK_LOG: &str = "/run/skep/hook.log";
@@ -133,6 +133,7 @@ impl Stage {
             "service",
             "create",
             "--quiet",
+            "--detach",
             "--name",
             name,
             "--replicas",
@@ -150,7 +151,7 @@ impl Stage {
         self.settled(name, replicas)
     }
 
-    /// Waits until the service runs as many tasks as it should; which.
+    /// Waits until the service runs as many tasks as it should, and all nodes know them. Returns the tasks.
     pub fn settled(&self, name: &str, replicas: usize) -> Result<Vec<TaskContainer>> {
         let wanted = format!("{replicas}/{replicas}");
         let (tasks, _) = until(&format!("{name} at {wanted}"), PATIENCE, || {
@@ -163,6 +164,7 @@ impl Stage {
             }
             bail!("{now}, {} containers", tasks.len())
         })?;
+        self.other_than(&[])?.wait_until_all_applied()?;
         Ok(tasks)
     }
 
@@ -307,7 +309,7 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
     );
     let first = stage.named(entry.holder.as_deref().unwrap_or_default())?;
     stage.agreed(ADDRESS, first.number())?;
-    stage.create("web", 6, PORT, &["--update-monitor=5s"])?;
+    stage.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
     stage.answers(ADDRESS, PORT)?;
     // The address is nobody else's, and it can be pinged. In a swarm that has just formed the first owner gets it when it
     // has answered for five seconds, which may be now.

@@ -26,11 +26,8 @@ pub const TESTS: &[Test<Stage>] = &[
     ),
 ];
 
-/// How long sessions go on while a network in use is encrypted, and no longer.
-const CHANGES: Duration = Duration::from_secs(20);
-
-/// Requests in each phase: from every task to the VIP.
-const REQUESTS: usize = 12;
+/// Requests in each phase: from every task to the VIP. The VIP picks tasks by a hash, and must not pick only one of two by chance.
+const REQUESTS: usize = 40;
 
 /// Does something while somebody listens; how many answers could be read on the way.
 fn overheard(stage: &Stage, phase: &str, work: impl FnOnce() -> Result<()>) -> Result<u64> {
@@ -234,7 +231,7 @@ fn an_encrypted_network_is_read_by_nobody(stage: &Stage) -> Result<()> {
 fn ask_the_mesh(stage: &Stage, tasks: usize) -> Result<()> {
     let mut answered = BTreeSet::new();
     for node in &stage.cluster.nodes {
-        let output = node.testbox(&["get", "http://127.0.0.1:8096/", "--count", "12"])?;
+        let output = node.testbox(&["get", "http://127.0.0.1:8096/", "--count", "20"])?;
         answered.extend(client::count_by_host(&client::replies(&output)?)?.into_keys());
     }
     ensure!(answered.len() == tasks, "answered by {answered:?}");
@@ -261,12 +258,13 @@ fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Stage) -> Result<()> {
     );
     let (node, task) = (stage.node(tasks[0].node), &tasks[0].id);
     let (kind, pause) = (SessionKind::Echo, Duration::from_millis(10));
-    let sessions = node.start_sessions(task, "any:80", kind, 6, CHANGES, pause)?;
+    let sessions = node.start_sessions(task, "any:80", kind, 6, 3 * PATIENCE, pause)?;
 
     stage.node(2).skep(&["swarm", "encrypt", "always"])?;
     let shown = stage.docker(&["network", "inspect", "--format", "{{json .Options}}", "any"])?;
     ensure!(shown.contains(r#""encrypted":"""#), "{shown}");
     // The nodes change over one after the other.
+    node.wait_until_all_applied()?;
     until("what nobody reads", PATIENCE, || {
         Ok((overheard(stage, "the swarm changes over", talk)? == 0).then_some(()))
     })?;
@@ -282,7 +280,8 @@ fn a_swarm_that_encrypts_always_is_read_by_nobody(stage: &Stage) -> Result<()> {
     until("what can be read", PATIENCE, || {
         Ok((overheard(stage, "and no longer", talk)? > 0).then_some(()))
     })?;
-    for session in sessions.finish()? {
+    node.wait_until_all_applied()?;
+    for session in sessions.stop()? {
         ensure!(session.ok, "a session did not outlive the change: {session:?}");
     }
     stage.remove(&["any"])?;

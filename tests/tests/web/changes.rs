@@ -173,7 +173,11 @@ fn the_ports_change_hands(stage: &Stage) -> Result<()> {
         stage.docker(&update)
     };
     let url = format!("http://{}/", stage.node(2).address());
-    let answered = || until("an answer", PATIENCE, || Ok(stage.ask(2, &url, &[]).ok()));
+    let answered = || {
+        // Until then, the answer could come from the port's former service.
+        stage.node(1).wait_until_all_applied()?;
+        until("an answer", PATIENCE, || Ok(stage.ask(2, &url, &[]).ok()))
+    };
     skep(&["on", "--http", "8080", "--https", "8443"])?;
     stage.create("old", 1, &[], &["--publish", "80:80"])?;
     let there = under_load(stage, || {

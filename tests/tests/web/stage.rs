@@ -110,6 +110,8 @@ impl Stage {
 
     /// Asks through every node until all answer with this status; the last page.
     pub fn wait_for(&self, url: &str, status: u16) -> Result<Page> {
+        // Each request may reach any gateway, so three answers do not show that all gateways know a change.
+        self.node(1).wait_until_all_applied()?;
         let (page, took) = until(&format!("{status} for {url}"), PATIENCE, || {
             let pages = (1..=3).map(|node| self.ask(node, url, &[]));
             let pages = pages.collect::<Result<Vec<Page>>>()?;
