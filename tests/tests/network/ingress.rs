@@ -18,6 +18,9 @@ fn carries(node: &Node) -> Result<bool> {
 
 /// MACs that answer for the address, or announce it, within two seconds.
 fn claimants(fixture: &Fixture) -> Result<std::collections::BTreeSet<String>> {
+    // The client's kernel asks only for an address that is not in its cache.
+    let forget = ["ip", "neighbour", "flush", "to", INGRESS];
+    fixture.cluster.client.exec(&forget)?.ok()?;
     let heard = fixture
         .cluster
         .client
