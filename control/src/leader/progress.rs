@@ -11,12 +11,15 @@ pub struct Progress {
     computed: u64,
     /// Sent and not acknowledged: (index it results in, index that the node was known to be at before).
     outstanding: VecDeque<(u64, u64)>,
+    /// The index in the node's last acknowledgement.
+    acknowledged: Option<u64>,
 }
 
 impl Progress {
     /// A set was computed from the state at `index`; `sent` says whether it differed and went out.
     pub fn compute(&mut self, index: u64, sent: bool) {
-        if sent {
+        // A node acknowledges each index only once. A second set has the same index if it only releases tasks, or begins a session.
+        if sent && self.acknowledged != Some(index) {
             self.outstanding.push_back((index, self.computed));
         }
         self.computed = index;
@@ -25,6 +28,7 @@ impl Progress {
     /// The node has put everything up to the set with this index into its tables. True if that moved [`Progress::clean`].
     pub fn acknowledge(&mut self, index: u64) -> bool {
         let before = self.clean();
+        self.acknowledged = Some(index);
         while self.outstanding.front().is_some_and(|(sent, _)| *sent <= index) {
             self.outstanding.pop_front();
         }
@@ -79,6 +83,19 @@ mod tests {
         assert!(!progress.acknowledge(9));
         assert!(progress.acknowledge(12));
         assert_eq!(progress.clean(), 12);
+    }
+
+    #[test]
+    fn a_set_with_an_acknowledged_index_needs_no_second_acknowledgement() {
+        let mut progress = Progress::default();
+        progress.acknowledge(5);
+        progress.compute(5, true);
+        assert_eq!(progress.clean(), 5);
+        progress.compute(7, true);
+        assert!(progress.acknowledge(7));
+        progress.compute(7, true);
+        progress.compute(8, false);
+        assert_eq!(progress.clean(), 8);
     }
 
     #[test]
