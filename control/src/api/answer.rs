@@ -203,6 +203,14 @@ pub fn ok(value: &impl Serialize) -> Answer {
     json(StatusCode::OK, value)
 }
 
+/// Answers with a JSON array. Encodes one item at a time, so that a long list is not in memory twice.
+pub fn list_of(items: impl Iterator<Item = impl Serialize>) -> Answer {
+    let mut bytes = Vec::new();
+    serde::Serializer::collect_seq(&mut serde_json::Serializer::new(&mut bytes), items)
+        .map_err(|error| internal(format!("encoding the answer: {error}")))?;
+    Ok(typed(StatusCode::OK, "application/json", full_body(bytes)))
+}
+
 pub fn empty(status: StatusCode) -> Answer {
     let mut response = Response::new(empty_body());
     *response.status_mut() = status;

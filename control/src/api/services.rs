@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hyper::body::Incoming;
 use hyper::{HeaderMap, Request, StatusCode};
 use serde_json::json;
-use skep_swarm::core::overview::Counted;
+use skep_swarm::core::overview::ServiceStatus;
 use skep_swarm::core::state::mode_of;
 use skep_swarm::core::{allow, defaults, gateway, moves, validate, zones};
 use skep_swarm::model::id::object_id;
@@ -14,8 +14,8 @@ use skep_swarm::model::{self, Change, Code, CreateService, RemoveService, Servic
 
 use super::Api;
 use super::answer::{
-    Answer, bad_request, bool_value, decode, empty, fail, filters, json as json_answer, look_up, manager,
-    not_built, ok, parse_value, read_bytes, rpc_error, version_index,
+    Answer, bad_request, bool_value, decode, empty, fail, filters, json as json_answer, list_of, look_up,
+    manager, not_built, ok, parse_value, read_bytes, rpc_error, version_index,
 };
 use super::core::container::is_predefined;
 use super::core::query::Query;
@@ -41,14 +41,12 @@ pub fn list(api: &Api, version: Option<ApiVersion>, query: &Query) -> Answer {
             && filters.exact("mode", mode_of(&service.spec))
             && filters.exact("runtime", "container")
     });
-    let shapes: Vec<ServiceShape> = services
-        .map(|service| {
-            let mut shape = ServiceShape::from(service.as_ref());
-            shape.service_status = with_status.then(|| Counted::of(&state, service).status);
-            shape
-        })
-        .collect();
-    ok(&shapes)
+    let shapes = services.map(|service| {
+        let mut shape = ServiceShape::from(service.as_ref());
+        shape.service_status = with_status.then(|| ServiceStatus::of(&state, service));
+        shape
+    });
+    list_of(shapes)
 }
 
 pub async fn inspect(api: &Api, reference: &str, query: &Query) -> Answer {

@@ -34,6 +34,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
         let current = state.borrow_and_update().clone();
         let time = log.now();
         failures.observe(&current, time);
+        rest.prepare(&current);
         let plan = plan(
             &current,
             time,

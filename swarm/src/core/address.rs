@@ -83,18 +83,15 @@ pub fn next_vni(state: &ClusterState) -> Option<u32> {
 
 /// The subnets of all networks, each with the name of its network.
 pub fn subnets(state: &ClusterState) -> Vec<(IpNet, &str)> {
-    let of = |network: &'_ Network| -> Vec<IpNet> {
-        network
+    let mut subnets = Vec::with_capacity(state.networks.len());
+    for network in state.networks.values() {
+        let parsed = network
             .ipam
             .iter()
-            .filter_map(|c| c.subnet.parse().ok())
-            .collect()
-    };
-    state
-        .networks
-        .values()
-        .flat_map(|n| of(n).into_iter().map(|s| (s, n.spec.name.as_str())))
-        .collect()
+            .filter_map(|config| config.subnet.parse::<IpNet>().ok());
+        subnets.extend(parsed.map(|subnet| (subnet, network.spec.name.as_str())));
+    }
+    subnets
 }
 
 pub fn overlap(a: &IpNet, b: &IpNet) -> bool {

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::allow::Limits;
 use super::encryption::{self, Partners};
 use super::state::*;
+use super::volumes::is_live;
 use super::{
     affinity, gateway, ingress, metrics, moves, payload, rollout, root, trust, volume_backups, volume_copies,
     volumes, zones,
@@ -122,17 +123,12 @@ fn needs(state: &ClusterState, node_id: &str) -> Items {
     items
 }
 
-fn is_live(task: &Task) -> bool {
-    is_assigned(task) && !has_ended(task)
-}
-
 fn runs_gateway(task: &Task) -> bool {
     is_live(task) && task.spec.container.image == gateway::IMAGE
 }
 
 fn live_tasks<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item = &'a Task> + use<'a> {
-    let tasks = state.tasks.by(By::Node, node_id).map(|task| &**task);
-    tasks.filter(|task| is_live(task))
+    state.tasks.by(By::LiveOn, node_id).map(|task| &**task)
 }
 
 fn hosted_networks<'a>(state: &'a ClusterState, node_id: &str) -> BTreeMap<&'a str, &'a Network> {

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use super::state::{is_wanted, networks_of};
 use super::table::{By, Indexed};
+use super::volumes::is_live;
 use super::{gateway, payload, placement};
 use crate::model::*;
 
@@ -25,6 +26,10 @@ fn name(name: &str) -> Key<'static> {
 impl Indexed for Task {
     fn keys(&self) -> Vec<Key<'_>> {
         let mut keys = vec![key(By::Service, &self.service_id), key(By::Node, &self.node_id)];
+        let runs =
+            self.status.state() == TaskState::Running && is_wanted(self) && self.job_iteration.is_none();
+        keys.extend(runs.then(|| key(By::RunsFor, &self.service_id)));
+        keys.extend(is_live(self).then(|| key(By::LiveOn, &self.node_id)));
         keys.extend(self.networks.iter().map(|on| key(By::Network, &on.network_id)));
         keys.extend(payload::references(&self.spec.container).map(|(_, used)| key(By::Payload, &used.id)));
         keys.extend(mark(

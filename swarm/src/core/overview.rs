@@ -17,6 +17,22 @@ pub struct ServiceStatus {
     pub completed_tasks: u64,
 }
 
+impl ServiceStatus {
+    /// The counts of [`Counted::of`]. Reads no tasks for a replicated service, because most tasks are history.
+    pub fn of(state: &ClusterState, service: &Service) -> ServiceStatus {
+        match &service.spec.mode {
+            Some(ServiceMode::Replicated(mode)) if service.cron.is_none() && service.job.is_none() => {
+                ServiceStatus {
+                    running_tasks: state.tasks.by(By::RunsFor, &service.id).count() as u64,
+                    desired_tasks: mode.replicas.unwrap_or(1),
+                    completed_tasks: 0,
+                }
+            }
+            _ => Counted::of(state, service).status,
+        }
+    }
+}
+
 /// A service with its tasks and their counts.
 pub struct Counted<'a> {
     pub service: &'a Service,

@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use ipnet::IpNet;
 
-use super::shared_map::SharedMap;
+use super::shared_map::{self, Prefix, SharedMap};
 use crate::model::*;
 
 /// A freed address is reused within this time only as a last resort. The reason is that old flows, DNS caches and lagging nodes may
@@ -48,6 +48,18 @@ impl Rested {
 
 /// A network's id and an address in that network. The subnet of a removed network has an empty id.
 type Key = (String, IpNet);
+
+impl shared_map::Key for Key {
+    fn prefix(&self) -> Prefix {
+        self.0.prefix()
+    }
+}
+
+impl shared_map::Key for (Timestamp, Key) {
+    fn prefix(&self) -> Prefix {
+        (self.0.abs_diff(Timestamp::MIN), self.1.prefix().0)
+    }
+}
 
 /// Reads like a map.
 #[derive(Clone, Debug, Default, PartialEq)]

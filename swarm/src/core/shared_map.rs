@@ -1,20 +1,18 @@
 //! A sorted map whose copies share their memory. Each log entry publishes a copy of the swarm's state, and the leader compares these
 //! copies. With a `BTreeMap`, both would take time for every object of the swarm instead of every changed object.
 //!
-//! The entries lie in sorted chunks. A copy takes constant time. A write copies the chunk that it changes, and the first write to a copy
-//! also copies the list of chunks. A comparison skips the chunks that both maps share, which the persistent maps on crates.io with a
-//! suitable licence cannot do.
+//! The entries lie in a B-tree (`shared_map/tree.rs`). A copy takes constant time, and a write copies one path. A comparison skips the
+//! branches that both maps share, which the persistent maps on crates.io with a suitable licence cannot do.
+
+mod tree;
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::sync::Arc;
-use std::{fmt, ops, slice};
+use std::{fmt, ops};
 
-/// A chunk with more entries is split.
-const CHUNK: usize = 64;
-
-/// Is never empty.
-type Chunk<K, V> = Arc<Vec<(K, V)>>;
+pub use tree::{Key, Prefix};
+use tree::{Link, Node, position};
 
 /// Objects by id.
 pub type Records<T> = SharedMap<String, Arc<T>>;
@@ -22,7 +20,7 @@ pub type Records<T> = SharedMap<String, Arc<T>>;
 /// The methods work like those of `BTreeMap`, unless they say otherwise.
 #[derive(Clone)]
 pub struct SharedMap<K, V> {
-    chunks: Arc<Vec<Chunk<K, V>>>,
+    root: Option<Link<K, V>>,
     len: usize,
 }
 
@@ -41,8 +39,8 @@ impl<K, V> SharedMap<K, V> {
 
     pub fn iter(&self) -> Iter<'_, K, V> {
         Iter {
-            entries: [].iter(),
-            chunks: self.chunks.iter(),
+            links: self.root.as_slice(),
+            above: Vec::new(),
         }
     }
 
@@ -56,110 +54,111 @@ impl<K, V> SharedMap<K, V> {
 
     /// The entries from the first key for which `is_before` is false. `is_before` must be false for all later keys too.
     pub fn after(&self, is_before: impl Fn(&K) -> bool) -> Iter<'_, K, V> {
-        let (chunk, at) = self.place(is_before);
-        let mut chunks = self.chunks[chunk..].iter();
-        let entries = chunks.next().map_or(&[][..], |chunk| &chunk[at..]).iter();
-        Iter { entries, chunks }
+        self.seek(|link| is_before(link.last_entry().0))
     }
 
-    /// The number of a chunk and a position in that chunk. The position is the end of the last chunk if all keys are before it.
-    fn place(&self, is_before: impl Fn(&K) -> bool) -> (usize, usize) {
-        let Some((_, others)) = self.chunks.split_last() else {
-            return (0, 0);
-        };
-        let chunk = others.partition_point(|chunk| chunk.last().is_some_and(|(key, _)| is_before(key)));
-        (
-            chunk,
-            self.chunks[chunk].partition_point(|(key, _)| is_before(key)),
-        )
+    /// The entries from the first key whose prefix is at least `prefix`. Faster than [`Self::after`], because no key is read.
+    pub fn at_least(&self, prefix: Prefix) -> Iter<'_, K, V> {
+        self.seek(|link| link.last < prefix)
     }
 
-    /// The place of the key, or else the place where the key belongs.
-    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Result<(usize, usize), (usize, usize)>
-    where
-        K: Borrow<Q>,
-    {
-        let (chunk, at) = self.place(|other| other.borrow() < key);
-        match self.chunks.get(chunk).and_then(|chunk| chunk.get(at)) {
-            Some((found, _)) if found.borrow() == key => Ok((chunk, at)),
-            _ => Err((chunk, at)),
+    fn seek(&self, is_before: impl Fn(&Link<K, V>) -> bool) -> Iter<'_, K, V> {
+        let mut iter = self.iter();
+        loop {
+            iter.links = &iter.links[iter.links.partition_point(&is_before)..];
+            if !iter.descend() {
+                return iter;
+            }
         }
     }
 
-    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    pub fn get<Q: Key + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
     {
-        let (chunk, at) = self.find(key).ok()?;
-        Some(&self.chunks[chunk][at].1)
+        let (prefix, mut links) = (key.prefix(), self.root.as_slice());
+        loop {
+            match &*links.get(position(links, prefix, key))?.node {
+                Node::Entry(found, value) => return (found.borrow() == key).then_some(value),
+                Node::Branch(below) => links = below,
+            }
+        }
     }
 
-    pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
+    pub fn contains_key<Q: Key + ?Sized>(&self, key: &Q) -> bool
     where
         K: Borrow<Q>,
     {
-        self.find(key).is_ok()
+        self.get(key).is_some()
     }
 }
 
-impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
-    fn chunk_mut(&mut self, chunk: usize) -> &mut Vec<(K, V)> {
-        Arc::make_mut(&mut Arc::make_mut(&mut self.chunks)[chunk])
-    }
-
-    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
+    pub fn get_mut<Q: Key + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
     {
-        let (chunk, at) = self.find(key).ok()?;
-        Some(&mut self.chunk_mut(chunk)[at].1)
+        self.get(key)?;
+        let mut links = self.root.as_mut_slice();
+        loop {
+            let at = position(links, key.prefix(), key);
+            match Arc::make_mut(&mut links[at].node) {
+                Node::Entry(_, value) => return Some(value),
+                Node::Branch(below) => links = below,
+            }
+        }
     }
 
-    /// Copies all chunks.
+    /// Like `entry(key).or_default()`.
+    pub fn get_or_default(&mut self, key: &K) -> &mut V
+    where
+        V: Default,
+    {
+        if !self.contains_key(key) {
+            self.insert(key.clone(), V::default());
+        }
+        self.get_mut(key).expect("the key was just inserted")
+    }
+
+    /// Copies the whole map, but not what its values share.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        let chunks = Arc::make_mut(&mut self.chunks).iter_mut();
-        chunks.flat_map(Arc::make_mut).map(|(_, value)| value)
+        let mut values = Vec::with_capacity(self.len);
+        tree::values_mut(self.root.as_mut_slice(), &mut values);
+        values.into_iter()
     }
 
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let (chunk, at) = match self.find(&key) {
-            Ok((chunk, at)) => return Some(std::mem::replace(&mut self.chunk_mut(chunk)[at].1, value)),
-            Err(place) => place,
+        let entry = Link {
+            last: key.prefix(),
+            node: Arc::new(Node::Entry(key, value)),
         };
-        if self.chunks.is_empty() {
-            self.chunks = Arc::new(vec![Chunk::default()]);
-        }
-        let entries = self.chunk_mut(chunk);
-        entries.reserve_exact(1);
-        entries.insert(at, (key, value));
-        if entries.len() > CHUNK {
-            let upper = entries.split_off(CHUNK / 2);
-            entries.shrink_to_fit();
-            Arc::make_mut(&mut self.chunks).insert(chunk + 1, Arc::new(upper));
-        }
-        self.len += 1;
-        None
+        let old = self.change(|top| tree::insert(top, entry));
+        self.len += usize::from(old.is_none());
+        old.map(|old| old.last_entry().1.clone())
     }
 
-    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    pub fn remove<Q: Key + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
-        let (chunk, at) = self.find(key).ok()?;
-        let (_, value) = self.chunk_mut(chunk).remove(at);
+        self.get(key)?;
         self.len -= 1;
-        let chunks = Arc::make_mut(&mut self.chunks);
-        let left = chunks[chunk].len();
-        if left == 0 {
-            chunks.remove(chunk);
-        } else if chunks
-            .get(chunk + 1)
-            .is_some_and(|next| left + next.len() <= CHUNK / 2)
-        {
-            let next = Arc::unwrap_or_clone(chunks.remove(chunk + 1));
-            self.chunk_mut(chunk).extend(next);
+        let old = self.change(|top| tree::remove(top, key.prefix(), key));
+        Some(old.last_entry().1.clone())
+    }
+
+    /// Lets `change` work on a list with the root. Then adds or removes levels, so that the tree has one root that branches.
+    fn change<T>(&mut self, change: impl FnOnce(&mut Vec<Link<K, V>>) -> T) -> T {
+        let mut top = Vec::from_iter(self.root.take());
+        let result = change(&mut top);
+        self.root = match top.len() {
+            0 | 1 => top.pop(),
+            _ => Some(Link::branch(top)),
+        };
+        while let Some([only]) = self.root.as_ref().map(Link::below) {
+            self.root = Some(only.clone());
         }
-        Some(value)
+        result
     }
 
     pub fn retain(&mut self, mut keeps: impl FnMut(&K, &V) -> bool) {
@@ -176,21 +175,21 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
         &'a self,
         new: &'a Self,
     ) -> impl Iterator<Item = (&'a K, Option<&'a Arc<T>>, Option<&'a Arc<T>>)> {
-        let is_same = Arc::ptr_eq(&self.chunks, &new.chunks);
-        let mut sides = (!is_same).then(|| (self.iter(), new.iter()));
+        let (mut old, mut new) = (self.iter(), new.iter());
         std::iter::from_fn(move || {
-            let (old, new) = sides.as_mut()?;
             loop {
-                let (olds, news) = (old.rest_of_chunk(), new.rest_of_chunk());
-                let order = match (olds.first(), news.first()) {
+                let order = match (old.front(), new.front()) {
                     (None, None) => return None,
-                    _ if std::ptr::eq(olds, news) => {
-                        (old.entries, new.entries) = ([].iter(), [].iter());
-                        continue;
-                    }
                     (Some(_), None) => Ordering::Less,
                     (None, Some(_)) => Ordering::Greater,
-                    (Some((old, _)), Some((new, _))) => old.cmp(new),
+                    (Some(before), Some(now)) if Arc::ptr_eq(&before.node, &now.node) => {
+                        #[cfg(test)]
+                        SKIPS.set(SKIPS.get() + 1);
+                        (old.links, new.links) = (&old.links[1..], &new.links[1..]);
+                        continue;
+                    }
+                    _ if old.descend() | new.descend() => continue,
+                    (Some(before), Some(now)) => before.last_entry().0.cmp(now.last_entry().0),
                 };
                 let before = order.is_le().then(|| old.next()).flatten();
                 let now = order.is_ge().then(|| new.next()).flatten();
@@ -217,19 +216,35 @@ impl<K: Ord, T> SharedMap<K, Arc<T>> {
 pub type Halves<'a, K, V, T> = std::iter::Map<Iter<'a, K, V>, fn((&'a K, &'a V)) -> &'a T>;
 
 pub struct Iter<'a, K, V> {
-    entries: slice::Iter<'a, (K, V)>,
-    chunks: slice::Iter<'a, Chunk<K, V>>,
+    /// The links that are left in the current branch.
+    links: &'a [Link<K, V>],
+    /// The links that are left in the branches above. No element is empty.
+    above: Vec<&'a [Link<K, V>]>,
 }
 
 impl<'a, K, V> Iter<'a, K, V> {
-    /// Is empty only at the end of the map.
-    fn rest_of_chunk(&mut self) -> &'a [(K, V)] {
-        if self.entries.len() == 0
-            && let Some(chunk) = self.chunks.next()
-        {
-            self.entries = chunk.iter();
+    /// The next link, which is then the first of `links`. `None` at the end of the map.
+    fn front(&mut self) -> Option<&'a Link<K, V>> {
+        if self.links.is_empty() {
+            self.links = self.above.pop()?;
         }
-        self.entries.as_slice()
+        self.links.first()
+    }
+
+    /// Enters the first of `links`. Returns false if that is no branch.
+    fn descend(&mut self) -> bool {
+        let Some((first, rest)) = self
+            .links
+            .split_first()
+            .filter(|(first, _)| !first.below().is_empty())
+        else {
+            return false;
+        };
+        if !rest.is_empty() {
+            self.above.push(rest);
+        }
+        self.links = first.below();
+        true
     }
 }
 
@@ -239,8 +254,9 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
     fn next(&mut self) -> Option<Self::Item> {
         #[cfg(test)]
         VISITS.set(VISITS.get() + 1);
-        self.rest_of_chunk();
-        self.entries.next().map(|(key, value)| (key, value))
+        self.front()?;
+        while self.descend() {}
+        self.links.split_off_first().map(Link::last_entry)
     }
 }
 
@@ -248,13 +264,15 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
 thread_local! {
     /// How many entries this thread has iterated over, in all maps. Tests measure work by this number.
     pub static VISITS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+    /// How many shared nodes this thread has skipped in comparisons.
+    static SKIPS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
 impl<K, V> Clone for Iter<'_, K, V> {
     fn clone(&self) -> Self {
         Iter {
-            entries: self.entries.clone(),
-            chunks: self.chunks.clone(),
+            links: self.links,
+            above: self.above.clone(),
         }
     }
 }
@@ -270,14 +288,11 @@ impl<'a, K, V> IntoIterator for &'a SharedMap<K, V> {
 
 impl<K, V> Default for SharedMap<K, V> {
     fn default() -> Self {
-        SharedMap {
-            chunks: Arc::default(),
-            len: 0,
-        }
+        SharedMap { root: None, len: 0 }
     }
 }
 
-impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
+impl<K: Key + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::default();
         map.extend(entries);
@@ -285,7 +300,7 @@ impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for SharedMap<K, V> {
+impl<K: Key + Clone, V: Clone> Extend<(K, V)> for SharedMap<K, V> {
     fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
         for (key, value) in entries {
             self.insert(key, value);
@@ -293,7 +308,7 @@ impl<K: Ord + Clone, V: Clone> Extend<(K, V)> for SharedMap<K, V> {
     }
 }
 
-impl<K: Borrow<Q>, Q: Ord + ?Sized, V> ops::Index<&Q> for SharedMap<K, V> {
+impl<K: Borrow<Q>, Q: Key + ?Sized, V> ops::Index<&Q> for SharedMap<K, V> {
     type Output = V;
 
     fn index(&self, key: &Q) -> &V {

@@ -13,6 +13,8 @@ use crate::model::*;
 
 /// The version of the snapshot format. Raise it if older versions of Skep would misread a new snapshot.
 const FORMAT: u32 = 1;
+/// The tag of `Snapshot::tasks`.
+const TASKS: u32 = 6;
 
 #[derive(Clone, PartialEq, Message)]
 struct Snapshot {
@@ -100,13 +102,20 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
             until: rested.until,
             held_on: rested.held_on.clone(),
         });
-    Snapshot {
+    let mut bytes = Snapshot {
         format: FORMAT,
         index: state.index,
         cluster: state.cluster.as_deref().cloned(),
         nodes: records(&state.nodes),
         services: records(&state.services),
-        tasks: records(&state.tasks),
+        ..Snapshot::default()
+    }
+    .encode_to_vec();
+    // The tasks are most of a large state, so they are not copied first. The fields stay in the order of their tags.
+    for task in state.tasks.values() {
+        prost::encoding::message::encode(TASKS, &**task, &mut bytes);
+    }
+    let rest = Snapshot {
         networks: records(&state.networks),
         attachments: records(&state.attachments),
         last_node_index: state.last_node_index,
@@ -126,8 +135,10 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         copy_interval: state.copy_interval,
         volume_copies: records(&state.volume_copies),
         volume_leases: records(&state.volume_leases),
-    }
-    .encode_to_vec()
+        ..Snapshot::default()
+    };
+    bytes.extend(rest.encode_to_vec());
+    bytes
 }
 
 fn records<'a, T: Clone + 'a>(by_id: impl IntoIterator<Item = (&'a String, &'a Arc<T>)>) -> Vec<T> {

@@ -3,13 +3,14 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use super::shared_map::{Iter, Records, SharedMap};
+use super::shared_map::{self, Iter, Prefix, Records, SharedMap};
 
 /// A kind of key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum By {
     /// The name of a service or a network, in lower case.
     Name,
@@ -17,8 +18,12 @@ pub enum By {
     Network,
     /// The id of the node of a task or an attachment.
     Node,
+    /// The id of the node of a task that is assigned and has not ended. Most tasks of a node are history.
+    LiveOn,
     /// The id of a task's service.
     Service,
+    /// The id of the service of a task that is wanted and runs, and is no part of a job.
+    RunsFor,
     /// The id of a secret or a config that a task uses.
     Payload,
     /// Marks a wanted task that has no addresses or no node yet.
@@ -36,24 +41,36 @@ pub trait Indexed: Clone {
     fn keys(&self) -> Vec<(By, Cow<'_, str>)>;
 }
 
-/// A kind of key, the key's text, and an object's id.
-type Key = (By, Box<str>, Box<str>);
+/// An entry of the index. The entries of one key lie together, ordered by id.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    /// Of `by` and `text`. The hash decides only where the entries lie, so other builds may use another function.
+    hash: u64,
+    id: Box<str>,
+    by: By,
+    text: Box<str>,
+}
+
+impl shared_map::Key for Key {
+    fn prefix(&self) -> Prefix {
+        (self.hash, self.id.prefix().0)
+    }
+}
 
 /// Reads like its [`Records`].
 #[derive(Clone)]
 pub struct Table<T> {
     records: Records<T>,
-    index: SharedMap<Arc<Key>, Arc<T>>,
+    index: SharedMap<Key, Arc<T>>,
 }
 
 impl<T: Indexed> Table<T> {
     /// The objects with this key, ordered by id.
     pub fn by<'a>(&'a self, by: By, text: &str) -> impl Iterator<Item = &'a Arc<T>> + Clone + use<'a, T> {
-        let found = self.index.after(|key| (key.0, &*key.1) < (by, text));
-        let first = found.clone().next().map(|(key, _)| key);
-        let first = first.filter(|key| (key.0, &*key.1) == (by, text));
-        let has_key = move |key: &Key| first.is_some_and(|first| key.0 == first.0 && key.1 == first.1);
-        found.map_while(move |(key, record)| has_key(key).then_some(record))
+        let (hash, text) = (hash(by, text), Box::<str>::from(text));
+        let found = self.index.at_least((hash, 0));
+        let found = found.take_while(move |(key, _)| key.hash == hash);
+        found.filter_map(move |(key, record)| (key.by == by && key.text == text).then_some(record))
     }
 
     /// The objects with this mark, ordered by id.
@@ -72,7 +89,7 @@ impl<T: Indexed> Table<T> {
             self.index.remove(&key(by, &text, &id));
         }
         for (by, text) in keys {
-            self.index.insert(Arc::new(key(by, &text, &id)), record.clone());
+            self.index.insert(key(by, &text, &id), record.clone());
         }
         old
     }
@@ -111,7 +128,18 @@ impl<T: Indexed> Table<T> {
 }
 
 fn key(by: By, text: &str, id: &str) -> Key {
-    (by, text.into(), id.into())
+    Key {
+        hash: hash(by, text),
+        id: id.into(),
+        by,
+        text: text.into(),
+    }
+}
+
+fn hash(by: By, text: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (by, text).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// An object that is being changed. The object is copied at the first write, so an object that is only read stays the same.
@@ -193,9 +221,8 @@ impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
 /// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index follows the changes.
 impl<T: PartialEq> PartialEq for Table<T> {
     fn eq(&self, other: &Self) -> bool {
-        let is_fresh = |(key, record): (&Arc<Key>, &Arc<T>)| {
-            self.get(&*key.2).is_some_and(|own| Arc::ptr_eq(own, record))
-        };
+        let is_fresh =
+            |(key, record): (&Key, &Arc<T>)| self.get(&*key.id).is_some_and(|own| Arc::ptr_eq(own, record));
         self.records == other.records
             && self.index.keys().eq(other.index.keys())
             && self.index.iter().all(is_fresh)

@@ -23,6 +23,9 @@ const ALLOCATOR: [(&str, &str); 3] = [
     ("MALLOC_TRIM_THRESHOLD_", "1048576"),
 ];
 
+/// The nodes decode and free many small items. A larger cache keeps that work from taking CPU time from the managers.
+const NODES_ALLOCATOR: [(&str, &str); 1] = [("GLIBC_TUNABLES", "glibc.malloc.tcache_count=20000")];
+
 pub struct Manager {
     pub process: Child,
     pub api: Api,
@@ -90,7 +93,7 @@ impl Swarm {
                     .collect(),
                 nodes: share.to_vec(),
             };
-            let mut process = Child::start(nodes::ROLE, &self.cores[1], &[])?;
+            let mut process = Child::start(nodes::ROLE, &self.cores[1], &NODES_ALLOCATOR)?;
             let tally = process.ask(&start).await?;
             self.add(tally);
             self.nodes.push(process);

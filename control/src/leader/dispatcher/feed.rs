@@ -21,10 +21,10 @@ const RETRY: Duration = Duration::from_millis(50);
 /// A round is followed by a pause of this length for each session, and by [`PAUSE_OF_MESSAGE`] for each message. In a large and busy
 /// swarm, changes then gather into fewer messages, and the leader keeps time for its other work.
 const PAUSE_OF_SESSION: Duration = Duration::from_micros(20);
-const PAUSE_OF_MESSAGE: Duration = Duration::from_micros(150);
+const PAUSE_OF_MESSAGE: Duration = Duration::from_micros(400);
 /// A shorter pause is skipped, so a small swarm never waits.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The most complete sets that are sent at a time. A set lists all nodes, and stays in the leader's memory until its node has read it.
 pub const COMPLETE_SETS: usize = 128;
 /// A complete set that is not acknowledged after this time no longer counts, because its node may never acknowledge it.

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::view::{NetworkPart, NodePart, Peer, View};
+use crate::core::shared_map::SharedMap;
 use crate::core::state::*;
+use crate::core::volumes::is_live;
 use crate::core::{assign, gateway};
 use crate::model::*;
 
@@ -27,17 +29,17 @@ pub struct Catalog {
     common: Arc<Items>,
     /// Is empty while no node runs the gateway.
     gateway: Arc<Items>,
-    networks: BTreeMap<String, Arc<NetworkPart>>,
-    hosts: BTreeMap<String, Host>,
+    networks: Records<NetworkPart>,
+    hosts: SharedMap<String, Host>,
 }
 
 /// What the catalog knows about one node.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Host {
     /// The last edition that changed something for this node.
     changed_in: u64,
     part: NodePart,
-    networks: BTreeSet<String>,
+    networks: Arc<BTreeSet<String>>,
     runs_gateway: bool,
 }
 
@@ -50,6 +52,8 @@ struct Stale<'a> {
     services: BTreeSet<&'a String>,
     tasks: BTreeSet<&'a String>,
     attachments: BTreeSet<&'a String>,
+    /// The nodes whose tasks use a network, a secret or a config that has changed.
+    hosts: BTreeSet<&'a String>,
 }
 
 fn changed<'a, T>(old: &'a Records<T>, new: &'a Records<T>) -> BTreeSet<&'a String> {
@@ -65,6 +69,7 @@ impl<'a> Stale<'a> {
             services: changed(&old.services, &new.services),
             tasks: changed(&old.tasks, &new.tasks),
             attachments: changed(&old.attachments, &new.attachments),
+            hosts: BTreeSet::new(),
         };
         let pointers = |state: &ClusterState| {
             (
@@ -97,6 +102,9 @@ impl<'a> Stale<'a> {
             .chain(moves.map(|of| (By::Node, &of.from)));
         for (by, id) in keys {
             stale.tasks.extend(new.tasks.by(by, id).map(|task| &task.id));
+            if matches!(by, By::Network | By::Payload) {
+                stale.hosts.extend(new.tasks.by(by, id).map(|task| &task.node_id));
+            }
             stale
                 .attachments
                 .extend(new.attachments.by(by, id).map(|attachment| &attachment.id));
@@ -111,7 +119,7 @@ struct Touched {
     everybody: bool,
     /// The nodes that host these networks must be told.
     networks: BTreeSet<String>,
-    /// The tasks or attachments of these nodes were stale.
+    /// These nodes may have other networks, secrets, configs or attachments now.
     hosts: BTreeSet<String>,
     /// The published items of these services are stale.
     services: BTreeSet<String>,
@@ -136,6 +144,12 @@ fn replace(shared: &mut Arc<Items>, items: Items) -> bool {
         *shared = Arc::new(items);
     }
     differs
+}
+
+/// Whether two versions of a task make their node need the same networks, secrets and configs. Most changes only change the status.
+fn needs_the_same(old: &Task, new: &Task) -> bool {
+    (&old.node_id, is_live(old), &old.networks) == (&new.node_id, is_live(new), &new.networks)
+        && old.spec.container == new.spec.container
 }
 
 fn peer(node: &Node) -> Peer {
@@ -222,6 +236,7 @@ impl Catalog {
     fn update(&mut self, old: &ClusterState, new: &ClusterState, stale: &Stale) {
         self.edition += 1;
         let mut touched = Touched::default();
+        touched.hosts.extend(stale.hosts.iter().map(|id| id.to_string()));
         if let Some(cluster) = new.cluster.as_ref().filter(|_| stale.swarm) {
             let swarm = assign::swarm(new, cluster);
             touched.everybody |= self.swarm != swarm;
@@ -285,9 +300,10 @@ impl Catalog {
             return;
         };
         let item = assign::network_item(new, network);
-        let part = Arc::make_mut(self.networks.entry(id.to_string()).or_default());
+        let mut part = Arc::unwrap_or_clone(self.networks.remove(id).unwrap_or_default());
         (part.id, part.is_encrypted) = (id.to_string(), item.encrypted);
         part.item = EncodedItem::of(item);
+        self.networks.insert(id.to_string(), Arc::new(part));
         touched.networks.insert(id.to_string());
     }
 
@@ -319,7 +335,8 @@ impl Catalog {
 
     fn update_task(&mut self, old: &ClusterState, new: &ClusterState, id: &str, touched: &mut Touched) {
         let task = new.tasks.get(id);
-        let versions = old.tasks.get(id).into_iter().chain(task);
+        let before = old.tasks.get(id);
+        let versions = before.into_iter().chain(task);
         let endpoints = task.map(|task| assign::endpoints(new, task)).unwrap_or_default();
         self.put_endpoints(
             id,
@@ -330,22 +347,23 @@ impl Catalog {
         touched
             .services
             .extend(versions.clone().map(|task| task.service_id.clone()));
+        let is_similar = before
+            .zip(task)
+            .is_some_and(|(old, new)| Arc::ptr_eq(old, new) || needs_the_same(old, new));
         let node_ids: BTreeSet<&String> = versions.map(|task| &task.node_id).collect();
-        for node_id in node_ids.into_iter().filter(|node_id| !node_id.is_empty()) {
+        for node_id in node_ids.into_iter().filter(|id| new.nodes.contains_key(*id)) {
             let task = task.filter(|task| task.node_id == *node_id);
-            let part = &mut self.hosts.entry(node_id.clone()).or_default().part;
-            set(
-                &mut part.tasks,
-                id,
-                task.and_then(|task| assign::task(new, task, &self.released))
-                    .map(EncodedItem::of),
-            );
-            set(
-                &mut part.ended,
-                id,
-                task.and_then(|task| assign::ended(task)).map(EncodedItem::of),
-            );
-            touched.hosts.insert(node_id.clone());
+            let item = task.and_then(|task| assign::task(new, task, &self.released));
+            let ended = task.and_then(|task| assign::ended(task));
+            let host = self.hosts.get_or_default(node_id);
+            if set(&mut host.part.tasks, id, item.map(EncodedItem::of))
+                | set(&mut host.part.ended, id, ended.map(EncodedItem::of))
+            {
+                host.changed_in = self.edition;
+            }
+            if !is_similar {
+                touched.hosts.insert(node_id.clone());
+            }
         }
         match task.filter(|task| assign::is_withdrawn(task)) {
             Some(task) => self.withdrawn.insert(id.to_string(), task.withdrawn_at),
@@ -389,7 +407,7 @@ impl Catalog {
         }
         if exists {
             replace(&mut host.part.needs, assign::needs(new, id));
-            host.networks = hosted;
+            host.networks = Arc::new(hosted);
             host.runs_gateway = assign::live_tasks(new, id).any(assign::runs_gateway);
             host.changed_in = self.edition;
             self.hosts.insert(id.to_string(), host);

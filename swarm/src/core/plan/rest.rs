@@ -26,6 +26,11 @@ pub enum News<'a> {
 }
 
 impl Rest {
+    /// Counts the loads of the nodes in the state that is planned next. Without this call, both the plan and [`Rest::begin`] count them.
+    pub fn prepare(&mut self, state: &ClusterState) {
+        self.loads.follow(state);
+    }
+
     /// Remembers that `plan` was made from `state`. The services without a step in the plan rest from now on. A busy swarm never has
     /// an empty plan, so the others must not wait for one.
     pub fn begin(&mut self, state: Arc<ClusterState>, plan: &Plan) {

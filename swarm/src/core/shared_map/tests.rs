@@ -6,7 +6,14 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Each step inserts or removes a run of keys, so that chunks are split, merged and emptied.
+/// Many keys share a prefix.
+impl Key for u16 {
+    fn prefix(&self) -> Prefix {
+        (u64::from(*self / 20), 0)
+    }
+}
+
+/// Each step inserts or removes a run of keys, so that branches are split, merged and emptied.
 fn steps() -> impl Strategy<Value = Vec<(bool, u16, u16)>> {
     proptest::collection::vec((any::<bool>(), 0..400_u16, 1..120_u16), 1..20)
 }
@@ -37,14 +44,40 @@ proptest! {
 }
 
 #[test]
-fn a_comparison_visits_only_the_chunks_that_changed() {
-    let old: SharedMap<u32, Arc<()>> = (0..20_000).map(|key| (2 * key, Arc::new(()))).collect();
+fn a_comparison_visits_only_the_branches_that_changed() {
+    let old: SharedMap<u16, Arc<()>> = (0..20_000).map(|key| (2 * key, Arc::new(()))).collect();
     let mut new = old.clone();
     for key in 1000..1100 {
         new.insert(2 * key + 1, Arc::new(()));
         new.remove(&(20_000 + 2 * key));
     }
     VISITS.set(0);
+    SKIPS.set(0);
     assert_eq!(old.changes_to(&new).count(), 200);
-    assert!(VISITS.get() < 1000, "{} visits", VISITS.get());
+    let work = VISITS.get() + SKIPS.get();
+    assert!(work < 1000, "{work} steps");
+}
+
+#[test]
+fn texts_are_found_and_changed_whatever_their_length() {
+    let texts = [
+        "",
+        "\0",
+        "a",
+        "a\0",
+        "ab",
+        "sixteen-bytes-16",
+        "sixteen-bytes-16a",
+        "sixteen-bytes-16b",
+        "ä",
+    ];
+    let mut map: SharedMap<String, usize> = texts.iter().rev().map(|text| (text.to_string(), 0)).collect();
+    let copy = map.clone();
+    for text in texts {
+        *map.get_mut(text).unwrap() += text.len();
+    }
+    map.values_mut().for_each(|value| *value += 1);
+    assert!(map.keys().eq(texts) && map.iter().all(|(text, value)| *value == text.len() + 1));
+    assert!(copy.values().all(|value| *value == 0));
+    assert_eq!(map.get_mut("b"), None);
 }

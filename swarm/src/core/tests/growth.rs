@@ -197,7 +197,6 @@ fn the_work_for_one_service_does_not_grow_with_the_other_services() {
     };
     let (small, large) = (work(10), work(100));
     for (part, work) in &small {
-        // The chunks of the maps end at other places.
         assert!(large[part] < work * 3 / 2, "{small:?} and {large:?}");
     }
 }
@@ -228,5 +227,11 @@ fn a_service_rests_although_the_plans_for_other_services_never_end() {
 fn counting_the_tasks_of_all_services_reads_each_task_once() {
     let mut leader = Leader::of(NODES, 30);
     leader.count("count", |leader| overview::services(&leader.world.state).len());
+    for counted in overview::services(&leader.world.state) {
+        assert_eq!(
+            overview::ServiceStatus::of(&leader.world.state, counted.service),
+            counted.status
+        );
+    }
     assert!(leader.work["count"] < 2 * 30 * REPLICAS, "{:?}", leader.work);
 }

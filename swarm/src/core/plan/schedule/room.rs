@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::core::generic::Stock;
 use crate::core::state::*;
+use crate::core::volumes::is_live;
 use crate::model::*;
 
 /// A node with its [`Load`].
@@ -27,6 +28,17 @@ pub struct Load {
     /// The number of tasks on the node, without those that were told to stop.
     pub tasks: usize,
     by_service: BTreeMap<String, usize>,
+    /// Has the [`bit`] of each service in `by_service`. The scheduler asks every node about a service that most nodes do not run.
+    service_bits: [u64; 4],
+}
+
+/// The position of a word in `Load::service_bits`, and a bit in that word. The ids of services are random.
+fn bit(service_id: &str) -> (usize, u64) {
+    let mixed = service_id
+        .bytes()
+        .take(4)
+        .fold(0_u8, |sum, byte| sum.wrapping_mul(37).wrapping_add(byte));
+    (usize::from(mixed / 64), 1 << (mixed % 64))
 }
 
 /// The loads of all nodes in one state. For a later state, only the nodes that have changed or whose tasks have changed are counted again.
@@ -42,7 +54,12 @@ impl Loads {
         let nodes = std::mem::replace(&mut self.nodes, state.nodes.clone());
         let tasks = std::mem::replace(&mut self.tasks, Records::clone(&state.tasks));
         let mut changed: BTreeSet<&String> = nodes.changes_to(&state.nodes).map(|(id, ..)| id).collect();
-        changed.extend(tasks.changed(&state.tasks).map(|task| &task.node_id));
+        for (_, old, new) in tasks.changes_to(&state.tasks) {
+            let [old, new] = [old, new].map(|task| task.filter(|task| is_live(task)));
+            if !old.zip(new).is_some_and(|(old, new)| weighs_the_same(old, new)) {
+                changed.extend(old.into_iter().chain(new).map(|task| &task.node_id));
+            }
+        }
         for id in changed {
             match Room::of(state, id) {
                 Some(room) => self.loads.insert(id.clone(), room.load),
@@ -58,6 +75,13 @@ impl Loads {
         let pairs = state.nodes.values().zip(now.loads.values().cloned());
         pairs.map(|(node, load)| Room { node, load }).collect()
     }
+}
+
+/// Whether two versions of a task are the same for [`Room::add`]. Most changes of a task only change its status.
+fn weighs_the_same(old: &Task, new: &Task) -> bool {
+    (&old.node_id, &old.service_id, &old.generic, &old.ports)
+        == (&new.node_id, &new.service_id, &new.generic, &new.ports)
+        && (is_wanted(old), reserved(&old.spec)) == (is_wanted(new), reserved(&new.spec))
 }
 
 /// The room of every node, ordered by node id. Reads all tasks.
@@ -85,13 +109,10 @@ impl<'a> Room<'a> {
             host_ports: BTreeSet::new(),
             tasks: 0,
             by_service: BTreeMap::new(),
+            service_bits: [0; 4],
         });
         let mut room = Room { node, load };
-        for task in state
-            .tasks
-            .by(By::Node, node_id)
-            .filter(|t| is_assigned(t) && !has_ended(t))
-        {
+        for task in state.tasks.by(By::LiveOn, node_id) {
             room.add(task, &task.generic);
         }
         Some(room)
@@ -109,10 +130,16 @@ impl<'a> Room<'a> {
         if is_wanted(task) {
             load.tasks += 1;
             *load.by_service.entry(task.service_id.clone()).or_default() += 1;
+            let (word, bit) = bit(&task.service_id);
+            load.service_bits[word] |= bit;
         }
     }
 
     pub fn of_service(&self, service_id: &str) -> usize {
+        let (word, bit) = bit(service_id);
+        if self.service_bits[word] & bit == 0 {
+            return 0;
+        }
         self.by_service.get(service_id).copied().unwrap_or(0)
     }
 
