@@ -86,7 +86,10 @@ const VISITS: &[Rpc] = &[
     ("Node", "Open", "stream VisitPiece", "stream VisitPiece"),
     ("Node", "Relay", "stream VisitPiece", "stream VisitPiece"),
 ];
-const DISPATCHER: &[Rpc] = &[("Node", "Session", "stream NodeToManager", "stream ManagerToNode")];
+const DISPATCHER: &[Rpc] = &[
+    ("Node", "Session", "stream NodeToManager", "stream ManagerToNode"),
+    ("Node", "Leader", "Nothing", "Redirect"),
+];
 
 const SERVICES: &[(&str, &[Rpc])] = &[
     ("Raft", RAFT),

@@ -30,6 +30,8 @@ const WORDS: usize = 16;
 const ORDERS: usize = 16;
 /// swarmkit's default; `ClusterSpec` may say another.
 const HEARTBEAT: Duration = Duration::from_secs(5);
+/// How often a session that waits for room in the queue of news moves its node's last heartbeat forward.
+const EXCUSE: Duration = Duration::from_millis(250);
 
 pub struct Dispatcher {
     /// Every heartbeat takes this lock, so nobody computes items while holding it.
@@ -46,7 +48,7 @@ struct Inner {
     next_id: u64,
     heartbeat: Option<Duration>,
     sessions: BTreeMap<String, Session>,
-    /// When each node's last heartbeat came, or its session began; sessions that ended included.
+    /// When each node's last heartbeat came, or its session began; sessions that ended included. See also [`Dispatcher::excuse`].
     heard: BTreeMap<String, Instant>,
     /// How far each node's clock was ahead of this manager's with its last heartbeat.
     clocks: BTreeMap<String, Nanos>,
@@ -72,6 +74,8 @@ pub struct Opened {
     pub words: mpsc::Receiver<ManagerWord>,
     pub orders: mpsc::Receiver<ManagerWord>,
     pub ended: CancellationToken,
+    /// The greeting, if the queue of news was full. The caller must give it to [`Dispatcher::hear`] before the node's other words.
+    pub unheard: Option<Hello>,
 }
 
 /// Two machines are the same node: one has a copy of the other's disk.
@@ -170,10 +174,8 @@ impl Dispatcher {
         let id = inner.next_id;
         let heartbeat = inner.heartbeat.unwrap_or(HEARTBEAT);
         let news = News::Node(Box::new(hello.report(node_id)));
-        // Neither can fail: the queues are new, or as long as nodes may be.
-        if words.try_send(welcome(heartbeat)).is_err() || self.news.try_send(news).is_err() {
-            return None;
-        }
+        words.try_send(welcome(heartbeat)).ok()?;
+        let unheard = self.news.try_send(news).is_err().then(|| hello.clone());
         let session = Session {
             id,
             source,
@@ -194,6 +196,7 @@ impl Dispatcher {
             words: receiver,
             orders: ordered,
             ended,
+            unheard,
         })
     }
 
@@ -240,6 +243,18 @@ impl Dispatcher {
             biased;
             () = ended.cancelled() => {}
             Ok(()) = self.news.send(news) => {}
+            () = self.excuse(node_id) => {}
+        }
+    }
+
+    /// Stops the time for a node whose heartbeats are not read, because its earlier news waits for room. Never returns.
+    async fn excuse(&self, node_id: &str) {
+        loop {
+            let began = Instant::now();
+            tokio::time::sleep(EXCUSE).await;
+            if let Some(heard) = self.inner.lock().heard.get_mut(node_id) {
+                *heard = (*heard + began.elapsed()).min(Instant::now());
+            }
         }
     }
 

@@ -1,7 +1,10 @@
 //! Marks a node as down after it misses several heartbeats ("heartbeat failure"), and as ready when its heartbeats resume. This status
-//! decides when the node's tasks are replaced. `dispatcher.rs` sets the heartbeat period.
+//! decides when the node's tasks are replaced. `dispatcher.rs` sets the heartbeat period. `liveness/patience.rs` gives nodes more time
+//! if the leader is slow, or if many nodes are late together.
 //!
 //! The data plane skips dead nodes sooner, because nodes also watch each other with probes.
+
+mod patience;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,53 +14,22 @@ use skep_plumbing::chain;
 use skep_swarm::model::*;
 use tokio::time::Instant;
 
-use super::dispatcher::{Dispatcher, Pulse, Said, heartbeat_period};
+use super::dispatcher::{Dispatcher, Said, heartbeat_period};
 use super::log::Log;
+use patience::{Awake, Crowd, LOOK};
 
 /// swarmkit manager/dispatcher: heartbeats that may be missed.
 const MISSED: u32 = 3;
-const LOOK: Duration = Duration::from_millis(200);
-/// A longer gap between two looks means that this manager did not run, for example because its virtual machine was paused.
-const STOOD_STILL: Duration = Duration::from_secs(5);
+/// A node is late when it has missed this many heartbeats.
+const LATE: u32 = 2;
+/// A swarm with more nodes is judged less often, so that the cost stays the same.
+const NODES_OF_LOOK: usize = 250;
 
-/// Tracks since when this manager has run without a long stop. A manager that stood still could not hear heartbeats, so the silence
-/// of that time says nothing about the nodes.
-struct Awake {
-    since: Instant,
-    looked: Instant,
-}
-
-impl Awake {
-    fn new(now: Instant) -> Awake {
-        Awake {
-            since: now,
-            looked: now,
-        }
-    }
-
-    /// Records a look at the time `now`, and returns the end of the last long stop.
-    fn look(&mut self, now: Instant) -> Instant {
-        let gap = now.duration_since(self.looked);
-        if gap > STOOD_STILL {
-            tracing::warn!(
-                ?gap,
-                "the leader stood still: all nodes get new time for their heartbeats"
-            );
-            self.since = now;
-        }
-        self.looked = now;
-        self.since
-    }
-}
-
-/// What the pulse says about a node in that state, if anything has to change. `since` is the time at which this leader began to lead,
-/// or woke up after a stop. Each node then has the whole time again to come back.
-fn verdict(state: NodeState, pulse: &Pulse, since: Instant, now: Instant, period: Duration) -> Option<Said> {
-    let last = pulse.heard.map_or(since, |heard| heard.max(since));
-    let silent = now.duration_since(last) > period * MISSED;
+/// The new state of a node, if its state has to change. `said` is what the node says in its session.
+fn verdict(state: NodeState, said: Option<Said>, is_overdue: bool) -> Option<Said> {
     match state {
-        NodeState::Down => pulse.said.clone().filter(|_| !silent),
-        _ if silent => Some(Said {
+        NodeState::Down => said.filter(|_| !is_overdue),
+        _ if is_overdue => Some(Said {
             state: NodeState::Down,
             message: "heartbeat failure".to_string(),
         }),
@@ -67,20 +39,34 @@ fn verdict(state: NodeState, pulse: &Pulse, since: Instant, now: Instant, period
 
 /// Runs while this manager leads.
 pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
-    let mut awake = Awake::new(Instant::now());
-    loop {
+    let (mut awake, mut crowd) = (Awake::new(Instant::now()), Crowd::default());
+    for look in 0_usize.. {
         tokio::time::sleep(LOOK).await;
+        // If this manager stands still after this line, the stop counts as nobody's silence.
+        awake.look(Instant::now());
         let Some(since) = dispatcher.since() else {
             continue;
         };
         let state = log.state().borrow().clone();
+        if !look.is_multiple_of(state.nodes.len().div_ceil(NODES_OF_LOOK).max(1)) {
+            continue;
+        }
         let period = heartbeat_period(&state);
-        let mut reports = Vec::new();
-        for node in state.nodes.values() {
+        let pulses = state.nodes.values().map(|node| {
             let pulse = dispatcher.pulse(&node.id);
-            let now = Instant::now();
-            let since = since.max(awake.look(now));
-            let Some(verdict) = verdict(node.state(), &pulse, since, now, period) else {
+            // A new leader gives each node the whole time again.
+            let heard = pulse.heard.map_or(since, |heard| heard.max(since));
+            (node, pulse.said, awake.listened_since(heard))
+        });
+        let pulses: Vec<(&Arc<Node>, Option<Said>, Duration)> = pulses.collect();
+        let late = pulses
+            .iter()
+            .filter(|(node, _, silence)| node.state() != NodeState::Down && *silence > period * LATE);
+        crowd.note(&late.map(|(node, ..)| &node.id).collect::<Vec<_>>());
+        let mut reports = Vec::new();
+        for (node, said, silence) in pulses {
+            let is_overdue = silence > period * MISSED + crowd.grace(&node.id);
+            let Some(verdict) = verdict(node.state(), said, is_overdue) else {
                 continue;
             };
             tracing::info!(
@@ -107,49 +93,5 @@ async fn record(log: &impl Log, report: ReportNode) {
     let node_id = report.id.clone();
     if let Err(error) = log.propose(Change::ReportNode(report)).await {
         tracing::warn!(node_id, error = %chain(&error), "cannot record a node's state");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn three_missed_heartbeats_and_a_new_leaders_grace() {
-        let period = Duration::from_secs(5);
-        let since = Instant::now();
-        let unable = Said {
-            state: NodeState::Unknown,
-            message: "the disk is full".to_string(),
-        };
-        let pulse = |heard: Option<u64>, connected: bool| Pulse {
-            heard: heard.map(|s| since + Duration::from_secs(s)),
-            said: connected.then(|| unable.clone()),
-        };
-        let at = |state, pulse: &Pulse, seconds| {
-            let verdict = verdict(state, pulse, since, since + Duration::from_secs(seconds), period);
-            verdict.map(|verdict| verdict.state)
-        };
-        assert_eq!(at(NodeState::Ready, &pulse(None, false), 15), None);
-        assert_eq!(
-            at(NodeState::Ready, &pulse(None, false), 16),
-            Some(NodeState::Down)
-        );
-        assert_eq!(
-            at(NodeState::Unknown, &pulse(None, false), 16),
-            Some(NodeState::Down)
-        );
-        assert_eq!(at(NodeState::Ready, &pulse(Some(10), true), 25), None);
-        assert_eq!(
-            at(NodeState::Ready, &pulse(Some(10), true), 26),
-            Some(NodeState::Down)
-        );
-        assert_eq!(at(NodeState::Down, &pulse(Some(10), false), 12), None);
-        // Back as what it says it is.
-        assert_eq!(
-            at(NodeState::Down, &pulse(Some(10), true), 12),
-            Some(NodeState::Unknown)
-        );
-        assert_eq!(at(NodeState::Down, &pulse(None, false), 60), None);
     }
 }

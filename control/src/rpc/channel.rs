@@ -13,6 +13,7 @@ use rustls::pki_types::ServerName;
 use skep_swarm::core::trust::Denied;
 use skep_swarm::model::CertNames;
 use skep_swarm::model::{Managers, Roster};
+use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
@@ -20,7 +21,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::gate::{Closable, Gate, Peer};
+use super::gate::{Closable, Gate, LastRead, Peer};
 use super::moves::Moves;
 use super::tls::{self, TlsError};
 use crate::ca::Identity;
@@ -31,6 +32,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A peer that is gone without a word is noticed after the sum of both.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long each end of a session waits for the other end, while the other end's kernel still acknowledges packets. Such a peer is
+/// slow or frozen, but not gone. A node leaves a frozen leader sooner (`client/silence.rs`).
+pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// DNS name in every manager's certificate.
 pub const ANY_MANAGER: &str = "swarm-manager";
@@ -108,6 +112,8 @@ pub enum Kind {
     Bulk,
     /// Pulses between managers: a thread of their own serves them ([`crate::raft::pulse`]).
     Pulses,
+    /// A node's session. The connection ends as soon as other connections if the manager's host is gone, but waits for a slow manager.
+    Session,
 }
 
 /// Makes channels.
@@ -117,6 +123,7 @@ pub struct Dialer {
     gate: Arc<Gate>,
     kind: Kind,
     moves: Arc<Moves>,
+    last_read: Option<LastRead>,
 }
 
 impl Dialer {
@@ -126,6 +133,7 @@ impl Dialer {
             gate,
             kind: Kind::Calls,
             moves: Arc::default(),
+            last_read: None,
         }
     }
 
@@ -146,6 +154,14 @@ impl Dialer {
         Dialer { kind, ..self.clone() }
     }
 
+    /// For a node's session. The connections note their reads in `last_read`.
+    pub fn of_session(&self, last_read: &LastRead) -> Dialer {
+        Dialer {
+            last_read: Some(last_read.clone()),
+            ..self.of_kind(Kind::Session)
+        }
+    }
+
     /// A channel to `host:port` that dials when it is first used and again whenever it broke. `name` is what the
     /// certificate of the other end must say: a node id or [`ANY_MANAGER`]. Fails only if the address is
     /// malformed, since nothing is dialled yet.
@@ -156,9 +172,9 @@ impl Dialer {
         })?;
         let endpoint = match self.kind {
             Kind::Bulk => endpoint,
-            Kind::Calls | Kind::Pulses => endpoint
+            Kind::Calls | Kind::Pulses | Kind::Session => endpoint
                 .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-                .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+                .keep_alive_timeout(self.patience(KEEPALIVE_TIMEOUT))
                 .keep_alive_while_idle(true),
         };
         let (dialer, address, name) = (self.clone(), address.to_string(), name.to_string());
@@ -167,6 +183,15 @@ impl Dialer {
             async move { dialer.dial(&address, &name).await.map(TokioIo::new) }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))
+    }
+
+    /// How long to wait for the process at the other end, if other channels wait for `usual`.
+    fn patience(&self, usual: Duration) -> Duration {
+        if self.kind == Kind::Session {
+            PATIENCE
+        } else {
+            usual
+        }
     }
 
     async fn dial(&self, address: &str, name: &str) -> Result<Closable<TlsStream<TcpStream>>, DialError> {
@@ -178,13 +203,20 @@ impl Dialer {
             name: name.to_string(),
             source,
         })?;
+        let late = |_| DialError::Timeout {
+            address: address.to_string(),
+        };
         let connecting = async {
             let failed = |source| DialError::Connect {
                 address: address.to_string(),
                 source,
             };
-            let stream = TcpStream::connect(address).await.map_err(failed)?;
+            let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+            let stream = stream.map_err(late)?.map_err(failed)?;
             stream.set_nodelay(true).map_err(failed)?;
+            if self.kind == Kind::Session {
+                limit_unacknowledged(&stream, KEEPALIVE_TIMEOUT).map_err(failed)?;
+            }
             let mut config = self.trust.config()?;
             if self.kind == Kind::Pulses {
                 Arc::make_mut(&mut config).alpn_protocols = vec![tls::PULSES.to_vec()];
@@ -198,11 +230,9 @@ impl Dialer {
                     source,
                 })
         };
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, run_until(token.clone(), address, connecting))
-            .await
-            .map_err(|_| DialError::Timeout {
-                address: address.to_string(),
-            })??;
+        let connecting = run_until(token.clone(), address, connecting);
+        let stream = tokio::time::timeout(self.patience(CONNECT_TIMEOUT), connecting).await;
+        let stream = stream.map_err(late)??;
         if is_any {
             let names = tls::names_of(stream.get_ref().1.peer_certificates());
             self.trust
@@ -212,8 +242,14 @@ impl Dialer {
                     source,
                 })?;
         }
-        Ok(Closable::new(stream, token, Peer::default()))
+        Ok(Closable::new(stream, token, Peer::default()).noting(self.last_read.clone()))
     }
+}
+
+/// Makes the kernel end the connection if sent bytes are not acknowledged within `limit` (`TCP_USER_TIMEOUT` in tcp(7)). A kernel
+/// acknowledges however busy its processes are, so this notices only a host or a network that is gone.
+pub fn limit_unacknowledged(stream: &TcpStream, limit: Duration) -> std::io::Result<()> {
+    SockRef::from(stream).set_tcp_user_timeout(Some(limit))
 }
 
 async fn run_until<T>(

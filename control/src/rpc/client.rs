@@ -1,32 +1,33 @@
 //! A node's session with the leader. Sends heartbeats, and sets the timeout for opening the session and the delay between attempts.
-//! The node's other calls, such as renewing its certificate, are in `client/single.rs`.
+//! `client/silence.rs` decides when to leave a silent manager. The node's other calls are in `client/single.rs`.
 
 pub mod greet;
+mod silence;
 mod single;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::seq::SliceRandom;
 use skep_swarm::model::MAX_MESSAGE;
 use skep_swarm::model::*;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use super::channel::{ANY_MANAGER, Credentials, Dialer, Trust, described};
+use super::channel::{ANY_MANAGER, Credentials, Dialer, PATIENCE, Trust, described};
 use super::contents::Contents;
+use super::gate::LastRead;
 use super::hello::Hello;
 use super::wire::service::dispatcher_client::DispatcherClient;
 use super::wire::{Beat, LogOrder, ManagerToNode, ManagerWord, NodeToManager, NodeWord, Report, VisitOrder};
 use crate::clock::Clock;
+use silence::{Dialed, Managers as _, until_replaced};
 
 pub use single::{ClientError, NodeClient};
 
-/// How long a manager may take to welcome or redirect.
-const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// Words to the manager that wait at most; the sender waits when it is full.
@@ -88,21 +89,24 @@ pub fn session(config: SessionConfig) -> SessionHandle {
     let credentials = config.credentials;
     let client = SessionClient {
         seen: config.hello.seen.clone(),
-        dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
-        credentials,
+        managers: Dialed {
+            dialer: Dialer::new(Trust::Member(credentials.clone()), Arc::default()),
+            credentials,
+            kept: Arc::default(),
+        },
         hello: config.hello,
         contents: Contents::default(),
         events: events_sender,
         messages,
         failed: BTreeSet::new(),
+        links: BTreeMap::new(),
     };
     tokio::spawn(client.run());
     SessionHandle { events, sender }
 }
 
 struct SessionClient {
-    dialer: Dialer,
-    credentials: Credentials,
+    managers: Dialed,
     hello: Hello,
     seen: Option<Seen>,
     contents: Contents,
@@ -110,6 +114,15 @@ struct SessionClient {
     messages: mpsc::Receiver<NodeMessage>,
     /// Addresses whose last call failed.
     failed: BTreeSet<String>,
+    /// By address: the connections to the managers that have redirected this node since its last session. During an election, all
+    /// nodes ask these managers again and again, and each new connection would cost a TLS handshake.
+    links: BTreeMap<String, Link>,
+}
+
+/// A connection to one manager.
+struct Link {
+    channel: Channel,
+    last_read: LastRead,
 }
 
 /// The handle was dropped.
@@ -132,6 +145,7 @@ struct Session {
     incoming: Streaming<ManagerToNode>,
     outgoing: mpsc::Sender<NodeToManager>,
     heartbeat: Duration,
+    last_read: LastRead,
 }
 
 impl SessionClient {
@@ -166,10 +180,10 @@ impl SessionClient {
 
     /// Asks each manager once until one opens a session, and serves that.
     async fn round(&mut self) -> Result<Round, Dropped> {
-        let mut managers = self.credentials.managers.borrow().addresses.clone();
-        managers.shuffle(&mut rand::rng());
+        let mut managers = self.managers.addresses();
         // Each dead address takes its time, so the dead ones come last.
         self.failed.retain(|address| managers.contains(address));
+        self.links.retain(|address, _| managers.contains(address));
         managers.sort_by_key(|address| self.failed.contains(address));
         let mut listed: BTreeSet<String> = managers.iter().cloned().collect();
         let mut candidates = VecDeque::from(managers);
@@ -189,8 +203,10 @@ impl SessionClient {
                         let hello = word(NodeWord::Hello(self.hello.clone()));
                         session.outgoing.send(hello).await.unwrap_or_default();
                     }
-                    self.say(SessionEvent::Connected { manager: address }).await?;
-                    let reason = self.serve(*session).await?;
+                    self.links.clear();
+                    let manager = address.clone();
+                    self.say(SessionEvent::Connected { manager }).await?;
+                    let reason = self.serve_until_replaced(&address, *session).await?;
                     self.say(SessionEvent::Disconnected { reason }).await?;
                     return Ok(Round::Served);
                 }
@@ -206,8 +222,7 @@ impl SessionClient {
                 }
             }
             // An address that was found during this round comes next.
-            let known = self.credentials.managers.borrow().addresses.clone();
-            for found in known {
+            for found in self.managers.addresses() {
                 if listed.insert(found.clone()) {
                     candidates.push_front(found);
                 }
@@ -236,12 +251,21 @@ impl SessionClient {
         }
     }
 
-    async fn open(&self, address: &str) -> Result<Opened, Status> {
-        let channel = self
-            .dialer
-            .channel(address, ANY_MANAGER)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let mut client = DispatcherClient::new(channel)
+    fn link(&mut self, address: &str) -> Result<Link, Status> {
+        if let Some(link) = self.links.remove(address) {
+            link.last_read.note();
+            return Ok(link);
+        }
+        let last_read = LastRead::now();
+        let dialer = self.managers.dialer.of_session(&last_read);
+        let channel = dialer.channel(address, ANY_MANAGER);
+        let channel = channel.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok(Link { channel, last_read })
+    }
+
+    async fn open(&mut self, address: &str) -> Result<Opened, Status> {
+        let link = self.link(address)?;
+        let mut client = DispatcherClient::new(link.channel.clone())
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
         let (outgoing, words) = mpsc::channel(WORDS);
@@ -261,14 +285,35 @@ impl SessionClient {
                     incoming,
                     outgoing,
                     heartbeat: Duration::from_millis(welcome.heartbeat_period_ms.max(100)),
+                    last_read: link.last_read.clone(),
                 }))),
                 Some(ManagerWord::Redirect(redirect)) => Ok(Opened::Redirect(redirect.leader)),
                 _ => Err(Status::internal("a session begins with Welcome")),
             }
         };
-        tokio::time::timeout(WELCOME_TIMEOUT, opening)
-            .await
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("the manager did not welcome in time")))
+        let opened = tokio::select! {
+            biased;
+            opened = opening => opened?,
+            reason = until_replaced(&self.managers, address, &link.last_read) => return Err(Status::unavailable(reason)),
+            () = tokio::time::sleep(PATIENCE) => return Err(Status::deadline_exceeded("the manager did not welcome in time")),
+        };
+        if matches!(opened, Opened::Redirect(_)) {
+            self.links.insert(address.to_string(), link);
+        }
+        Ok(opened)
+    }
+
+    /// Serves a session until it ends, or until another manager leads in the place of its silent manager. Returns the reason.
+    async fn serve_until_replaced(&mut self, address: &str, session: Session) -> Result<String, Dropped> {
+        let (managers, last_read) = (self.managers.clone(), session.last_read.clone());
+        tokio::select! {
+            biased;
+            reason = self.serve(session) => reason,
+            reason = until_replaced(&managers, address, &last_read) => {
+                self.failed.insert(address.to_string());
+                Ok(reason)
+            }
+        }
     }
 
     /// Serves a session until it ends: the reason.
@@ -277,10 +322,11 @@ impl SessionClient {
             mut incoming,
             outgoing,
             heartbeat,
+            ..
         } = session;
         // Of their own, for this loop waits while the agent is busy with an event.
         let period = watch::Sender::new(heartbeat);
-        let clock = self.credentials.clock.clone();
+        let clock = self.managers.credentials.clock.clone();
         let beats = heartbeats(outgoing.clone(), period.subscribe(), clock);
         let _beating = AbortOnDropHandle::new(tokio::spawn(beats));
         let reason = loop {

@@ -5,11 +5,12 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use parking_lot::Mutex;
 use skep_swarm::model::CertNames;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
@@ -44,11 +45,30 @@ pub struct Peer {
     pub source: Option<IpAddr>,
 }
 
+/// When a connection last received bytes. Clones share the time.
+#[derive(Clone)]
+pub struct LastRead(Arc<Mutex<Instant>>);
+
+impl LastRead {
+    pub fn now() -> LastRead {
+        LastRead(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    pub fn note(&self) {
+        *self.0.lock() = Instant::now();
+    }
+
+    pub fn at(&self) -> Instant {
+        *self.0.lock()
+    }
+}
+
 /// A stream that fails once its token is cancelled, and cancels it when it is dropped.
 pub struct Closable<S> {
     stream: S,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
     peer: Peer,
+    last_read: Option<LastRead>,
     _dropped: DropGuard,
 }
 
@@ -58,8 +78,14 @@ impl<S> Closable<S> {
             stream,
             closed: Box::pin(token.clone().cancelled_owned()),
             peer,
+            last_read: None,
             _dropped: token.drop_guard(),
         }
+    }
+
+    /// Makes the stream note each read there.
+    pub fn noting(self, last_read: Option<LastRead>) -> Closable<S> {
+        Closable { last_read, ..self }
     }
 
     pub fn get_ref(&self) -> &S {
@@ -93,7 +119,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Closable<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.poll_closed(context)?;
-        Pin::new(&mut self.stream).poll_read(context, buffer)
+        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        if let Some(last_read) = &self.last_read {
+            last_read.note();
+        }
+        Poll::Ready(read)
     }
 }
 

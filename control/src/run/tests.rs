@@ -552,5 +552,6 @@ mod pieces;
 mod port;
 mod restore;
 mod roles;
+mod slow;
 mod terms;
 mod versions;

@@ -53,6 +53,11 @@ impl<T> Table<T> {
         }
     }
 
+    /// Lower limits take no place away: they apply to newcomers.
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
     /// Returns the number of the new place, and the handle of the place that is given up for it. That is the newcomer's own handle if the
     /// newcomer is refused. `now`: the time since any fixed moment.
     pub fn enter(&mut self, source: Source, now: Duration, handle: T) -> (u64, Option<T>) {

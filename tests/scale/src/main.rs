@@ -33,11 +33,7 @@ fn main() -> Result<()> {
     let argument = argument.context("this program is started by `cargo xtask bench scale`")?;
     // Before the runtime counts its cores.
     child::pin(std::env::args().skip(2))?;
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if argument == nodes::ROLE {
-        runtime.worker_threads(nodes::THREADS);
-    }
-    let runtime = runtime.enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let result = runtime.block_on(async {
         match argument.as_str() {
             manager::ROLE => manager::run().await,

@@ -18,9 +18,6 @@ use tokio::sync::watch;
 use crate::child::Parent;
 
 pub const ROLE: &str = "nodes";
-/// Real nodes do not wait for each other. With so many threads, the kernel interrupts the nodes that decode their complete sets, and
-/// the other nodes still answer their connections' pings in time. The leader sends 128 complete sets at a time.
-pub const THREADS: usize = 192;
 /// The label of a container that says when its service was created or updated, in nanoseconds since 1970.
 pub const ASKED_AT: &str = "asked-at";
 /// The pause between the starts of two nodes.

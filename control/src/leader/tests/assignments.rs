@@ -190,12 +190,13 @@ async fn the_answer_to_an_order_tells_an_absent_node_from_a_lost_term() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_greeting_that_finds_the_queue_full_opens_no_session_and_keeps_the_old_one() {
+async fn a_greeting_that_finds_the_queue_full_opens_its_session_and_is_heard_later() {
     let leader = dispatching();
-    let old = leader.open("a");
-    while leader.dispatcher.open("b", None, hello("")).unwrap().is_some() {}
-    assert!(leader.dispatcher.open("a", None, hello("")).unwrap().is_none());
-    assert!(!old.has_ended());
+    while leader.open("b").opened.unheard.is_none() {}
+    let mut a = leader.open("a");
+    assert_eq!(a.opened.unheard, Some(hello("")));
+    a.read().await;
+    assert!(a.items.swarm.is_some() && !a.has_ended());
 }
 
 #[tokio::test(start_paused = true)]

@@ -214,3 +214,54 @@ async fn nodes_that_fall_silent_together_do_not_wait_for_each_others_commit() {
     pass(16).await;
     assert_eq!(leader.log.proposals(), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_that_wait_behind_a_report_are_not_missed() {
+    let leader = watching(&["a", "b"]);
+    let a = leader.open("a");
+    while leader.open("b").opened.unheard.is_none() {}
+    let waiting = leader
+        .dispatcher
+        .hear("a", a.opened.id, NodeWord::Report(Report::default()));
+    tokio::join!(waiting, async {
+        pass(60).await;
+        assert!(!is_down(&leader, "a") && is_down(&leader, "b"));
+        leader.news.lock().await.try_recv().unwrap();
+    });
+    pass(14).await;
+    assert!(!is_down(&leader, "a"));
+    pass(2).await;
+    assert!(is_down(&leader, "a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_stalls_of_a_slow_leader_do_not_count_as_silence() {
+    let leader = watching(&["a"]);
+    for _ in 0..10 {
+        settle().await;
+        // The clock jumps, and no task runs meanwhile.
+        tokio::time::advance(Duration::from_secs(3)).await;
+    }
+    pass(10).await;
+    assert!(!is_down(&leader, "a"));
+    pass(6).await;
+    assert!(is_down(&leader, "a"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crowd_of_late_nodes_has_time_to_come_back_one_by_one() {
+    let ids: Vec<&str> = (0..200).map(|number| &*format!("n{number}").leak()).collect();
+    let leader = Leader::of(&ids);
+    tokio::spawn(liveness::watch(leader.log.clone(), leader.dispatcher.clone()));
+    pass(12).await;
+    let mut sessions = Vec::new();
+    for id in &ids[1..] {
+        sleep(Duration::from_millis(60)).await;
+        sessions.push(leader.open(id));
+    }
+    assert_eq!(leader.log.proposals(), 0);
+    // The node that is really dead has had 15 s, and 50 ms for each other node.
+    pass(2).await;
+    assert!(is_down(&leader, ids[0]));
+    assert_eq!(leader.log.proposals(), 1);
+}

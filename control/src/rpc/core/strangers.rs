@@ -12,7 +12,7 @@ pub use skep_share::Source;
 use skep_share::{Limits, Table};
 use skep_swarm::core::state::ClusterState;
 
-/// These limits apply twice: once to the addresses of nodes, and once to all other addresses.
+/// These limits apply twice: once to the addresses of nodes, and once to all other addresses. See also [`Strangers::expect`].
 const LIMITS: Limits = Limits {
     in_all: 256,
     of_one: 64,
@@ -53,6 +53,17 @@ impl<T> Default for Strangers<T> {
 }
 
 impl<T> Strangers<T> {
+    /// Makes room for a handshake of each of so many nodes. All nodes connect at once after a change of leader. With fewer places, they
+    /// would close each other's connections, and a slow manager would finish no handshake.
+    pub fn expect(&mut self, nodes: usize) {
+        self.of_nodes.set_limits(Limits {
+            in_all: LIMITS.in_all.max(nodes),
+            // All nodes may be behind one router.
+            of_one: LIMITS.of_one.max(nodes),
+            ..LIMITS
+        });
+    }
+
     /// Adds a new connection. Returns its number, and the connection that must be closed to make room, if any. If all others are joining,
     /// the new connection itself is closed. `is_node`: a node of the swarm has this address.
     pub fn enter(&mut self, source: Source, is_node: bool, connection: T) -> (Number, Option<T>) {
@@ -95,6 +106,14 @@ mod tests {
         assert_eq!(strangers.enter(source(7), true, "node").1, None);
         let closed = (0..1000).filter_map(|n| strangers.enter(source(n << 8), false, "other").1);
         assert_eq!(closed.collect::<Vec<_>>(), vec!["other"; 1000 - LIMITS.in_all]);
+    }
+
+    #[test]
+    fn all_nodes_of_a_large_swarm_can_connect_at_once() {
+        let mut strangers = Strangers::default();
+        strangers.expect(1000);
+        assert!((0..1000).all(|n| strangers.enter(source(7), true, n).1.is_none()));
+        assert_eq!(strangers.enter(source(7), true, 1000).1, Some(0));
     }
 
     #[test]

@@ -78,6 +78,7 @@ impl Door {
         let nodes = node_sources(state);
         let mut inner = self.inner.lock();
         inner.nodes = nodes;
+        inner.strangers.expect(state.nodes.len());
         inner.seen.retain(|node_id, _| state.nodes.contains_key(node_id));
     }
 

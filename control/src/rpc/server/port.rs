@@ -26,6 +26,7 @@ use super::Desk;
 use super::door::{Guest, Limited, MAX_SENT};
 use super::guard::guarding;
 use crate::ca::Identity;
+use crate::rpc::channel::{PATIENCE, limit_unacknowledged};
 use crate::rpc::gate::{Closable, Peer};
 use crate::rpc::tls::{self, PULSES, TlsError};
 use crate::rpc::wire::service::ca_server::CaServer;
@@ -33,6 +34,7 @@ use crate::rpc::wire::service::routes;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the host of a caller may take to acknowledge a ping.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection without a certificate may last. A join waits for the leader that long.
 const STRANGER_LIFE: Duration = Duration::from_secs(30);
@@ -120,7 +122,7 @@ async fn serve_nodes(
 ) -> Result<(), tonic::transport::Error> {
     Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .http2_keepalive_timeout(Some(PATIENCE))
         .layer(guarding(desk.guard.clone()))
         .add_routes(routes(&desk, MAX_MESSAGE))
         .serve_with_incoming(ReceiverStream::new(incoming))
@@ -218,6 +220,7 @@ async fn greet(
     servers: Servers,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
+    limit_unacknowledged(&stream, KEEPALIVE_TIMEOUT)?;
     let source = stream.peer_addr()?.ip().to_canonical();
     let stream = acceptor.accept(stream).await?;
     let names = tls::names_of(stream.get_ref().1.peer_certificates()).map(Arc::new);

@@ -19,9 +19,24 @@ fn say(word: ManagerWord) -> ManagerToNode {
     ManagerToNode { word: Some(word) }
 }
 
+impl Desk {
+    fn redirect(&self) -> Redirect {
+        let leader = self.group.leader().borrow().clone();
+        let moves = self.group.peers().dialer().moves();
+        let address = leader.map(|leader| moves.follow(&leader.node_id, &leader.address));
+        Redirect {
+            leader: address.unwrap_or_default(),
+        }
+    }
+}
+
 #[tonic::async_trait]
 impl Dispatcher for Desk {
     type SessionStream = Pin<Box<dyn Stream<Item = Result<ManagerToNode, Status>> + Send>>;
+
+    async fn leader(&self, _: Request<Nothing>) -> Result<Response<Redirect>, Status> {
+        Ok(Response::new(self.redirect()))
+    }
 
     async fn session(
         &self,
@@ -42,17 +57,15 @@ impl Dispatcher for Desk {
         let opened = self.lead.dispatcher.open(&node_id, source, hello);
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
         let Some(mut session) = opened else {
-            let leader = self.group.leader().borrow().clone();
-            let moves = self.group.peers().dialer().moves();
-            let address = leader.map(|leader| moves.follow(&leader.node_id, &leader.address));
-            let redirect = ManagerWord::Redirect(Redirect {
-                leader: address.unwrap_or_default(),
-            });
+            let redirect = ManagerWord::Redirect(self.redirect());
             return Ok(Response::new(Box::pin(tokio_stream::once(Ok(say(redirect))))));
         };
         let lead = self.lead.clone();
         let id = session.id;
         tokio::spawn(async move {
+            if let Some(hello) = session.unheard {
+                lead.dispatcher.hear(&node_id, id, NodeWord::Hello(hello)).await;
+            }
             // Ends with the node's stream, or with the session when the leader drops it.
             loop {
                 tokio::select! {

@@ -58,6 +58,7 @@ const SERVED: &[(&str, &str)] = &[
     ("Visits/Open", "---++++--++-"),
     ("Visits/Relay", "---++++--++-"),
     ("Dispatcher/Session", "---++++--++-"),
+    ("Dispatcher/Leader", "---++++--++-"),
     ("Membership/Join", "-----+----+-"),
     ("Membership/Leave", "---++++-+++-"),
 ];

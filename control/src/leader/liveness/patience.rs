@@ -1,0 +1,84 @@
+//! Gives nodes more time for their heartbeats when the leader itself may be the reason for their silence. A wrong verdict moves all
+//! tasks of a node, and so adds work to a leader that has too much already.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The time between two looks at the nodes.
+pub const LOOK: Duration = Duration::from_millis(200);
+/// A longer gap between two looks means that this manager is short of CPU time. Heartbeats then wait as long as the look did.
+const STALL: Duration = Duration::from_secs(1);
+/// A longer gap means that this manager did not run, for example because its virtual machine was paused.
+const STOOD_STILL: Duration = Duration::from_secs(5);
+/// The most stalls that are remembered.
+const STALLS: usize = 256;
+/// A late node gets this much more time for each other node that is late too. So a new leader must open only 20 sessions a second.
+const FOR_EACH_OTHER: Duration = Duration::from_millis(50);
+
+/// Tracks when this manager could not hear heartbeats. The silence of that time says nothing about the nodes.
+pub struct Awake {
+    /// The end of the last long stop.
+    since: Instant,
+    looked: Instant,
+    /// The end and the length of each stall, oldest first.
+    stalls: VecDeque<(Instant, Duration)>,
+}
+
+impl Awake {
+    pub fn new(now: Instant) -> Awake {
+        Awake {
+            since: now,
+            looked: now,
+            stalls: VecDeque::new(),
+        }
+    }
+
+    /// Records a look at the time `now`.
+    pub fn look(&mut self, now: Instant) {
+        let gap = now.duration_since(std::mem::replace(&mut self.looked, now));
+        if gap > STOOD_STILL {
+            tracing::warn!(
+                ?gap,
+                "the leader stood still: all nodes get new time for their heartbeats"
+            );
+            self.since = now;
+        } else if gap > STALL {
+            self.stalls.push_back((now, gap - LOOK));
+            if self.stalls.len() > STALLS {
+                self.stalls.pop_front();
+            }
+        }
+    }
+
+    /// For how long this manager has listened between `heard` and the last look.
+    pub fn listened_since(&self, heard: Instant) -> Duration {
+        let heard = heard.max(self.since);
+        let stalls = self.stalls.iter().rev().take_while(|(end, _)| *end > heard);
+        let lost = stalls.map(|(end, length)| end.duration_since(heard).min(*length));
+        self.looked.duration_since(heard).saturating_sub(lost.sum())
+    }
+}
+
+/// The nodes that are late. If many nodes are late together, the cause is more likely the leader or its network. They also need time to
+/// come back, because the leader opens their sessions one by one.
+#[derive(Default)]
+pub struct Crowd {
+    /// By node id: the largest number of other nodes that were late together with that node.
+    others: BTreeMap<String, u32>,
+}
+
+impl Crowd {
+    /// Takes the ids of all nodes that are late now.
+    pub fn note(&mut self, late: &[&String]) {
+        let now = u32::try_from(late.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let most = |id: &String| self.others.get(id).map_or(now, |before| now.max(*before));
+        self.others = late.iter().map(|id| (id.to_string(), most(id))).collect();
+    }
+
+    /// The node's additional time. That time does not shrink when the other nodes come back, so the last node has as much as the first.
+    pub fn grace(&self, node_id: &str) -> Duration {
+        FOR_EACH_OTHER * self.others.get(node_id).copied().unwrap_or(0)
+    }
+}

@@ -1,0 +1,192 @@
+//! Decides whether a node goes on waiting for a manager that is silent. A leader that is short of CPU time answers late, and each node
+//! that gave up would cost it a TLS handshake and a complete set of items. So the node asks the other managers, which hear the
+//! leader's pulses even then, and stays while they name that leader.
+//!
+//! This file handles only a manager whose host still answers. `rpc/channel.rs` ends the connection to a host that does not.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rand::seq::SliceRandom;
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::transport::Channel;
+
+use crate::rpc::channel::{ANY_MANAGER, Credentials, Dialer, Kind, timely};
+use crate::rpc::gate::LastRead;
+use crate::rpc::wire::Nothing;
+use crate::rpc::wire::service::dispatcher_client::DispatcherClient;
+
+/// After this silence, the node asks the other managers. A healthy manager answers a ping each second.
+const SILENCE: Duration = Duration::from_millis(2500);
+/// The pause before the node asks again.
+const AGAIN: Duration = Duration::from_secs(4);
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+/// After so long without a question, the node closes its connection to the other manager.
+const CALM: Duration = Duration::from_secs(60);
+
+/// The managers as a node can ask them.
+pub trait Managers {
+    /// In the order in which to ask them.
+    fn addresses(&self) -> Vec<String>;
+    /// The address of the leader, as the manager at `address` knows it. The text is empty if that manager knows no leader. `None`: the
+    /// manager gave no answer.
+    fn leader(&self, address: &str) -> impl Future<Output = Option<String>> + Send;
+    /// Closes the connection that was kept for further questions.
+    fn hang_up(&self) {}
+}
+
+#[derive(Clone)]
+pub struct Dialed {
+    pub dialer: Dialer,
+    pub credentials: Credentials,
+    /// The address and the connection of the manager that last answered. While a leader is slow, all nodes ask every few
+    /// seconds, and a TLS handshake for each question would overload the other managers too.
+    pub kept: Arc<Mutex<Option<(String, Channel)>>>,
+}
+
+impl Managers for Dialed {
+    fn addresses(&self) -> Vec<String> {
+        let mut addresses = self.credentials.managers.borrow().addresses.clone();
+        addresses.shuffle(&mut rand::rng());
+        let kept = self.kept.lock();
+        addresses.sort_by_key(|address| kept.as_ref().is_none_or(|(known, _)| known != address));
+        addresses
+    }
+
+    async fn leader(&self, address: &str) -> Option<String> {
+        let kept = self.kept.lock().take().filter(|(known, _)| known == address);
+        let channel = match kept {
+            Some((_, channel)) => channel,
+            // This kind of channel sends no pings, so the kept connection costs almost nothing.
+            None => self
+                .dialer
+                .of_kind(Kind::Bulk)
+                .channel(address, ANY_MANAGER)
+                .ok()?,
+        };
+        let mut client = DispatcherClient::new(channel.clone());
+        let answer = timely(ASK_TIMEOUT, Nothing {}, |request| client.leader(request)).await;
+        let leader = answer.ok()?.leader;
+        *self.kept.lock() = Some((address.to_string(), channel));
+        Some(leader)
+    }
+
+    fn hang_up(&self) {
+        *self.kept.lock() = None;
+    }
+}
+
+/// Returns when the manager at `address` is silent, and the other managers say that it does not lead. Returns the reason for users.
+pub async fn until_replaced(managers: &impl Managers, address: &str, last_read: &LastRead) -> String {
+    let mut asked = Instant::now();
+    loop {
+        if asked.elapsed() > CALM {
+            managers.hang_up();
+        }
+        let silent_at = last_read.at() + SILENCE;
+        if Instant::now() < silent_at {
+            sleep_until(silent_at).await;
+        } else if is_replaced(managers, address).await && last_read.at().elapsed() >= SILENCE {
+            return "the manager does not answer, and the other managers say that it does not lead"
+                .to_string();
+        } else {
+            asked = Instant::now();
+            sleep(AGAIN).await;
+        }
+    }
+}
+
+/// False if no other manager answers, because the node then has nowhere else to go.
+async fn is_replaced(managers: &impl Managers, address: &str) -> bool {
+    let mut others = managers.addresses();
+    others.retain(|other| other != address);
+    let mut is_unknown = false;
+    for other in &others {
+        match managers.leader(other).await {
+            // That manager may be cut off itself.
+            Some(leader) if leader.is_empty() => is_unknown = true,
+            Some(leader) => return leader != address,
+            None => {}
+        }
+    }
+    is_unknown
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// The node waits for the manager `a`. The managers `b` and `c` give these answers after 100 ms.
+    struct Scripted {
+        answers: Mutex<[Option<&'static str>; 2]>,
+        questions: Mutex<u32>,
+    }
+
+    impl Managers for Scripted {
+        fn addresses(&self) -> Vec<String> {
+            ["a", "b", "c"].map(String::from).to_vec()
+        }
+
+        async fn leader(&self, address: &str) -> Option<String> {
+            assert_ne!(address, "a", "the silent manager gets no more work");
+            *self.questions.lock() += 1;
+            sleep(Duration::from_millis(100)).await;
+            self.answers.lock()[usize::from(address == "c")].map(String::from)
+        }
+    }
+
+    fn saying(answers: [Option<&'static str>; 2]) -> Scripted {
+        Scripted {
+            answers: Mutex::new(answers),
+            questions: Mutex::default(),
+        }
+    }
+
+    async fn leaves_within(seconds: u64, managers: &Scripted, last_read: &LastRead) -> bool {
+        let leaving = until_replaced(managers, "a", last_read);
+        timeout(Duration::from_secs(seconds), leaving).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_stays_with_a_slow_leader() {
+        for answers in [[Some("a"), Some("a")], [Some(""), Some("a")], [None, None]] {
+            let managers = saying(answers);
+            assert!(!leaves_within(60, &managers, &LastRead::now()).await);
+            assert!(*managers.questions.lock() <= 30, "{answers:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_leaves_a_frozen_leader_within_three_seconds() {
+        for answers in [[Some("b"), Some("b")], [None, Some("c")], [Some(""), None]] {
+            let leaves = leaves_within(3, &saying(answers), &LastRead::now()).await;
+            assert!(leaves, "{answers:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_leaves_a_slow_leader_that_is_replaced_later() {
+        let (managers, last_read) = (saying([Some("a"); 2]), LastRead::now());
+        let election = async {
+            sleep(Duration::from_secs(10)).await;
+            *managers.answers.lock() = [Some("b"); 2];
+        };
+        assert!(tokio::join!(leaves_within(15, &managers, &last_read), election).0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nobody_is_asked_while_the_leader_answers() {
+        let (managers, last_read) = (saying([Some("b"); 2]), LastRead::now());
+        let pongs = async {
+            for _ in 0..30 {
+                sleep(Duration::from_secs(2)).await;
+                last_read.note();
+            }
+        };
+        assert!(!tokio::join!(leaves_within(60, &managers, &last_read), pongs).0);
+        assert_eq!(*managers.questions.lock(), 0);
+    }
+}

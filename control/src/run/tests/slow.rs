@@ -1,0 +1,50 @@
+//! Tests a node's session with a leader that is slow: the leader's kernel takes the node's packets, but the leader answers late.
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::rpc::channel::{ANY_MANAGER, Dialer, Trust};
+use crate::rpc::wire::Nothing;
+use crate::rpc::wire::service::dispatcher_client::DispatcherClient;
+
+/// Carries one connection to `to`. Stands still for each duration that `stalls` brings.
+async fn relay(listener: TcpListener, to: SocketAddr, mut stalls: mpsc::Receiver<Duration>) {
+    let (mut node, _) = listener.accept().await.unwrap();
+    let mut manager = TcpStream::connect(to).await.unwrap();
+    let mut carrying = std::pin::pin!(copy_bidirectional(&mut node, &mut manager));
+    loop {
+        tokio::select! {
+            Some(stall) = stalls.recv() => sleep(stall).await,
+            _ = &mut carrying => return,
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_outlasts_a_leader_that_answers_no_ping_for_a_while() {
+    let one = first().await;
+    let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
+    let identity = joined.unwrap().identity;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (stall, stalls) = mpsc::channel(1);
+    tokio::spawn(relay(listener, one.listen, stalls));
+    let mut handle = open_session(&identity, vec![address]);
+    assert!(matches!(next(&mut handle).await, SessionEvent::Connected { .. }));
+    stall.send(Duration::from_secs(4)).await.unwrap();
+    // The leader sends this word every five seconds.
+    loop {
+        match next(&mut handle).await {
+            SessionEvent::Seen(_) => break,
+            SessionEvent::Disconnected { reason } => panic!("{reason}"),
+            _ => {}
+        }
+    }
+    let dialer = Dialer::new(Trust::Member(credentials(&identity, Vec::new())), Arc::default());
+    let mut client = DispatcherClient::new(dialer.channel(&one.listen.to_string(), ANY_MANAGER).unwrap());
+    let answer = client.leader(Nothing {}).await.unwrap().into_inner();
+    assert_eq!(answer.leader, one.listen.to_string());
+    stop_all([one]).await;
+}
