@@ -1,5 +1,5 @@
-//! `cargo xtask bench gateway` and its options. The benchmark compares the gateway with HAProxy, nginx and Caddy. It measures requests
-//! per CPU second, latency at half load, and memory. `gateway/work.rs` defines the loads, and `gateway/report.rs` has the goals.
+//! `cargo xtask bench gateway` and its options. The benchmark compares the gateway with HAProxy, nginx, Caddy and Traefik. It measures
+//! requests per CPU second, latency at half load, and memory. `gateway/work.rs` defines the loads, and `gateway/report.rs` has the goals.
 
 mod configuration;
 mod cost;
@@ -7,6 +7,7 @@ mod feed;
 mod memory;
 mod place;
 mod report;
+mod traefik;
 mod work;
 
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use skep_tests::testbox;
 
-use self::place::{Places, SIDES};
+use self::place::{Peers, Places, SIDES};
 use self::report::Row;
 use self::work::Work;
 use super::agent::Agent;
@@ -47,8 +48,16 @@ impl Options {
         self.only.is_empty() || self.only.iter().any(|piece| figure.contains(piece))
     }
 
-    fn sides(&self) -> &'static [&'static str] {
-        if self.alone { &SIDES[..1] } else { &SIDES }
+    fn peers(&self, notes: &mut Vec<String>) -> Peers {
+        if self.alone {
+            return Peers::None;
+        }
+        traefik::program().map(Peers::All).unwrap_or_else(|error| {
+            let note = format!("Traefik is left out: {error:#}.");
+            step::say(&note);
+            notes.push(note);
+            Peers::WithoutTraefik
+        })
     }
 
     fn check(&self) -> Result<()> {
@@ -70,23 +79,26 @@ pub fn run(options: &Options) -> Result<()> {
     need_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
     let binary = options.agent.binary()?;
-    let places = step::timed("start the gateway, HAProxy, nginx and Caddy", || {
-        Places::start(&binary)
+    let (mut rows, mut notes) = (Vec::new(), Vec::new());
+    let peers = options.peers(&mut notes);
+    let places = step::timed(&format!("start {}", peers.sides().join(", ")), || {
+        Places::start(&binary, &peers)
     })?;
-    let mut rows = Vec::new();
-    let result = measure(options, &places, &mut rows);
-    report::of_rows(&rows).show(&options.agent)?;
+    let result = measure(options, &places, &mut rows, &mut notes);
+    let mut report = report::of_rows(&rows);
+    report.paragraphs.extend(notes);
+    report.show(&options.agent)?;
     result
 }
 
-fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>) -> Result<()> {
+fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>, notes: &mut Vec<String>) -> Result<()> {
     if [report::IDLE, report::CONNECTIONS, report::ROUTES]
         .iter()
         .any(|figure| options.wants(figure))
     {
-        rows.extend(step::timed("memory", || {
-            memory::measure(places, options.sides())
-        })?);
+        let (count, note) = memory::connections()?;
+        notes.push(note);
+        rows.extend(step::timed("memory", || memory::measure(places, count))?);
     }
     let wants_latency = options.wants(report::P50) || options.wants(report::P99);
     // Half load is half of what the first work shows.
@@ -97,7 +109,7 @@ fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>) -> Result<()
     let mut rates = SIDES.map(|_| Vec::new());
     for round in 0..options.rounds {
         for work in &works {
-            for (at, side) in options.sides().iter().enumerate() {
+            for (at, side) in places.sides.iter().enumerate() {
                 let sample = places.run(work, at, options.seconds)?;
                 rows.push(Row::new(work.name, side, sample.answers_per_cpu_second()));
                 if work.name == work::KEPT {
@@ -107,7 +119,7 @@ fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>) -> Result<()
         }
         if wants_latency {
             let rate = half_load(&rates);
-            for (at, side) in options.sides().iter().enumerate() {
+            for (at, side) in places.sides.iter().enumerate() {
                 let latency = places.latency(at, rate, options.seconds)?;
                 rows.push(Row::new(report::P50, side, latency.p50));
                 rows.push(Row::new(report::P99, side, latency.p99));

@@ -220,3 +220,39 @@ pub fn caddy(setting: &Setting<'_>) -> Value {
         },
     })
 }
+
+/// Traefik's settings, and the routes that it reads from `traefik-routes.yml`. JSON is valid YAML. Traefik sets the forwarding headers
+/// by itself.
+pub fn traefik(setting: &Setting<'_>) -> (Value, Value) {
+    let folder = setting.folder.display();
+    let settings = json!({
+        "global": {"checkNewVersion": false, "sendAnonymousUsage": false},
+        "log": {"level": "ERROR"},
+        "entryPoints": {
+            "http": {"address": format!(":{}", setting.http)},
+            "https": {"address": format!(":{}", setting.https)},
+        },
+        "serversTransport": {"maxIdleConnsPerHost": 4 * KEPT},
+        "providers": {"file": {"filename": format!("{folder}/traefik-routes.yml"), "watch": false}},
+    });
+    let servers = setting
+        .tasks
+        .map(|task| json!({"url": format!("http://{task}:{TASK_PORT}")}));
+    let (mut routers, mut services) = (json!({}), json!({}));
+    for (number, host, _) in setting.sites() {
+        let (name, rule) = (format!("site{number}"), format!("Host(`{host}`)"));
+        routers[&name] = json!({"rule": rule, "service": name, "entryPoints": ["http"]});
+        routers[format!("{name}-tls")] =
+            json!({"rule": rule, "service": name, "entryPoints": ["https"], "tls": {}});
+        services[&name] = json!({"loadBalancer": {"servers": servers}});
+    }
+    let certificate = json!({
+        "certFile": format!("{folder}/certificate.pem"),
+        "keyFile": format!("{folder}/key.pem"),
+    });
+    let routes = json!({
+        "http": {"routers": routers, "services": services},
+        "tls": {"certificates": [certificate]},
+    });
+    (settings, routes)
+}

@@ -1,32 +1,50 @@
-//! Measures the memory of each proxy in three cases: before the first request, with 9,000 idle connections, and with 5,000 routes.
+//! Measures the memory of each proxy in three cases: before the first request, with many idle connections, and with 5,000 routes.
 
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use nix::sys::resource::{Resource, getrlimit};
 use skep_tests::until;
 
 use super::place::Places;
 use super::report::{CONNECTIONS, IDLE, ROUTES, Row};
 
-/// Where a process may open 20,000 files, no proxy takes many more: each connection may need one to a task.
-const COUNT: usize = 9000;
+/// Idle connections, if a process may open enough files.
+const MOST: u64 = 9000;
+/// The gateway plans its room for clients by the limit of open files. It closes idle connections early once half of that room is taken,
+/// and open requests take room too.
+const FILES_PER_CONNECTION: u64 = 4;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Clients that have had an answer and ask no more; they end when this is dropped.
 struct Idle(Child);
 
-pub fn measure(places: &Places, sides: &[&'static str]) -> Result<Vec<Row>> {
-    let mut rows = Vec::new();
+/// How many idle connections this machine allows, and a sentence for the report that says so.
+pub fn connections() -> Result<(u64, String)> {
+    let (_, files) = getrlimit(Resource::RLIMIT_NOFILE).context("read the limit of open files")?;
+    let count = MOST.min(files / FILES_PER_CONNECTION);
+    let reason = match count < MOST {
+        true => format!(" instead of {MOST}, because a process may open only {files} files (ulimit -Hn)"),
+        false => String::new(),
+    };
+    Ok((
+        count,
+        format!("Each proxy gets {count} idle connections{reason}."),
+    ))
+}
+
+pub fn measure(places: &Places, count: u64) -> Result<Vec<Row>> {
+    let (mut rows, sides) = (Vec::new(), places.sides);
     let [few, many] = &places.places;
     for (at, side) in sides.iter().enumerate() {
         rows.push(Row::new(IDLE, side, few.memory(at)?));
         rows.push(Row::new(ROUTES, side, many.memory(at)?));
     }
     for (at, side) in sides.iter().enumerate() {
-        let _idle = Idle::start(places, &few.url(at, false, ""))?;
-        until(&format!("{COUNT} connections with {side}"), PATIENCE, || {
-            Ok((few.connections(at)? == COUNT).then_some(()))
+        let _idle = Idle::start(places, &few.url(at, false, ""), count)?;
+        until(&format!("{count} connections with {side}"), PATIENCE, || {
+            Ok((few.connections(at)? as u64 == count).then_some(()))
         })?;
         // The last ones get their answers.
         std::thread::sleep(Duration::from_secs(1));
@@ -36,13 +54,13 @@ pub fn measure(places: &Places, sides: &[&'static str]) -> Result<Vec<Row>> {
 }
 
 impl Idle {
-    fn start(places: &Places, url: &str) -> Result<Self> {
+    fn start(places: &Places, url: &str, count: u64) -> Result<Self> {
         // The second request of each comes after 1,000 seconds. Not all connect at once, or some would wait for a second attempt.
         let client = [
             "h2load",
             "--h1",
-            &format!("--clients={COUNT}"),
-            &format!("--requests={}", 2 * COUNT),
+            &format!("--clients={count}"),
+            &format!("--requests={}", 2 * count),
             "--rps=0.001",
             "--rate=50",
             "--rate-period=10ms",

@@ -20,7 +20,7 @@ use super::{cost, feed};
 use crate::bench::statistics::{Summary, summarize};
 
 /// The one that is judged, and its peers.
-pub const SIDES: [&str; 4] = ["gateway", "HAProxy", "nginx", "Caddy"];
+pub const SIDES: [&str; 5] = ["gateway", "HAProxy", "nginx", "Caddy", "Traefik"];
 
 const ROUTES: [usize; 2] = [10, 5000];
 /// What the gateway takes in its container; its peers follow.
@@ -39,7 +39,25 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Clients at half load, each with a connection of its own.
 const CLIENTS: f64 = 32.0;
 
-/// The four proxies in a network namespace.
+/// The proxies that run beside the gateway.
+pub enum Peers {
+    None,
+    WithoutTraefik,
+    /// With the path of Traefik's program.
+    All(PathBuf),
+}
+
+impl Peers {
+    pub fn sides(&self) -> &'static [&'static str] {
+        match self {
+            Peers::None => &SIDES[..1],
+            Peers::WithoutTraefik => &SIDES[..4],
+            Peers::All(_) => &SIDES,
+        }
+    }
+}
+
+/// The proxies in a network namespace.
 pub struct Place {
     pub space: Space,
     host: String,
@@ -47,6 +65,8 @@ pub struct Place {
 }
 
 pub struct Places {
+    /// The first of [`SIDES`], which run.
+    pub sides: &'static [&'static str],
     run: Arc<Run>,
     client: Space,
     /// With the few routes, and with the many.
@@ -56,7 +76,7 @@ pub struct Places {
 }
 
 impl Places {
-    pub fn start(skep: &Path) -> Result<Self> {
+    pub fn start(skep: &Path, peers: &Peers) -> Result<Self> {
         let testbox = testbox::build()?;
         let run = Run::begin("proxies")?;
         // Whatever fails from here on, the next run removes what is left.
@@ -90,11 +110,12 @@ impl Places {
             let binds = prepare(&folder, skep)?;
             let space = start(&name, &binds)?;
             network::plug_in(&switch, &space, node_address(number))?;
-            Place::start(space, number, &folder)
+            Place::start(space, number, &folder, peers)
         };
         let places = [place(1)?, place(2)?];
         others.push(switch);
         let all = Self {
+            sides: peers.sides(),
             run,
             client,
             places,
@@ -108,7 +129,7 @@ impl Places {
     /// Until each of them answers.
     fn wait(&self) -> Result<()> {
         for place in &self.places {
-            for (at, side) in SIDES.iter().enumerate() {
+            for (at, side) in self.sides.iter().enumerate() {
                 for is_tls in [false, true] {
                     let url = place.url(at, is_tls, "");
                     until(&format!("an answer of {side} to {url}"), PATIENCE, || {
@@ -184,7 +205,7 @@ impl Drop for Places {
 }
 
 impl Place {
-    fn start(space: Space, number: usize, folder: &Path) -> Result<Self> {
+    fn start(space: Space, number: usize, folder: &Path, peers: &Peers) -> Result<Self> {
         let hosts: Vec<String> = (0..ROUTES[number - 1])
             .rev()
             .map(|site| host(number, site))
@@ -209,13 +230,22 @@ impl Place {
         let haproxy = file("haproxy.cfg", haproxy)?;
         let nginx = file("nginx.conf", configuration::nginx(&setting(2)))?;
         let caddy = file("caddy.json", configuration::caddy(&setting(3)).to_string())?;
+        let (settings, routes) = configuration::traefik(&setting(4));
+        file("traefik-routes.yml", format!("{routes:#}"))?;
+        let settings = file("traefik.yml", format!("{settings:#}"))?;
+        let traefik = match peers {
+            Peers::All(program) => program.display().to_string(),
+            Peers::None | Peers::WithoutTraefik => String::new(),
+        };
         let proxies = [
             &["/program/skep", "gateway", "run"][..],
             &["haproxy", "-db", "-f", &haproxy],
             &["nginx", "-c", &nginx],
             &["caddy", "run", "--config", &caddy],
+            &[&traefik, "--configFile", &settings],
         ];
-        let proxies = proxies.into_iter().map(|words| spawn(&space, folder, words));
+        let wanted = proxies.into_iter().take(peers.sides().len());
+        let proxies = wanted.map(|words| spawn(&space, folder, words));
         Ok(Self {
             proxies: proxies.collect::<Result<_>>()?,
             host: host(number, 0),

@@ -11,18 +11,19 @@ use crate::bench::statistics::{Median, median};
 pub const P50: &str = "half load, p50";
 pub const P99: &str = "half load, p99";
 pub const IDLE: &str = "memory, idle";
-pub const CONNECTIONS: &str = "memory, 9,000 connections";
+pub const CONNECTIONS: &str = "memory, many connections";
 pub const ROUTES: &str = "memory, 5,000 routes";
 
-/// The gateway's figure as a ratio to that of HAProxy, nginx and Caddy.
-type Goals = [Option<Bound>; 3];
+/// The gateway's figure as a ratio to that of HAProxy, nginx, Caddy and Traefik.
+type Goals = [Option<Bound>; 4];
 
 const COST: Goals = [
     Some(Bound::AtLeast(0.9)),
     Some(Bound::AtLeast(1.0)),
     Some(Bound::AtLeast(1.0)),
+    Some(Bound::AtLeast(1.0)),
 ];
-const NONE: Goals = [None; 3];
+const NONE: Goals = [None; 4];
 /// MiB of the idle gateway.
 const SMALL: Bound = Bound::AtMost(30.0);
 /// What a CPU second is worth among 5,000 routes, compared with ten.
@@ -48,7 +49,7 @@ pub const ALL: &[Figure] = &[
     figure("1 MB downloads", "1/CPU s", COST),
     figure("1 MB downloads, TLS", "1/CPU s", COST),
     figure(P50, "us", NONE),
-    figure(P99, "us", [Some(Bound::AtMost(1.0)); 3]),
+    figure(P99, "us", [Some(Bound::AtMost(1.0)); 4]),
     figure(IDLE, "MiB", NONE),
     figure(CONNECTIONS, "MiB", NONE),
     figure(ROUTES, "MiB", NONE),
@@ -98,7 +99,7 @@ pub fn of_rows(rows: &[Row]) -> Report {
     let mut paragraphs = vec![
         table(&peers.map(|peer| format!("|{gateway} / {peer}")).concat(), ratios),
         format!(
-            "Goals: {} (HAProxy) and {} (nginx, Caddy) for requests per CPU second, p99 {}.",
+            "Goals: {} (HAProxy) and {} (the others) for requests per CPU second, p99 {}.",
             COST[0].map_or_else(String::new, describe),
             COST[1].map_or_else(String::new, describe),
             describe(Bound::AtMost(1.0)),
