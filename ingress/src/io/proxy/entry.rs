@@ -45,15 +45,17 @@ impl Gateway {
         } else {
             framing::size(&downstream.req_header().headers)
         };
-        let own = downstream.req_header().extensions.get::<Arc<Transit>>();
+        // pingora would copy the extensions with the head.
+        let mut extensions = std::mem::take(downstream.req_header_mut().extensions_mut());
+        let transit = extensions.remove::<Arc<Transit>>();
         call.transit
-            .insert(own.unwrap_or(&link.transit).clone())
+            .insert(transit.unwrap_or_else(|| link.transit.clone()))
             .begin(size);
         if downstream.is_http2() {
             let turn = link.ticket.turn();
             call.turn = Some(turn.ok_or_else(|| plain(StatusCode::TOO_MANY_REQUESTS))?);
             downstream.set_write_timeout(Some(link.ticket.times().stall));
-            call.upload = downstream.req_header().extensions.get().cloned();
+            call.upload = extensions.remove();
         } else {
             downstream.set_read_timeout(Some(link.ticket.times().stall));
             link.enter(if downstream.is_body_done() {
