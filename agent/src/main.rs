@@ -11,11 +11,14 @@ use skep_agent::cli::{
 use skep_agent::daemon;
 use skep_agent::docker_socket::{self, relay, switch};
 use skep_agent::doctor;
-use skep_agent::io::memory::{forbid_dumps, keep_little};
+use skep_agent::io::memory::forbid_dumps;
 use skep_agent::{logging, say};
 
+/// The C library's allocator took a tenth of the gateway's CPU time, and a quarter of a busy leader's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
-    keep_little();
     match parse().and_then(|cli| run(cli.command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

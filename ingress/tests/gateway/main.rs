@@ -17,3 +17,7 @@ mod stage;
 mod task;
 mod tasks;
 mod upgrade;
+
+/// The tests of the gateway's memory need the allocator of the program `skep`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

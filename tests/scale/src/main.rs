@@ -23,6 +23,10 @@ mod usage;
 use anyhow::{Context, Result};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
+/// The allocator of the program `skep`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> Result<()> {
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     // The managers' own warnings, without those of openraft about the leader that the run kills.

@@ -41,7 +41,6 @@ const THIS: &str = "xtask/src/lint/tidy.rs";
 /// Files outside `ebpf/` that may be unsafe. Each makes a call that no crate offers otherwise, or replaces functions of the C library
 /// for the simulation.
 const UNSAFE: &[&str] = &[
-    "agent/src/io/memory.rs",
     "agent/src/network/io/readable.rs",
     "probe/src/io/priority.rs",
     "tests/fuzz/src/coverage.rs",
