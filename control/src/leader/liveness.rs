@@ -22,7 +22,7 @@ use patience::{Awake, Crowd, LOOK};
 const MISSED: u32 = 3;
 /// A node is late when it has missed this many heartbeats.
 const LATE: u32 = 2;
-/// A swarm with more nodes is judged less often, so that the cost stays the same.
+/// For each further group of so many nodes, the checks are one [`LOOK`] further apart. So their cost does not grow with the swarm.
 const NODES_OF_LOOK: usize = 250;
 
 /// The new state of a node, if its state has to change. `said` is what the node says in its session.
@@ -42,7 +42,7 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
     let (mut awake, mut crowd) = (Awake::new(Instant::now()), Crowd::default());
     for look in 0_usize.. {
         tokio::time::sleep(LOOK).await;
-        // If this manager stands still after this line, the stop counts as nobody's silence.
+        // If this manager pauses after this line, the pause does not count against any node.
         awake.look(Instant::now());
         let Some(since) = dispatcher.since() else {
             continue;
@@ -85,7 +85,12 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
             });
         }
         // Together, so that the nodes of a failed rack share log entries, and their tasks are not moved to each other.
-        join_all(reports.into_iter().map(|report| record(&*log, report))).await;
+        tokio::select! {
+            biased;
+            _ = join_all(reports.into_iter().map(|report| record(&*log, report))) => {}
+            // The leader hears heartbeats during a slow commit, so that time is no stall.
+            () = awake.keep_looking() => {}
+        }
     }
 }
 

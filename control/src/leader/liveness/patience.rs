@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 /// The time between two looks at the nodes.
 pub const LOOK: Duration = Duration::from_millis(200);
-/// A longer gap between two looks means that this manager is short of CPU time. Heartbeats then wait as long as the look did.
+/// A longer gap between two looks means that this manager is short of CPU time. Heartbeats are then delayed just as long.
 const STALL: Duration = Duration::from_secs(1);
 /// A longer gap means that this manager did not run, for example because its virtual machine was paused.
 const STOOD_STILL: Duration = Duration::from_secs(5);
 /// The most stalls that are remembered.
 const STALLS: usize = 256;
-/// A late node gets this much more time for each other node that is late too. So a new leader must open only 20 sessions a second.
+/// A late node gets this much more time for each other node that is late too. So a new leader needs to open only 20 sessions a second.
 const FOR_EACH_OTHER: Duration = Duration::from_millis(50);
 
 /// Tracks when this manager could not hear heartbeats. The silence of that time says nothing about the nodes.
@@ -49,6 +49,14 @@ impl Awake {
             if self.stalls.len() > STALLS {
                 self.stalls.pop_front();
             }
+        }
+    }
+
+    /// Records a look after each [`LOOK`]. Never returns.
+    pub async fn keep_looking(&mut self) {
+        loop {
+            tokio::time::sleep(LOOK).await;
+            self.look(Instant::now());
         }
     }
 

@@ -71,6 +71,16 @@ async fn a_verdict_that_cannot_be_recorded_is_proposed_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_commit_gives_other_silent_nodes_no_more_time() {
+    let leader = watching(&["a", "b"]);
+    leader.log.answers.lock().push_back(Answer::Late(4));
+    pass(3).await;
+    leader.open("b").beat(0);
+    pass(17).await;
+    assert!(is_down(&leader, "a") && is_down(&leader, "b"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_that_returns_has_the_state_that_it_reports() {
     let leader = watching(&["a"]);
     pass(16).await;
