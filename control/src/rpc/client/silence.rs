@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -22,6 +24,8 @@ const SILENCE: Duration = Duration::from_millis(2500);
 /// The pause before the node asks again.
 const AGAIN: Duration = Duration::from_secs(4);
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+/// If a manager has not answered after this time, the node also asks the next manager.
+const ASK_NEXT: Duration = Duration::from_secs(1);
 /// After so long without a question, the node closes its connection to the other manager.
 const CALM: Duration = Duration::from_secs(60);
 
@@ -67,7 +71,12 @@ impl Managers for Dialed {
         };
         let mut client = DispatcherClient::new(channel.clone());
         let answer = timely(ASK_TIMEOUT, Nothing {}, |request| client.leader(request)).await;
-        let leader = answer.ok()?.leader;
+        let leader = match answer {
+            Ok(answer) => answer.leader,
+            // A manager of an older version cannot say who leads. The node then leaves a silent leader, as nodes of that version do.
+            Err(status) if status.code() == tonic::Code::Unimplemented => String::new(),
+            Err(_) => return None,
+        };
         *self.kept.lock() = Some((address.to_string(), channel));
         Some(leader)
     }
@@ -101,16 +110,23 @@ pub async fn until_replaced(managers: &impl Managers, address: &str, last_read: 
 async fn is_replaced(managers: &impl Managers, address: &str) -> bool {
     let mut others = managers.addresses();
     others.retain(|other| other != address);
-    let mut is_unknown = false;
-    for other in &others {
-        match managers.leader(other).await {
+    let (mut asking, mut is_unknown) = (FuturesUnordered::new(), false);
+    let mut others = others.iter();
+    loop {
+        asking.extend(others.next().map(|other| managers.leader(other)));
+        let answer = tokio::select! {
+            biased;
+            answer = asking.next() => answer,
+            () = sleep(ASK_NEXT), if others.len() > 0 => continue,
+        };
+        match answer {
             // That manager may be cut off itself.
-            Some(leader) if leader.is_empty() => is_unknown = true,
-            Some(leader) => return leader != address,
-            None => {}
+            Some(Some(leader)) if leader.is_empty() => is_unknown = true,
+            Some(Some(leader)) => return leader != address,
+            Some(None) => {}
+            None => return is_unknown,
         }
     }
-    is_unknown
 }
 
 #[cfg(test)]
@@ -119,7 +135,9 @@ mod tests {
 
     use super::*;
 
-    /// The node waits for the manager `a`. The managers `b` and `c` give these answers after 100 ms.
+    const FROZEN: Option<&str> = Some("frozen");
+
+    /// The node waits for the manager `a`. The managers `b` and `c` give these answers after 100 ms. The answer [`FROZEN`] never arrives.
     struct Scripted {
         answers: Mutex<[Option<&'static str>; 2]>,
         questions: Mutex<u32>,
@@ -134,7 +152,12 @@ mod tests {
             assert_ne!(address, "a", "the silent manager gets no more work");
             *self.questions.lock() += 1;
             sleep(Duration::from_millis(100)).await;
-            self.answers.lock()[usize::from(address == "c")].map(String::from)
+            let answer = self.answers.lock()[usize::from(address == "c")];
+            if answer == FROZEN {
+                sleep(ASK_TIMEOUT).await;
+                return None;
+            }
+            answer.map(String::from)
         }
     }
 
@@ -165,6 +188,11 @@ mod tests {
             let leaves = leaves_within(3, &saying(answers), &LastRead::now()).await;
             assert!(leaves, "{answers:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_second_frozen_manager_costs_only_a_second() {
+        assert!(leaves_within(4, &saying([FROZEN, Some("c")]), &LastRead::now()).await);
     }
 
     #[tokio::test(start_paused = true)]
