@@ -247,7 +247,7 @@ impl Dispatcher {
         }
     }
 
-    /// Stops the time for a node whose heartbeats are not read, because its earlier news waits for room. Never returns.
+    /// Does not count the time in which a node's heartbeats are unread because the queue of reports is full. Never returns.
     async fn excuse(&self, node_id: &str) {
         loop {
             let began = Instant::now();

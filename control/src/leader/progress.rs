@@ -18,7 +18,7 @@ pub struct Progress {
 impl Progress {
     /// A set was computed from the state at `index`; `sent` says whether it differed and went out.
     pub fn compute(&mut self, index: u64, sent: bool) {
-        // A node acknowledges each index only once. A second set has the same index if it only releases tasks, or begins a session.
+        // A node acknowledges each index only once. A message repeats an index when it only releases tasks, or is the first of a session.
         if sent && self.acknowledged != Some(index) {
             self.outstanding.push_back((index, self.computed));
         }

@@ -112,7 +112,7 @@ pub enum Kind {
     Bulk,
     /// Pulses between managers: a thread of their own serves them ([`crate::raft::pulse`]).
     Pulses,
-    /// A node's session. The connection ends as soon as other connections if the manager's host is gone, but waits for a slow manager.
+    /// A node's session. If the manager's host is gone, the connection ends as quickly as any other. But it waits for a slow manager.
     Session,
 }
 
@@ -185,7 +185,7 @@ impl Dialer {
         Ok(endpoint.connect_with_connector_lazy(connector))
     }
 
-    /// How long to wait for the process at the other end, if other channels wait for `usual`.
+    /// How long to wait for the process at the other end: [`PATIENCE`] for a session, and `usual` for other channels.
     fn patience(&self, usual: Duration) -> Duration {
         if self.kind == Kind::Session {
             PATIENCE
@@ -247,7 +247,8 @@ impl Dialer {
 }
 
 /// Makes the kernel end the connection if sent bytes are not acknowledged within `limit` (`TCP_USER_TIMEOUT` in tcp(7)). A kernel
-/// acknowledges however busy its processes are, so this notices only a host or a network that is gone.
+/// acknowledges however busy its processes are, so this notices a host or a network that is gone. It also notices a peer
+/// whose receive buffer stays full for that long.
 pub fn limit_unacknowledged(stream: &TcpStream, limit: Duration) -> std::io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(limit))
 }

@@ -83,7 +83,7 @@ impl<S> Closable<S> {
         }
     }
 
-    /// Makes the stream note each read there.
+    /// Makes the stream record the time of each read in `last_read`.
     pub fn noting(self, last_read: Option<LastRead>) -> Closable<S> {
         Closable { last_read, ..self }
     }

@@ -53,7 +53,7 @@ impl<T> Table<T> {
         }
     }
 
-    /// Lower limits take no place away: they apply to newcomers.
+    /// Lower limits apply only to new entries.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }

@@ -147,7 +147,7 @@ impl<K: Key + Clone, V: Clone> SharedMap<K, V> {
         Some(old.last_entry().1.clone())
     }
 
-    /// Lets `change` work on a list with the root. Then adds or removes levels, so that the tree has one root that branches.
+    /// Lets `change` work on a list with the root. Then adds or removes levels, so that the root has at least two children or is a single entry.
     fn change<T>(&mut self, change: impl FnOnce(&mut Vec<Link<K, V>>) -> T) -> T {
         let mut top = Vec::from_iter(self.root.take());
         let result = change(&mut top);
@@ -231,7 +231,7 @@ impl<'a, K, V> Iter<'a, K, V> {
         self.links.first()
     }
 
-    /// Enters the first of `links`. Returns false if that is no branch.
+    /// Enters the first of `links`. Returns false if that link is not a branch.
     fn descend(&mut self) -> bool {
         let Some((first, rest)) = self
             .links

@@ -44,7 +44,7 @@ pub trait Indexed: Clone {
 /// An entry of the index. The entries of one key lie together, ordered by id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    /// Of `by` and `text`. The hash decides only where the entries lie, so other builds may use another function.
+    /// The hash of `by` and `text`. It decides only where the entries lie, so other builds may use another function.
     hash: u64,
     id: Box<str>,
     by: By,

@@ -34,7 +34,7 @@ impl Key for String {
 #[derive(Clone)]
 pub enum Node<K, V> {
     Entry(K, V),
-    /// Is sorted and never empty. All entries of a tree have the same depth.
+    /// The links are sorted, and there is at least one. All entries of a tree have the same depth.
     Branch(Vec<Link<K, V>>),
 }
 
@@ -61,7 +61,7 @@ impl<K, V> Link<K, V> {
         }
     }
 
-    /// Is empty for an entry.
+    /// The children of a branch. An entry has none.
     pub fn below(&self) -> &[Link<K, V>] {
         match &*self.node {
             Node::Entry(..) => &[],

@@ -28,7 +28,7 @@ pub struct Load {
     /// The number of tasks on the node, without those that were told to stop.
     pub tasks: usize,
     by_service: BTreeMap<String, usize>,
-    /// Has the [`bit`] of each service in `by_service`. The scheduler asks every node about a service that most nodes do not run.
+    /// The [`bit`] of each service in `by_service` is set. The scheduler asks every node about a service that most nodes do not run.
     service_bits: [u64; 4],
 }
 
