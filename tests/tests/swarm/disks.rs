@@ -142,11 +142,15 @@ fn a_manager_with_a_full_disk_waits_for_room(stage: &Stage) -> Result<()> {
         ensure!(error.contains("the disk is full"), "{error}");
         let containers = node.docker_ok(&["ps", "--quiet", "--no-trunc"])?;
         ensure!(containers.contains(&before[0].id), "{containers}");
-        let status = node.skep(&["status"])?;
-        ensure!(
-            status.starts_with("failing: the state directory /var/lib/skep is full"),
-            "{status}"
-        );
+        // The manager may notice the full disk before the agent's regular check does.
+        until("the status to name the full disk", PATIENCE, || {
+            let status = node.skep(&["status"])?;
+            ensure!(
+                status.starts_with("failing: the state directory /var/lib/skep is full"),
+                "{status}"
+            );
+            Ok(Some(()))
+        })?;
         let doctor = node.skep_output(&["doctor"])?.stdout;
         ensure!(
             doctor.starts_with("error disk: the disk of /var/lib/skep is full"),
