@@ -15,6 +15,7 @@ use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::core::volume_backups::cover::{Cover, is_per_node};
 use skep_swarm::core::volume_backups::items::has_turn;
 use skep_swarm::core::volume_backups::{DEFAULT_SCHEDULE, labels};
+use skep_swarm::core::volume_copies::failover::way_out;
 use skep_swarm::core::{level, volumes};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
@@ -329,7 +330,9 @@ fn locate(state: &ClusterState, volume: &str, asked: Option<&str>) -> anyhow::Re
         ([node], _) => *node,
         ([], Some(asked)) => bail!("node {asked} not found"),
         (_, Some(asked)) => bail!("several nodes have the name {asked}: give the node's id"),
-        ([], None) => bail!("no task uses {volume}: name its node with --node"),
+        ([], None) => bail!(
+            "no task uses a volume named {volume}: check the name with 'skep volume ls', or name its node with --node"
+        ),
         (several, None) => {
             let names = several
                 .iter()
@@ -341,6 +344,12 @@ fn locate(state: &ClusterState, volume: &str, asked: Option<&str>) -> anyhow::Re
             )
         }
     };
+    ensure!(
+        node.state() != NodeState::Down,
+        "{} is down, and has {volume}: {}",
+        node_name(node),
+        way_out(state, &node.id)
+    );
     let cover = Cover::of(state, &node.id);
     let unit = cover.unit_of(volume);
     let volumes: Vec<String> = unit.map_or_else(

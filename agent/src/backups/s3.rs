@@ -150,7 +150,15 @@ impl S3 {
                     std::thread::sleep(pause)
                 }
                 _ => {
-                    return answer.map_err(|reason| format!("cannot reach {}: {reason}", self.item.endpoint));
+                    return answer.map_err(|reason| {
+                        let hint = match reason.contains("UnknownIssuer") {
+                            true => {
+                                ". Give the server's root certificate to 'skep volume target' with --ca-file"
+                            }
+                            false => "",
+                        };
+                        format!("cannot reach {}: {reason}{hint}", self.item.endpoint)
+                    });
                 }
             }
         }

@@ -8,12 +8,14 @@ mod copies;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cron::{settings, swarm_labels};
+use super::duration::age;
 use super::finding::Finding;
 use super::level;
 use super::overview::{Counted, managers, members, quorum, services};
 use super::state::{ClusterState, is_wanted, node_name};
 use super::volume_backups::cover::{Cover, Unit};
 use super::volume_backups::due;
+use super::volume_copies::failover::way_out;
 use crate::model::{DiskMeasure, Node, NodeState, Run, RunState, SECOND, TaskState};
 
 const RULES: &[Rule] = &[
@@ -145,15 +147,21 @@ pub fn of_service(state: &ClusterState, counted: &Counted) -> Vec<Fault> {
     found.collect()
 }
 
-fn lacks_tasks(_: &ClusterState, counted: &Counted) -> Option<Fault> {
+fn lacks_tasks(state: &ClusterState, counted: &Counted) -> Option<Fault> {
     let (running, wanted) = (counted.status.running_tasks, counted.status.desired_tasks);
     if running >= wanted || !counted.runs_always() {
         return None;
     }
     let (name, reason) = (&counted.service.spec.name, failure(counted));
     let why = reason.unwrap_or("still starting");
+    let (why, remedy) = match awaited_node(state, counted) {
+        Some(node) => (
+            format!("{why}. Its data is on {}, which is down", node_name(node)),
+            way_out(state, &node.id),
+        ),
+        None => (why.to_string(), format!("docker service ps --no-trunc {name}")),
+    };
     let text = format!("service {name} runs {running} of {wanted} tasks: {why}");
-    let remedy = format!("docker service ps --no-trunc {name}");
     let finding = match running {
         0 if reason.is_some() => Finding::error("service", text, remedy),
         _ => Finding::warning("service", text, remedy),
@@ -162,6 +170,24 @@ fn lacks_tasks(_: &ClusterState, counted: &Counted) -> Option<Fault> {
         step: counted.replaced().map_or(0, |count| 1 + count),
         ..Fault::new(name, finding)
     })
+}
+
+/// The node that has the data of a waiting task, if that node is down.
+fn awaited_node<'a>(state: &'a ClusterState, counted: &Counted) -> Option<&'a Node> {
+    let waiting = counted
+        .tasks
+        .iter()
+        .filter(|task| is_wanted(task) && task.node_id.is_empty());
+    let mut nodes = waiting.filter_map(|task| state.nodes.get(&task.volume_node));
+    let is_taken_over = |node: &Node| {
+        state
+            .volume_moves
+            .values()
+            .any(|of| of.from == node.id && !of.phase().is_decided())
+    };
+    nodes
+        .find(|node| is_down(node) && node.awaited_as.is_none() && !is_taken_over(node))
+        .map(|node| &**node)
 }
 
 fn update_failed(_: &ClusterState, counted: &Counted) -> Option<Fault> {
@@ -302,11 +328,13 @@ fn backup_is_missing(state: &ClusterState, node: &Node, unit: &Unit, facts: &Fac
     {
         0 => format!("{what}. There is no backup yet"),
         at => format!(
-            "{what}. The newest backup is {} h old",
-            (facts.now - at / SECOND).max(0) / 3600
+            "{what}. The newest backup is {} old",
+            age(facts.now - at / SECOND)
         ),
     };
-    let remedy = format!("skep volume backup {first} --node {name}");
+    let remedy = format!(
+        "mend the cause (skep volume target changes the place or the key); then skep volume backup {first} --node {name}"
+    );
     Some(Fault::new(
         &format!("{name}/{first}"),
         Finding::warning("volume-backup", text, remedy),

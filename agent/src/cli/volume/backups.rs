@@ -1,6 +1,6 @@
 //! `skep volume backup`, `backups`, `restore` and `test`. Chooses the backup for a time, and says what a restore will do.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
@@ -207,7 +207,25 @@ async fn find_copy(which: &Which, choice: &Choice) -> anyhow::Result<Option<(Sit
     ))
 }
 
+/// A time in the future would choose the newest data, which has the very mistake that the user wants to undo.
+fn ensure_past(text: &str, zone: &TimeZone, now: Timestamp) -> anyhow::Result<()> {
+    // A date alone stands for the end of its day, so today's date is allowed.
+    let slack = if text.contains(':') { 60 } else { 24 * 3600 };
+    let clock = now
+        .to_zoned_datetime(zone.clone())
+        .strftime("%Y-%m-%dT%H:%M:%S%:z")
+        .to_string();
+    ensure!(
+        parse_time(text, zone)? / SECOND < now.as_second() + slack,
+        "{text} is in the future: this host's time is {clock}"
+    );
+    Ok(())
+}
+
 pub async fn restore(which: Which, choice: Choice, only: bool, yes: bool) -> anyhow::Result<()> {
+    if let Some(text) = &choice.at {
+        ensure_past(text, &TimeZone::system(), Timestamp::now())?;
+    }
     let (mut site, origin) = match find_copy(&which, &choice).await? {
         Some(found) => found,
         None => find(&which, &choice).await?,
@@ -260,5 +278,23 @@ mod tests {
         ];
         assert_eq!(times.map(chosen), [2, 1, 2, 2, 0]);
         assert!(parse_time("yesterday", &zone).is_err());
+    }
+
+    #[test]
+    fn a_time_in_the_future_is_refused() {
+        let (zone, now) = (
+            TimeZone::fixed(jiff::tz::offset(1)),
+            "2026-12-23T13:00Z".parse().unwrap(),
+        );
+        let times = [
+            "2026-12-23T14:00",
+            "2026-12-23",
+            "2026-12-23T14:00Z",
+            "2026-12-24",
+        ];
+        assert_eq!(
+            times.map(|text| ensure_past(text, &zone, now).is_ok()),
+            [true, true, false, false]
+        );
     }
 }

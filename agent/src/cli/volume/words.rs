@@ -40,7 +40,7 @@ pub fn proposal(proposal: &Proposal) -> String {
             false => "Some data has too many files to measure now, so time and room are unknown. If a disk fills up, that move is undone.".to_string(),
         });
         lines.push(format!(
-            "The old data is kept on {from} under a new name, until you remove it. Copies on other nodes begin anew, without their history."
+            "The old data is kept on {from} under a new name, until you remove it. If it has a copy on another node, that copy begins anew, without its history."
         ));
     }
     lines.join("\n")

@@ -71,7 +71,8 @@ impl<'a> Asked<'a> {
     pub async fn stock(&self, node: &Node, names: &[String]) -> Result<Stock, ApiError> {
         let (name, names) = (node_name(node), names.join(","));
         if node.state() == NodeState::Down {
-            return Err(fail(StatusCode::CONFLICT, format!("{name} is down")));
+            let text = format!("{name} is down: {}", failover::way_out(self.state, &node.id));
+            return Err(fail(StatusCode::CONFLICT, text));
         }
         let page = match self.api.manager_id() == node.id {
             true => self.api.daemon.page(&format!("stock/{names}")).await,

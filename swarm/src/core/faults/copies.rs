@@ -155,8 +155,6 @@ fn data_is_away(state: &ClusterState, unit: &Unit, now: Timestamp) -> Option<Fin
         }
         _ => {}
     }
-    let remedy = format!(
-        "start {from} again; or, if it stays off, go on with the copy: skep volume failover --from {from}"
-    );
+    let remedy = failover::way_out(state, unit.node_id);
     Some(Finding::error("volume-failover", text, remedy))
 }

@@ -252,6 +252,12 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
         "{}",
         faults(&world)
     );
+    let first = find(&world.state, &Facts::default()).remove(0).finding;
+    let first = format!("{first:?}");
+    assert!(
+        first.contains("Its data is on n1, which is down") && first.contains("failover --from n1"),
+        "{first}"
+    );
     let removal = Change::RemoveNode(RemoveNode {
         id: "n1".into(),
         force: true,

@@ -16,6 +16,23 @@ pub fn whole_copies<'a>(state: &'a ClusterState, node_id: &str, volumes: &[Strin
     copies
 }
 
+/// Tells users how to go on while a node with data is down.
+pub fn way_out(state: &ClusterState, node_id: &str) -> String {
+    let name = state.name_of_node(node_id);
+    let mut copies = state.volume_copies.values();
+    if copies.any(|copy| copy.from == node_id && copy.is_whole()) {
+        format!(
+            "start {name} again; or, if it stays off, go on with the copy: skep volume failover --from {name}"
+        )
+    } else {
+        let data = match state.backup_target {
+            Some(_) => "the newest backups",
+            None => "empty volumes",
+        };
+        format!("start {name} again; or, if it is lost for good, go on with {data}: docker node rm {name}")
+    }
+}
+
 /// The fail-over of these volumes and of those that belong to them. The move has no id yet.
 ///
 /// # Errors

@@ -68,9 +68,10 @@ fn full_disks() -> Result<()> {
     })?;
     sh(source, &change)?;
     wait_for_change(holder, second).context("the source's disk is full")?;
+    let now = holder.exec(&["date", "-u", "+%FT%TZ"])?.ok()?;
     refusal(
         holder,
-        "volume restore data --yes --at 2100-01-01T00:00",
+        &format!("volume restore data --yes --at {}", now.trim()),
         "no space left",
     )?;
     ensure!(
