@@ -11,7 +11,7 @@ use skep_agent::cli::{
 use skep_agent::daemon;
 use skep_agent::docker_socket::{self, relay, switch};
 use skep_agent::doctor;
-use skep_agent::io::memory::forbid_dumps;
+use skep_agent::io::memory::{forbid_dumps, keep_little};
 use skep_agent::{logging, say};
 
 /// The C library's allocator took a tenth of the gateway's CPU time, and a quarter of a busy leader's.
@@ -32,6 +32,7 @@ fn run(command: Command) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     match command {
         Command::Agent(options) => {
+            keep_little();
             forbid_dumps()?;
             logging::begin(&options.log)?;
             choose_provider()?;
