@@ -102,7 +102,7 @@ enum BenchOf {
     Ingress(bench::ingress::Options),
     /// What the control plane takes for what users do, beside Docker's own Swarm mode.
     Control(bench::control::Options),
-    /// What the HTTP gateway costs, beside HAProxy, nginx, Caddy and Traefik.
+    /// Compares the HTTP gateway's CPU time and memory with HAProxy, nginx, Caddy and Traefik.
     Gateway(bench::gateway::Options),
     /// What the way between two containers costs, beside Docker's own overlay and the kernel's bridge and VXLAN.
     Net(bench::net::Options),
