@@ -22,6 +22,7 @@ pub mod object;
 pub mod payload;
 pub mod predefined;
 pub mod probe_key;
+mod shared;
 pub mod spec;
 pub mod stock;
 #[cfg(test)]
@@ -50,6 +51,7 @@ pub use object::*;
 pub use payload::*;
 pub use predefined::*;
 pub use probe_key::*;
+pub use shared::Shared;
 pub use spec::*;
 pub use time::*;
 pub use trust::*;

@@ -44,10 +44,10 @@ fn same_networks(service: &Service, task: &Task) -> bool {
 }
 
 fn same_template(asked: &TaskSpec, task: &Task, node: Option<&Node>) -> bool {
-    if *asked == task.spec {
+    if *asked == *task.spec {
         return true;
     }
-    let (mut asked, mut made) = (asked.clone(), task.spec.clone());
+    let (mut asked, mut made) = (asked.clone(), TaskSpec::clone(&task.spec));
     defaults::insert_into_task(&mut asked);
     defaults::insert_into_task(&mut made);
     let state = task.status.state;
@@ -79,7 +79,7 @@ mod tests {
     fn defaults_that_are_written_out_replace_nothing() {
         let mut asked = TaskSpec::default();
         let task = Task {
-            spec: asked.clone(),
+            spec: asked.clone().into(),
             ..Task::default()
         };
         defaults::insert_into_task(&mut asked);

@@ -155,7 +155,8 @@ fn stand_in(state: &ClusterState, service: &Service, node_id: &str) -> Option<Ar
         service: Annotations {
             name: service.spec.name.clone(),
             labels: service.spec.labels.clone(),
-        },
+        }
+        .into(),
         slot: 1,
         spec: service.spec.task.clone(),
         ..Task::default()

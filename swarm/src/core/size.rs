@@ -11,7 +11,7 @@ use crate::model::*;
 
 /// The most tasks that one service may want at a time.
 pub const MAX_TASKS: u64 = 100_000;
-/// The most bytes that the tasks of one service may take. Each task holds a copy of the spec.
+/// The most bytes that the tasks of one service may take. In a snapshot, each task has a copy of the spec.
 const MAX_TASKS_BYTES: u64 = 256 << 20;
 /// The bytes of any change. An entry that does not fit into a message could never reach the other managers, and would block all later
 /// entries. The other half of the message is for the entries that are sent with it.

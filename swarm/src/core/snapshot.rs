@@ -3,6 +3,7 @@
 //!
 //! The protobuf tags are part of the disk and wire format.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use prost::Message;
@@ -146,10 +147,11 @@ fn records<'a, T: Clone + 'a>(by_id: impl IntoIterator<Item = (&'a String, &'a A
 }
 
 pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
-    let snapshot = Snapshot::decode(bytes)?;
+    let mut snapshot = Snapshot::decode(bytes)?;
     if snapshot.format != FORMAT {
         return Err(SnapshotError::Format(snapshot.format));
     }
+    share_specs(&mut snapshot.tasks);
     Ok(ClusterState {
         index: snapshot.index,
         cluster: snapshot.cluster.map(Arc::new),
@@ -195,6 +197,17 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
             })
             .collect(),
     })
+}
+
+/// Lets the tasks of one version of a service share their spec again. A snapshot has a copy in each task.
+fn share_specs(tasks: &mut [Task]) {
+    let mut firsts = BTreeMap::new();
+    for task in tasks {
+        let first = firsts.entry((&task.service_id, task.spec_version));
+        let (spec, service) = first.or_insert_with(|| (task.spec.clone(), task.service.clone()));
+        task.spec.share_with(spec);
+        task.service.share_with(service);
+    }
 }
 
 fn by_id<T, M: FromIterator<(String, Arc<T>)>>(records: Vec<T>, id: impl Fn(&T) -> &String) -> M {

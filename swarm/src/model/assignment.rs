@@ -19,6 +19,7 @@ use super::container::Driver;
 use super::json::{Labels, Word};
 use super::network::IpamConfig;
 use super::object::*;
+use super::shared::Shared;
 use super::spec::*;
 use super::time::{Nanos, Timestamp};
 use super::trust::ManagerId;
@@ -336,11 +337,11 @@ pub struct TaskItem {
     #[prost(string, tag = "2")]
     pub service_id: String,
     #[prost(message, required, tag = "3")]
-    pub service: Annotations,
+    pub service: Shared<Annotations>,
     #[prost(uint64, tag = "4")]
     pub slot: u64,
     #[prost(message, required, tag = "5")]
-    pub spec: TaskSpec,
+    pub spec: Shared<TaskSpec>,
     #[prost(enumeration = "TaskState", tag = "6")]
     pub desired_state: i32,
     #[prost(message, repeated, tag = "7")]

@@ -11,6 +11,7 @@ use super::join_token::JoinToken;
 use super::json::{Labels, Word};
 use super::network::{IpamConfig, NetworkSpec};
 use super::probe_key::ProbeKeyChange;
+use super::shared::Shared;
 use super::spec::*;
 use super::time::Timestamp;
 use super::update::UpdateProgress;
@@ -360,14 +361,14 @@ pub struct Task {
     pub service_id: String,
     /// Name and labels of the service when the task was made (`ServiceAnnotations` in swarmkit).
     #[prost(message, required, tag = "4")]
-    pub service: Annotations,
+    pub service: Shared<Annotations>,
     #[prost(uint64, tag = "5")]
     pub slot: u64,
     /// Empty until scheduled.
     #[prost(string, tag = "6")]
     pub node_id: String,
     #[prost(message, required, tag = "7")]
-    pub spec: TaskSpec,
+    pub spec: Shared<TaskSpec>,
     #[prost(uint64, tag = "8")]
     pub spec_version: u64,
     /// Written by managers only.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::container::{ContainerSpec, Driver};
 use super::json::{Labels, Word, Words, is_empty};
+use super::shared::Shared;
 use super::time::Nanos;
 use super::update::UpdateConfig;
 
@@ -39,7 +40,7 @@ pub struct ServiceSpec {
     pub labels: Labels,
     #[prost(message, required, tag = "3")]
     #[serde(rename = "TaskTemplate")]
-    pub task: TaskSpec,
+    pub task: Shared<TaskSpec>,
     /// One replica if absent.
     #[prost(oneof = "ServiceMode", tags = "4, 5, 6, 7")]
     #[serde(with = "mode", default = "mode::absent")]

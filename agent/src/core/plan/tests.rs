@@ -16,11 +16,13 @@ fn task(id: &str, desired: TaskState) -> TaskItem {
         service: Annotations {
             name: "web".into(),
             ..Annotations::default()
-        },
+        }
+        .into(),
         spec: TaskSpec {
             container: ContainerSpec::default(),
             ..TaskSpec::default()
-        },
+        }
+        .into(),
         desired_state: desired as i32,
         observed_state: TaskState::Assigned as i32,
         ..TaskItem::default()

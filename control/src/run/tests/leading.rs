@@ -86,7 +86,8 @@ pub(super) fn service_spec(replicas: u64) -> ServiceSpec {
                 ..Default::default()
             },
             ..Default::default()
-        },
+        }
+        .into(),
         mode: Some(ServiceMode::Replicated(ReplicatedMode {
             replicas: Some(replicas),
         })),

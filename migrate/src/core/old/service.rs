@@ -56,7 +56,7 @@ fn spec(spec: &mut Message) -> ServiceSpec {
     ServiceSpec {
         name,
         labels,
-        task: spec.message(2, "TaskTemplate", task),
+        task: spec.message(2, "TaskTemplate", task).into(),
         mode: mode(spec),
         update: spec.optional(6, "UpdateConfig", update),
         rollback: spec.optional(9, "RollbackConfig", update),

@@ -36,6 +36,8 @@ struct Slots {
     live: BTreeMap<(u64, String), usize>,
     /// The id of the node that holds a slot's local volumes.
     data: BTreeMap<u64, String>,
+    /// The service's name and labels in the first new task. Later tasks share their memory.
+    annotations: Option<Shared<Annotations>>,
 }
 
 /// For each slot of the service, finds the node that holds the slot's local volumes. This is the node where the slot's newest task ran.
@@ -127,6 +129,7 @@ impl Round {
             Slots {
                 live,
                 data: data(state, service_id),
+                annotations: None,
             }
         })
     }
@@ -195,7 +198,8 @@ fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round
         service: Annotations {
             name: service.spec.name.clone(),
             labels: service.spec.labels.clone(),
-        },
+        }
+        .into(),
         slot: step.slot,
         node_id: step.node_id.clone(),
         preassigned,
@@ -222,6 +226,11 @@ fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round
         },
         ..Default::default()
     };
+    let first = round
+        .slots(&step.service_id)
+        .annotations
+        .get_or_insert_with(|| task.service.clone());
+    task.service.share_with(first);
     if !state.nodes.contains_key(&task.volume_node)
         && let Some(home) = volumes::home_of(state, &task)
     {

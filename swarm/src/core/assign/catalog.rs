@@ -149,7 +149,7 @@ fn replace(shared: &mut Arc<Items>, items: Items) -> bool {
 /// Whether two versions of a task make their node need the same networks, secrets and configs. Most changes only change the status.
 fn needs_the_same(old: &Task, new: &Task) -> bool {
     (&old.node_id, is_live(old), &old.networks) == (&new.node_id, is_live(new), &new.networks)
-        && old.spec.container == new.spec.container
+        && old.spec == new.spec
 }
 
 fn peer(node: &Node) -> Peer {

@@ -1,16 +1,16 @@
 //! Checks that the work for one change does not grow with the swarm. Work is the number of objects that are visited in the state's maps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::catalog::received;
 use super::world::{World, node, service_spec};
 use crate::core::assign::catalog::Catalog;
 use crate::core::assign::view::View;
-use crate::core::overview;
 use crate::core::plan::plan;
 use crate::core::shared_map::VISITS;
 use crate::core::state::*;
+use crate::core::{overview, snapshot};
 use crate::model::*;
 
 const NODES: usize = 20;
@@ -234,4 +234,17 @@ fn counting_the_tasks_of_all_services_reads_each_task_once() {
         );
     }
     assert!(leader.work["count"] < 2 * 30 * REPLICAS, "{:?}", leader.work);
+}
+
+#[test]
+fn the_tasks_of_a_service_share_their_spec_also_after_a_snapshot() {
+    let state = Leader::of(NODES, 3).world.state;
+    let restored = snapshot::decode(&snapshot::encode(&state)).unwrap();
+    for state in [state, restored] {
+        let places = state
+            .tasks
+            .values()
+            .map(|task| (&raw const *task.spec, &raw const *task.service));
+        assert_eq!(BTreeSet::from_iter(places).len(), 3);
+    }
 }

@@ -37,11 +37,13 @@ fn task() -> TaskItem {
         service: Annotations {
             name: "web".into(),
             ..Annotations::default()
-        },
+        }
+        .into(),
         spec: TaskSpec {
             container,
             ..TaskSpec::default()
-        },
+        }
+        .into(),
         ..TaskItem::default()
     }
 }

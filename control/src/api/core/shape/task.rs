@@ -97,7 +97,7 @@ pub fn task_shape(state: &ClusterState, task: &model::Task) -> TaskShape {
         // Of a service Swarm shows the runtime, of a task it does not (moby daemon/cluster/convert/task.go).
         spec: TaskSpec {
             runtime: String::new(),
-            ..task.spec.clone()
+            ..TaskSpec::clone(&task.spec)
         },
         service_id: task.service_id.clone(),
         slot: task.slot,
