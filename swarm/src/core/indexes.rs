@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use super::state::{is_wanted, networks_of};
+use super::state::{has_ended, is_wanted, networks_of};
 use super::table::{By, Indexed};
 use super::volumes::is_live;
 use super::{gateway, payload, placement};
@@ -30,8 +30,13 @@ impl Indexed for Task {
             self.status.state() == TaskState::Running && is_wanted(self) && self.job_iteration.is_none();
         keys.extend(runs.then(|| key(By::RunsFor, &self.service_id)));
         keys.extend(is_live(self).then(|| key(By::LiveOn, &self.node_id)));
-        keys.extend(self.networks.iter().map(|on| key(By::Network, &on.network_id)));
-        keys.extend(payload::references(&self.spec.container).map(|(_, used)| key(By::Payload, &used.id)));
+        if !has_ended(self) {
+            keys.extend(self.networks.iter().map(|on| key(By::Network, &on.network_id)));
+            keys.extend(
+                payload::references(&self.spec.container).map(|(_, used)| key(By::Payload, &used.id)),
+            );
+        }
+        keys.extend(mark(By::Gateway, gateway::is_gateway_task(self)));
         keys.extend(mark(
             By::Waiting,
             self.status.state <= TaskState::Pending as i32 && is_wanted(self),

@@ -23,7 +23,7 @@ impl ServiceStatus {
         match &service.spec.mode {
             Some(ServiceMode::Replicated(mode)) if service.cron.is_none() && service.job.is_none() => {
                 ServiceStatus {
-                    running_tasks: state.tasks.by(By::RunsFor, &service.id).count() as u64,
+                    running_tasks: state.tasks.count(By::RunsFor, &service.id) as u64,
                     desired_tasks: mode.replicas.unwrap_or(1),
                     completed_tasks: 0,
                 }

@@ -14,7 +14,7 @@ use super::shared_map::{self, Iter, Prefix, Records, SharedMap};
 pub enum By {
     /// The name of a service or a network, in lower case.
     Name,
-    /// The id of a network that a task, a service or an attachment is on.
+    /// The id of a network that a task, a service or an attachment is on. Tasks that have ended are left out.
     Network,
     /// The id of the node of a task or an attachment.
     Node,
@@ -24,16 +24,23 @@ pub enum By {
     Service,
     /// The id of the service of a task that is wanted and runs, and is no part of a job.
     RunsFor,
-    /// The id of a secret or a config that a task uses.
+    /// The id of a secret or a config that a task uses. Tasks that have ended are left out.
     Payload,
     /// Marks a wanted task that has no addresses or no node yet.
     Waiting,
     /// Marks the ingress network.
     Ingress,
-    /// Marks the gateway's service.
+    /// Marks the gateway's service and its tasks.
     Gateway,
     /// Marks a service whose tasks are rebalanced.
     Rebalanced,
+}
+
+impl By {
+    /// Whether the index holds the objects themselves. That makes reading faster, but each change of an object must then write to the index.
+    fn holds_objects(self) -> bool {
+        self == By::Service
+    }
 }
 
 pub trait Indexed: Clone {
@@ -61,16 +68,31 @@ impl shared_map::Key for Key {
 #[derive(Clone)]
 pub struct Table<T> {
     records: Records<T>,
-    index: SharedMap<Key, Arc<T>>,
+    /// Has a value where [`By::holds_objects`] says so.
+    index: SharedMap<Key, Option<Arc<T>>>,
 }
 
 impl<T: Indexed> Table<T> {
     /// The objects with this key, ordered by id.
     pub fn by<'a>(&'a self, by: By, text: &str) -> impl Iterator<Item = &'a Arc<T>> + Clone + use<'a, T> {
+        let entries = self.entries(by, text);
+        entries.map(|(key, record)| record.as_ref().unwrap_or_else(|| &self.records[&*key.id]))
+    }
+
+    /// The number of objects with this key. Reads no object.
+    pub fn count(&self, by: By, text: &str) -> usize {
+        self.entries(by, text).count()
+    }
+
+    fn entries<'a>(
+        &'a self,
+        by: By,
+        text: &str,
+    ) -> impl Iterator<Item = (&'a Key, &'a Option<Arc<T>>)> + Clone + use<'a, T> {
         let (hash, text) = (hash(by, text), Box::<str>::from(text));
         let found = self.index.at_least((hash, 0));
         let found = found.take_while(move |(key, _)| key.hash == hash);
-        found.filter_map(move |(key, record)| (key.by == by && key.text == text).then_some(record))
+        found.filter(move |(key, _)| key.by == by && key.text == text)
     }
 
     /// The objects with this mark, ordered by id.
@@ -80,16 +102,19 @@ impl<T: Indexed> Table<T> {
 
     pub fn insert(&mut self, id: String, record: Arc<T>) -> Option<Arc<T>> {
         let old = self.records.insert(id.clone(), record.clone());
-        let keys = record.keys();
-        for (by, text) in old
-            .iter()
-            .flat_map(|old| old.keys())
-            .filter(|key| !keys.contains(key))
-        {
-            self.index.remove(&key(by, &text, &id));
+        let (before, now) = (
+            old.as_ref().map_or_else(Vec::new, |old| old.keys()),
+            record.keys(),
+        );
+        for (by, text) in before.iter().filter(|key| !now.contains(key)) {
+            self.index.remove(&key(*by, text, &id));
         }
-        for (by, text) in keys {
-            self.index.insert(key(by, &text, &id), record.clone());
+        for (by, text) in now
+            .iter()
+            .filter(|key| key.0.holds_objects() || !before.contains(key))
+        {
+            self.index
+                .insert(key(*by, text, &id), by.holds_objects().then(|| record.clone()));
         }
         old
     }
@@ -221,8 +246,10 @@ impl<T: Indexed> Extend<(String, Arc<T>)> for Table<T> {
 /// Compares the indexes too. So each test that compares a state with its snapshot also checks that the index follows the changes.
 impl<T: PartialEq> PartialEq for Table<T> {
     fn eq(&self, other: &Self) -> bool {
-        let is_fresh =
-            |(key, record): (&Key, &Arc<T>)| self.get(&*key.id).is_some_and(|own| Arc::ptr_eq(own, record));
+        let is_fresh = |(key, record): (&Key, &Option<Arc<T>>)| {
+            let own = self.get(&*key.id);
+            own.is_some_and(|own| record.as_ref().is_none_or(|record| Arc::ptr_eq(own, record)))
+        };
         self.records == other.records
             && self.index.keys().eq(other.index.keys())
             && self.index.iter().all(is_fresh)

@@ -151,8 +151,8 @@ pub fn live_users<'a>(
     node_id: &'a str,
     volumes: &'a [String],
 ) -> impl Iterator<Item = &'a Task> {
-    let tasks = state.tasks.by(By::Node, node_id).map(|task| &**task);
-    tasks.filter(move |task| is_live(task) && uses(state, task, volumes))
+    let tasks = state.tasks.by(By::LiveOn, node_id).map(|task| &**task);
+    tasks.filter(move |task| uses(state, task, volumes))
 }
 
 /// Describes the backup, restore or test that works on one of these volumes on the node.

@@ -321,10 +321,12 @@ fn connect(state: &mut ClusterState, at: At, step: &ConnectTask, book: &mut Addr
 
 /// Disconnects the gateway's tasks from a network that is being removed.
 pub(super) fn disconnect_gateway(state: &mut ClusterState, at: At, network_id: &str) {
-    let joined = state
-        .tasks
-        .by(By::Network, network_id)
-        .filter(|task| is_gateway_task(task));
+    let is_joined = |task: &&Arc<Task>| {
+        task.networks
+            .iter()
+            .any(|network| network.network_id == network_id)
+    };
+    let joined = state.tasks.marked(By::Gateway).filter(is_joined);
     for mut task in joined.map(|task| Task::clone(task)).collect::<Vec<_>>() {
         task.networks.retain(|network| network.network_id != network_id);
         at.touch(&mut task.meta);

@@ -141,10 +141,10 @@ fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>],
 fn would_share_data(state: &ClusterState, task: &Task, node_id: &str) -> bool {
     let is_predecessor = |old: &Task| {
         let is_same_slot = old.slot == task.slot && old.service.name == task.service.name;
-        is_same_slot && !is_wanted(old) && volumes::is_live(old)
+        is_same_slot && !is_wanted(old)
     };
     let starts_at_once = task.desired_state > TaskState::Ready as i32;
-    starts_at_once && !task.preassigned && state.tasks.by(By::Node, node_id).any(|old| is_predecessor(old))
+    starts_at_once && !task.preassigned && state.tasks.by(By::LiveOn, node_id).any(|old| is_predecessor(old))
 }
 
 fn rank(ask: &Ask, room: &Room, number: usize) -> NodeRank {

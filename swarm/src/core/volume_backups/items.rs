@@ -16,7 +16,7 @@ pub fn items(state: &ClusterState, node_id: &str) -> Items {
         return items;
     };
     let is_new = |task: &Task| is_assigned(task) && is_wanted(task) && task.status.state() < TaskState::Ready;
-    let new_tasks = || state.tasks.by(By::Node, node_id).filter(|task| is_new(task));
+    let new_tasks = || state.tasks.by(By::LiveOn, node_id).filter(|task| is_new(task));
     let of_writers: Vec<Fill> = new_tasks().flat_map(|task| fills(state, task)).collect();
     for task in new_tasks() {
         let (task_id, mut volumes) = (task.id.clone(), fills(state, task));
