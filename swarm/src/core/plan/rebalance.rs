@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use super::round::{Round, Services, Slots};
 use super::schedule::ask::Ask;
-use super::schedule::room::{Loads, Room};
+use super::schedule::loads::Loads;
+use super::schedule::room::Room;
 use crate::core::dirty::is_up_to_date;
 use crate::core::failures::FailureMemory;
 use crate::core::placement;
@@ -36,7 +37,7 @@ pub fn rebalance<'a>(
     if asking.is_empty() {
         return;
     }
-    let rooms = loads.rooms(round.state);
+    let rooms = loads.after(round.state).rooms(round.state);
     let failures = failures.by_version(round.now);
     for (service, slots) in asking {
         let tasks: Vec<&Task> = slots

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::round::{MAX_ROUND, Plan};
-use super::schedule::room::Loads;
+use super::schedule::loads::Loads;
 use crate::core::state::{By, ClusterState};
 use crate::model::*;
 
@@ -28,13 +28,13 @@ pub enum News<'a> {
 impl Rest {
     /// Counts the loads of the nodes in the state that is planned next. Without this call, both the plan and [`Rest::begin`] count them.
     pub fn prepare(&mut self, state: &ClusterState) {
-        self.loads.follow(state);
+        self.loads = self.loads.after(state);
     }
 
     /// Remembers that `plan` was made from `state`. The services without a step in the plan rest from now on. A busy swarm never has
     /// an empty plan, so the others must not wait for one.
     pub fn begin(&mut self, state: Arc<ClusterState>, plan: &Plan) {
-        self.loads.follow(&state);
+        self.loads = self.loads.after(&state);
         let actions = || plan.steps.iter().filter_map(|step| step.action.as_ref());
         // A plan of this length may have been cut short.
         if plan.steps.len() >= MAX_ROUND || actions().any(|action| self.needs_recount(&state, action)) {

@@ -4,6 +4,7 @@
 //! In Swarm: swarmkit manager/scheduler.
 
 pub mod ask;
+pub mod loads;
 pub mod room;
 mod tree;
 pub mod why;
@@ -16,7 +17,8 @@ use crate::core::state::{By, ClusterState, is_wanted};
 use crate::core::volumes;
 use crate::model::*;
 use ask::{Ask, Filter};
-use room::{Loads, Room};
+use loads::Loads;
+use room::Room;
 use tree::{NodeRank, Tree};
 
 pub(super) fn schedule<'a>(
@@ -34,7 +36,7 @@ pub(super) fn schedule<'a>(
         return;
     }
     pending.sort_by_key(|t| (t.meta.created_at, &t.service_id, t.slot, &t.id));
-    let mut rooms = loads.rooms(round.state);
+    let mut loads = loads.after(round.state);
     let failures = failures.by_version(round.now);
     for tasks in groups(round.state, pending) {
         if round.plan.steps.len() >= MAX_ROUND {
@@ -44,10 +46,10 @@ pub(super) fn schedule<'a>(
         let (pinned, free): (Vec<&Task>, Vec<&Task>) =
             tasks.into_iter().partition(|t| ask.pin(round.state, t).is_some());
         for task in pinned {
-            pinned_task(round, &ask, &mut rooms, task);
+            pinned_task(round, &ask, &mut loads, task);
         }
         if !free.is_empty() {
-            free_tasks(round, &ask, &mut rooms, &free);
+            free_tasks(round, &ask, &mut loads, &free);
         }
     }
 }
@@ -73,8 +75,28 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
     groups
 }
 
+/// Finds the nodes for `count` tasks without reading all nodes, if that is possible. A node without a task or a failure of the service ranks
+/// before all others, and ranks behind such nodes once it has a task. So the emptiest of these nodes get one task each.
+fn obvious_nodes<'a>(
+    state: &'a ClusterState,
+    ask: &Ask,
+    loads: &Loads,
+    count: usize,
+) -> Option<Vec<Room<'a>>> {
+    if ask.packed || ask.has_preferences() || count > state.nodes.len() {
+        return None;
+    }
+    let is_best = |room: &Room| {
+        ask.fits(room).is_ok() && ask.penalty(room.node) == 0 && room.of_service(ask.service_id) == 0
+    };
+    let rooms: Vec<Room> = loads.emptiest_first(state).filter(is_best).take(count).collect();
+    (rooms.len() == count).then_some(rooms)
+}
+
 /// Assigns each task in turn to the best node. The nodes are sorted only once, because an assignment changes only one node's rank.
-fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>], tasks: &[&'a Task]) {
+fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, tasks: &[&'a Task]) {
+    let obvious = obvious_nodes(round.state, ask, loads, tasks.len());
+    let mut rooms = obvious.unwrap_or_else(|| loads.rooms(round.state));
     let mut failed: BTreeMap<Filter, usize> = BTreeMap::new();
     let mut tree = Tree::default();
     for (number, room) in rooms.iter().enumerate() {
@@ -91,7 +113,7 @@ fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>], 
             return;
         }
         let placed = tree.place(&mut |number| {
-            assign(round, ask, &mut rooms[number], task);
+            assign(round, ask, loads, &mut rooms[number], task);
             match ask.has_room(&rooms[number]) {
                 Ok(()) => Some(rank(ask, &rooms[number], number)),
                 Err(filter) => {
@@ -108,15 +130,15 @@ fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>], 
 }
 
 /// Schedules a task that can run on only one node.
-fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>], task: &'a Task) {
+fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, task: &'a Task) {
     let pin = ask.pin(round.state, task).unwrap_or("");
-    let Ok(number) = rooms.binary_search_by(|room| room.node.id.as_str().cmp(pin)) else {
+    let Some(mut room) = loads.room(round.state, pin) else {
         return;
     };
     if let Some(text) = ask.bar(pin) {
         return explain(round, task, text.to_string());
     }
-    match ask.fits(&rooms[number]) {
+    match ask.fits(&room) {
         Ok(()) if would_share_data(round.state, task, pin) => {
             explain(
                 round,
@@ -124,14 +146,14 @@ fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, rooms: &mut [Room<'a>],
                 "waiting for the old task to stop, because both use the same volume".to_string(),
             );
         }
-        Ok(()) => assign(round, ask, &mut rooms[number], task),
+        Ok(()) => assign(round, ask, loads, &mut room, task),
         Err(filter) => {
             let mut failed = BTreeMap::from([(filter, 1)]);
-            let others = rooms.len() - 1;
+            let others = round.state.nodes.len() - 1;
             if others > 0 && !task.preassigned {
                 failed.insert(Filter::Volume, others);
             }
-            explain(round, task, ask::explain(&failed, [rooms[number].node]));
+            explain(round, task, ask::explain(&failed, [room.node]));
         }
     }
 }
@@ -157,9 +179,10 @@ fn rank(ask: &Ask, room: &Room, number: usize) -> NodeRank {
     }
 }
 
-fn assign<'a>(round: &mut Round<'a, '_>, ask: &Ask, room: &mut Room<'a>, task: &'a Task) {
+fn assign<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, room: &mut Room<'a>, task: &'a Task) {
     let generic = room.generic.choose(ask.generic);
     room.add(task, &generic);
+    loads.put(room);
     round.step(TaskAction::Assign(AssignTask {
         id: task.id.clone(),
         node_id: room.node.id.clone(),

@@ -248,3 +248,9 @@ fn the_tasks_of_a_service_share_their_spec_also_after_a_snapshot() {
         assert_eq!(BTreeSet::from_iter(places).len(), 3);
     }
 }
+
+#[test]
+fn planning_one_service_does_not_read_all_nodes() {
+    let [small, large] = [NODES, 20 * NODES].map(|nodes| Leader::of(nodes, 0).work_for_one_service()["plan"]);
+    assert!(large < small * 5 / 4, "{small} and {large}");
+}

@@ -4,6 +4,7 @@
 //!
 //! In Swarm: swarmkit manager/scheduler/filter.go, pipeline.go.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use super::room::{Room, generic, host_ports, reserved};
@@ -105,12 +106,14 @@ pub struct Ask<'a> {
     /// The node with the task's data is exempt from constraints that pin the task to another node.
     is_unpinned: bool,
     bars: Vec<Bar>,
-    avoids_cut_off: bool,
+    state: &'a ClusterState,
+    /// Computed at the first node that is cut off, because the answer depends on all nodes.
+    avoids_cut_off: OnceCell<bool>,
     penalties: Option<&'a BTreeMap<&'a str, usize>>,
 }
 
 impl<'a> Ask<'a> {
-    pub fn new(state: &ClusterState, task: &'a Task, failures: &'a ByVersion<'a>) -> Ask<'a> {
+    pub fn new(state: &'a ClusterState, task: &'a Task, failures: &'a ByVersion<'a>) -> Ask<'a> {
         let service = state.services.get(&task.service_id);
         let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
         let constraints = constraint::parse_all(texts);
@@ -124,7 +127,8 @@ impl<'a> Ask<'a> {
             task,
             constraints,
             stays_with_data: service.is_some_and(|s| volumes::is_tied(state, s, task)),
-            avoids_cut_off: reach::needs_others(state, task) && !reach::is_split(state),
+            state,
+            avoids_cut_off: OnceCell::new(),
             penalties: failures.get(&(task.service_id.as_str(), task.spec_version)),
         }
     }
@@ -156,6 +160,14 @@ impl<'a> Ask<'a> {
     pub fn penalty(&self, node: &Node) -> usize {
         let penalty = self.penalties.and_then(|p| p.get(node.id.as_str()));
         penalty.copied().unwrap_or(0)
+    }
+
+    pub fn has_preferences(&self) -> bool {
+        self.task
+            .spec
+            .placement
+            .as_ref()
+            .is_some_and(|p| !p.preferences.is_empty())
     }
 
     /// Returns the node's value for each placement preference, in order. Skips preferences whose key is not a node property.
@@ -190,7 +202,10 @@ impl<'a> Ask<'a> {
             Filter::Ready => {
                 node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
             }
-            Filter::Reach => !self.avoids_cut_off || !node.is_cut_off,
+            Filter::Reach => {
+                let avoids = || reach::needs_others(self.state, self.task) && !reach::is_split(self.state);
+                !node.is_cut_off || !self.avoids_cut_off.get_or_init(avoids)
+            }
             Filter::Resources => self.has_resources(room),
             Filter::Plugin => has_plugins(node, self.task),
             Filter::Constraint => {

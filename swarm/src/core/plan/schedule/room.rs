@@ -3,19 +3,19 @@
 //!
 //! In Swarm: swarmkit manager/scheduler/nodeinfo.go.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::core::generic::Stock;
+use crate::core::shared_map::SharedMap;
 use crate::core::state::*;
-use crate::core::volumes::is_live;
 use crate::model::*;
 
 /// A node with its [`Load`].
 pub struct Room<'a> {
     pub node: &'a Node,
-    load: Arc<Load>,
+    pub(super) load: Arc<Load>,
 }
 
 /// The free resources and the tasks of a node.
@@ -27,66 +27,12 @@ pub struct Load {
     pub host_ports: BTreeSet<(i32, u32)>,
     /// The number of tasks on the node, without those that were told to stop.
     pub tasks: usize,
-    by_service: BTreeMap<String, usize>,
-    /// The [`bit`] of each service in `by_service` is set. The scheduler asks every node about a service that most nodes do not run.
-    service_bits: [u64; 4],
+    by_service: SharedMap<String, usize>,
 }
 
-/// The position of a word in `Load::service_bits`, and a bit in that word. The ids of services are random.
-fn bit(service_id: &str) -> (usize, u64) {
-    let mixed = service_id
-        .bytes()
-        .take(4)
-        .fold(0_u8, |sum, byte| sum.wrapping_mul(37).wrapping_add(byte));
-    (usize::from(mixed / 64), 1 << (mixed % 64))
-}
-
-/// The loads of all nodes in one state. For a later state, only the nodes that have changed or whose tasks have changed are counted again.
-#[derive(Clone, Debug, Default)]
-pub struct Loads {
-    nodes: Records<Node>,
-    tasks: Records<Task>,
-    loads: Records<Load>,
-}
-
-impl Loads {
-    pub fn follow(&mut self, state: &ClusterState) {
-        let nodes = std::mem::replace(&mut self.nodes, state.nodes.clone());
-        let tasks = std::mem::replace(&mut self.tasks, Records::clone(&state.tasks));
-        let mut changed: BTreeSet<&String> = nodes.changes_to(&state.nodes).map(|(id, ..)| id).collect();
-        for (_, old, new) in tasks.changes_to(&state.tasks) {
-            let [old, new] = [old, new].map(|task| task.filter(|task| is_live(task)));
-            if !old.zip(new).is_some_and(|(old, new)| weighs_the_same(old, new)) {
-                changed.extend(old.into_iter().chain(new).map(|task| &task.node_id));
-            }
-        }
-        for id in changed {
-            match Room::of(state, id) {
-                Some(room) => self.loads.insert(id.clone(), room.load),
-                None => self.loads.remove(id),
-            };
-        }
-    }
-
-    /// The room of every node in `state`, ordered by node id.
-    pub fn rooms<'a>(&self, state: &'a ClusterState) -> Vec<Room<'a>> {
-        let mut now = self.clone();
-        now.follow(state);
-        let pairs = state.nodes.values().zip(now.loads.values().cloned());
-        pairs.map(|(node, load)| Room { node, load }).collect()
-    }
-}
-
-/// Whether two versions of a task are the same for [`Room::add`]. Most changes of a task only change its status.
-fn weighs_the_same(old: &Task, new: &Task) -> bool {
-    (&old.node_id, &old.service_id, &old.generic, &old.ports)
-        == (&new.node_id, &new.service_id, &new.generic, &new.ports)
-        && (is_wanted(old), reserved(&old.spec)) == (is_wanted(new), reserved(&new.spec))
-}
-
-/// The room of every node, ordered by node id. Reads all tasks.
+/// The room of every node, ordered by node id. Reads all live tasks.
 pub fn rooms(state: &ClusterState) -> Vec<Room<'_>> {
-    Loads::default().rooms(state)
+    state.nodes.keys().filter_map(|id| Room::of(state, id)).collect()
 }
 
 impl Deref for Room<'_> {
@@ -108,8 +54,7 @@ impl<'a> Room<'a> {
             generic: Stock::new(description.map_or(&[], |d| &d.generic)),
             host_ports: BTreeSet::new(),
             tasks: 0,
-            by_service: BTreeMap::new(),
-            service_bits: [0; 4],
+            by_service: SharedMap::default(),
         });
         let mut room = Room { node, load };
         for task in state.tasks.by(By::LiveOn, node_id) {
@@ -129,17 +74,33 @@ impl<'a> Room<'a> {
         load.host_ports.extend(host_ports(task));
         if is_wanted(task) {
             load.tasks += 1;
-            *load.by_service.entry(task.service_id.clone()).or_default() += 1;
-            let (word, bit) = bit(&task.service_id);
-            load.service_bits[word] |= bit;
+            *load.by_service.get_or_default(&task.service_id) += 1;
         }
     }
 
-    pub fn of_service(&self, service_id: &str) -> usize {
-        let (word, bit) = bit(service_id);
-        if self.service_bits[word] & bit == 0 {
-            return 0;
+    /// Undoes [`Room::add`]. Returns false if the totals do not tell the result, for example because another task may have the same port.
+    /// The node must then be counted anew.
+    pub(super) fn subtract(&mut self, task: &Task) -> bool {
+        let is_saturated = [self.nano_cpus, self.memory].contains(&i64::MIN);
+        if is_saturated || !task.generic.is_empty() || host_ports(task).next().is_some() {
+            return false;
         }
+        let others = self.of_service(&task.service_id).saturating_sub(1);
+        let load = Arc::make_mut(&mut self.load);
+        let (nano_cpus, memory) = reserved(&task.spec);
+        load.nano_cpus = load.nano_cpus.saturating_add(nano_cpus);
+        load.memory = load.memory.saturating_add(memory);
+        if is_wanted(task) {
+            load.tasks -= 1;
+            match others {
+                0 => load.by_service.remove(&task.service_id),
+                _ => load.by_service.insert(task.service_id.clone(), others),
+            };
+        }
+        true
+    }
+
+    pub fn of_service(&self, service_id: &str) -> usize {
         self.by_service.get(service_id).copied().unwrap_or(0)
     }
 

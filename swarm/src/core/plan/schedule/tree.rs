@@ -16,7 +16,7 @@ pub struct NodeRank {
     pub empty: u64,
     pub of_service: usize,
     pub tasks: usize,
-    /// The node's index in the list of all nodes.
+    /// The node's index in the list of candidates.
     pub number: usize,
 }
 
