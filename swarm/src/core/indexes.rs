@@ -55,6 +55,11 @@ impl Indexed for Service {
         );
         keys.extend(self.vips.iter().map(|vip| key(By::Network, &vip.network_id)));
         keys.extend(mark(By::Gateway, gateway::is_gateway(&self.spec)));
+        let is_global = matches!(
+            self.spec.mode,
+            Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))
+        );
+        keys.extend(mark(By::Global, is_global));
         keys.extend(mark(By::Rebalanced, placement::is_rebalanced(self)));
         keys
     }

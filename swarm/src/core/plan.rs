@@ -77,7 +77,11 @@ pub fn plan(
     }
     moves::advance(&mut round);
     restart::start_waiting(&mut round, &services);
-    enforce::enforce(&mut round, &services, news.is_everywhere());
+    enforce::enforce(
+        &mut round,
+        &services,
+        news.is_everywhere() || rest.have_nodes_changed(state),
+    );
     rebalance::rebalance(&mut round, &services, failures, &rest.loads);
     round.service_id = "";
     gateway::connect(&mut round);

@@ -34,6 +34,8 @@ pub enum By {
     Gateway,
     /// Marks a service whose tasks are rebalanced.
     Rebalanced,
+    /// Marks a global service or a global job.
+    Global,
 }
 
 impl By {

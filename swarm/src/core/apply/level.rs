@@ -36,7 +36,8 @@ pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
 
 /// Records the time since which all nodes support the next level. Call this when a node joins, leaves or changes its version.
 pub fn note(state: &mut ClusterState, at: At) {
-    let is_known = level::common(state) > state.level();
+    let is_known =
+        !state.nodes.is_empty() && state.nodes.values().all(|node| node.newest_level > state.level());
     let Some(cluster) = &mut state.cluster else { return };
     if is_known != (cluster.next_level_since != 0) {
         Arc::make_mut(cluster).next_level_since = if is_known { at.now } else { 0 };

@@ -1,4 +1,4 @@
-//! Speeds up planning. A service is skipped if it needed no work last time, and neither the service nor the nodes have changed.
+//! Speeds up planning. A service is skipped if it needed no work last time, and neither the service nor its nodes have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,6 +72,12 @@ impl Rest {
         all.filter(|(id, _)| !news.has(id))
     }
 
+    pub(super) fn have_nodes_changed(&self, state: &ClusterState) -> bool {
+        self.state
+            .as_ref()
+            .is_none_or(|before| before.nodes.changes_to(&state.nodes).next().is_some())
+    }
+
     pub(super) fn news<'a>(&'a self, state: &'a ClusterState, now: Timestamp) -> News<'a> {
         let Some(before) = &self.state else {
             return News::Everywhere;
@@ -94,6 +100,17 @@ impl Rest {
                 .changed(&state.tasks)
                 .map(|task| task.service_id.as_str()),
         );
+        for (id, ..) in before.nodes.changes_to(&state.nodes) {
+            services.extend(state.tasks.by(By::Node, id).map(|task| task.service_id.as_str()));
+        }
+        if self.have_nodes_changed(state) {
+            services.extend(
+                state
+                    .services
+                    .marked(By::Global)
+                    .map(|service| service.id.as_str()),
+            );
+        }
         // Services with `skep.rebalance` are never skipped, because they depend on the resources that other services leave free.
         services.extend(
             state
@@ -132,7 +149,7 @@ impl News<'_> {
         }
     }
 
-    /// Whether all services must be planned, for example because a node has changed.
+    /// Whether all services must be planned, for example because the swarm's settings have changed.
     pub fn is_everywhere(&self) -> bool {
         matches!(self, News::Everywhere)
     }
@@ -145,9 +162,7 @@ fn is_same_ground(before: &ClusterState, now: &ClusterState) -> bool {
     };
     // A new network concerns no service that is already there.
     let mut networks = before.networks.changes_to(&now.networks);
-    cluster
-        && before.nodes.changes_to(&now.nodes).next().is_none()
-        && networks.all(|(_, old, _)| old.is_none())
+    cluster && networks.all(|(_, old, _)| old.is_none())
 }
 
 /// The service whose planning made this step. `None` for the steps of planners that skip no service.

@@ -254,3 +254,11 @@ fn planning_one_service_does_not_read_all_nodes() {
     let [small, large] = [NODES, 20 * NODES].map(|nodes| Leader::of(nodes, 0).work_for_one_service()["plan"]);
     assert!(large < small * 5 / 4, "{small} and {large}");
 }
+
+#[test]
+fn a_new_node_does_not_make_the_planners_read_the_tasks_of_other_nodes() {
+    let mut leader = Leader::of(NODES, 30);
+    leader.apply(Change::CreateNode(CreateNode { node: node("new") }));
+    leader.settle();
+    assert!(leader.work["plan"] < 30 * REPLICAS / 4, "{:?}", leader.work);
+}
