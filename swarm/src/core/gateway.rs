@@ -169,10 +169,7 @@ fn of_routes(state: &ClusterState, is_strict: bool) -> BTreeSet<&str> {
 /// Builds the index of host names for `networks`. Adds the networks that gateway tasks are still on, because the gateway's resolver
 /// sees those networks too.
 fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Directory<'a> {
-    let tasks = state
-        .tasks
-        .values()
-        .filter(|task| is_gateway_task(task) && !has_ended(task));
+    let tasks = state.tasks.marked(By::Gateway).filter(|task| !has_ended(task));
     networks.extend(
         tasks
             .flat_map(|task| &task.networks)
@@ -181,16 +178,20 @@ fn directory<'a>(state: &'a ClusterState, mut networks: BTreeSet<&'a str>) -> Di
     Directory::new(state, networks)
 }
 
-/// The networks that are used by a service or container other than the gateway. The gateway stays on a network while anything else
+/// Whether a service or container other than the gateway uses the network. The gateway stays on a network while anything else
 /// uses it, so open connections survive the removal of a route.
-pub fn inhabited(state: &ClusterState) -> BTreeSet<&str> {
-    let services = state.services.values().filter(|s| !is_gateway(&s.spec));
-    let asked = services.flat_map(|s| networks_of(&s.spec)).map(|n| &n.target);
-    let tasks = state.tasks.values();
-    let tasks = tasks.filter(|task| !is_gateway_task(task) && !has_ended(task));
-    let joined = tasks.flat_map(|task| &task.networks).map(|n| &n.network_id);
-    let attached = state.attachments.values().map(|a| &a.network.network_id);
-    asked.chain(joined).chain(attached).map(String::as_str).collect()
+pub fn is_inhabited(state: &ClusterState, network_id: &str) -> bool {
+    let asks =
+        |spec: &ServiceSpec| !is_gateway(spec) && networks_of(spec).iter().any(|on| on.target == network_id);
+    state
+        .services
+        .by(By::Network, network_id)
+        .any(|service| asks(&service.spec))
+        || state.attachments.by(By::Network, network_id).next().is_some()
+        || state
+            .tasks
+            .by(By::Network, network_id)
+            .any(|task| !is_gateway_task(task))
 }
 
 /// Describes the gateway and every service that has gateway labels. Services without a route are included, so that
@@ -222,16 +223,12 @@ pub fn routes(state: &ClusterState) -> Items {
             stack: stack_of(spec).to_string(),
             hosts: directory.of_service(spec),
             on_host: obstacle.map(|obstacle| OnHost {
-                tasks: Vec::new(),
+                tasks: serving(state, &service.id)
+                    .filter_map(|task| on_host::task(state, task))
+                    .collect(),
                 obstacle: obstacle.unwrap_or_default(),
             }),
         });
-    }
-    for task in state.tasks.values().filter(|task| serves(state, task)) {
-        let service = items.exposed.get_mut(&task.service_id);
-        if let Some(known) = service.and_then(|service| service.on_host.as_mut()) {
-            known.tasks.extend(on_host::task(state, task));
-        }
     }
     items
 }

@@ -52,12 +52,16 @@ impl ClusterState {
     }
 }
 
+fn is_local(service: &Service) -> bool {
+    uses_ingress(&service.ports) && mode_of(&service.spec) == Ok(IngressMode::Local)
+}
+
 /// An index of the services that answer on each ingress address.
 pub struct Behind<'a> {
     by_address: BTreeMap<IpAddr, Vec<&'a Service>>,
     /// Services that publish ports through the mesh and name no ingress address.
     shared: Vec<&'a Service>,
-    /// Maps a service id to the nodes where a task of that service accepts new connections.
+    /// Maps the id of each service in mode `local` to the nodes where a task of that service accepts new connections.
     nodes: BTreeMap<&'a str, BTreeSet<&'a str>>,
 }
 
@@ -74,10 +78,10 @@ impl<'a> Behind<'a> {
                 None if uses_ingress(&service.ports) => behind.shared.push(service),
                 None => {}
             }
-        }
-        for task in state.tasks.values().filter(|t| serves(state, t)) {
-            let nodes = behind.nodes.entry(&task.service_id).or_default();
-            nodes.insert(&task.node_id);
+            if is_local(service) {
+                let nodes = serving(state, &service.id).map(|task| task.node_id.as_str());
+                behind.nodes.insert(&service.id, nodes.collect());
+            }
         }
         behind
     }
@@ -102,7 +106,7 @@ impl<'a> Behind<'a> {
     /// The services that answer on this address in mode `local`. In that mode, the node that receives a connection must also serve it.
     fn local(&self, address: &IngressAddress) -> impl Iterator<Item = &'a Service> {
         let services = self.of(address).iter().copied();
-        services.filter(|s| uses_ingress(&s.ports) && mode_of(&s.spec) == Ok(IngressMode::Local))
+        services.filter(|s| is_local(s))
     }
 
     /// Whether moving the address to another node breaks connections. This is the case if a service uses the address in mode `local`.

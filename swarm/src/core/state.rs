@@ -259,3 +259,9 @@ pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
 pub fn serves(state: &ClusterState, task: &Task) -> bool {
     in_tables(state, task) == Some(false)
 }
+
+/// The service's tasks to which new connections go, ordered by id.
+pub fn serving<'a>(state: &'a ClusterState, service_id: &str) -> impl Iterator<Item = &'a Task> + use<'a> {
+    let tasks = state.tasks.by(By::Service, service_id).map(|task| &**task);
+    tasks.filter(|task| serves(state, task))
+}

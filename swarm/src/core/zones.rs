@@ -3,7 +3,7 @@
 //!
 //! A label of the swarm lists the zones. If there are no zones, nodes get no zone data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::cron::swarm_labels;
 use super::gateway::{is_exposed, is_gateway, is_strict, settings};
 use super::ingress::address_of;
-use super::state::{ClusterState, serves};
+use super::state::{ClusterState, serving};
 use crate::model::*;
 
 /// This swarm label lists the names of the DNS zones, separated by commas.
@@ -152,39 +152,31 @@ pub fn items(state: &ClusterState) -> Items {
     for name in zones {
         items.put(ZoneItem { name });
     }
-    let mut nodes = nodes(state);
     let is_strict = is_strict(state);
     for service in state.services.values() {
+        let labels = routes(state, &service.spec, is_strict);
+        if service.ports.is_empty() && labels.is_empty() {
+            continue;
+        }
         let hosted =
             |port: &&PortConfig| port.publish_mode() == PublishMode::Host && port.published_port != 0;
         let host_ports = service.ports.iter().filter(hosted);
-        let item = NamedItem {
+        items.put(NamedItem {
             service_id: service.id.clone(),
             names: names(&service.spec),
             host_ports: host_ports.cloned().collect(),
-            nodes: nodes.remove(service.id.as_str()).unwrap_or_default(),
+            nodes: nodes(state, service),
             is_gateway: is_gateway(&service.spec),
-            labels: routes(state, &service.spec, is_strict),
-        };
-        if !service.ports.is_empty() || !item.labels.is_empty() {
-            items.put(item);
-        }
+            labels,
+        });
     }
     items
 }
 
-/// Maps each service id to the indexes of the nodes on which a task of that service accepts new connections.
-fn nodes(state: &ClusterState) -> BTreeMap<&str, Vec<u32>> {
-    let mut nodes: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
-    for task in state.tasks.values().filter(|task| serves(state, task)) {
-        if let Some(node) = state.nodes.get(&task.node_id) {
-            nodes.entry(&task.service_id).or_default().insert(node.index);
-        }
-    }
-    let nodes = nodes.into_iter();
-    nodes
-        .map(|(service, nodes)| (service, nodes.into_iter().collect()))
-        .collect()
+/// The sorted indexes of the nodes on which a task of the service accepts new connections.
+fn nodes(state: &ClusterState, service: &Service) -> Vec<u32> {
+    let nodes = serving(state, &service.id).filter_map(|task| state.nodes.get(&task.node_id));
+    Vec::from_iter(BTreeSet::from_iter(nodes.map(|node| node.index)))
 }
 
 /// Returns the service's DNS names. A service in a stack also gets the name `SERVICE.STACK`, because many programs refuse underscores.

@@ -1,9 +1,11 @@
 //! Connects the gateway's tasks to the networks of services with routes. Disconnects the tasks from networks that nothing else uses.
 //! `core/gateway.rs` selects the networks.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::round::Round;
 use crate::core::address::AddressBook;
-use crate::core::gateway::{gateway, inhabited, routed};
+use crate::core::gateway::{gateway, is_inhabited, routed};
 use crate::core::state::*;
 use crate::model::*;
 
@@ -17,11 +19,16 @@ pub fn connect(round: &mut Round<'_, '_>) {
         .map(|task| &**task)
         .filter(|task| is_wanted(task) && holds_addresses(task))
         .collect();
-    let (routed, inhabited) = (routed(state), inhabited(state));
+    let routed = routed(state);
+    let is_kept = |id: &str| {
+        state.networks.get(id).is_some_and(|network| network.spec.ingress) || is_inhabited(state, id)
+    };
+    let mut kept = BTreeMap::new();
     let mut book = None;
     for task in tasks {
-        let is_joined = |id: &str| task.networks.iter().any(|network| network.network_id == id);
-        let missing = routed.iter().filter(|id| !is_joined(id));
+        let own = task.networks.iter().map(|network| network.network_id.as_str());
+        let present: BTreeSet<&str> = own.clone().collect();
+        let missing = routed.difference(&present);
         // Skip a network that has no free address. Otherwise every round would plan the same step.
         let joined = missing.filter(|id| {
             let book = book.get_or_insert_with(|| AddressBook::new(state, round.now));
@@ -29,12 +36,8 @@ pub fn connect(round: &mut Round<'_, '_>) {
             network.is_some_and(|network| book.take(network).is_some())
         });
         let joined: Vec<String> = joined.map(ToString::to_string).collect();
-        let own = task.networks.iter().map(|network| &network.network_id);
-        let left = own.filter(|id| {
-            let network = state.networks.get(*id);
-            !network.is_some_and(|network| network.spec.ingress) && !inhabited.contains(id.as_str())
-        });
-        let left: Vec<String> = left.cloned().collect();
+        let left = own.filter(|id| !*kept.entry(*id).or_insert_with(|| is_kept(id)));
+        let left: Vec<String> = left.map(str::to_string).collect();
         if !joined.is_empty() || !left.is_empty() {
             let id = task.id.clone();
             round.step(TaskAction::Connect(ConnectTask { id, joined, left }));

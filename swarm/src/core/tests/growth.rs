@@ -10,7 +10,7 @@ use crate::core::assign::view::View;
 use crate::core::plan::plan;
 use crate::core::shared_map::VISITS;
 use crate::core::state::*;
-use crate::core::{overview, snapshot};
+use crate::core::{gateway, ingress, overview, snapshot};
 use crate::model::*;
 
 const NODES: usize = 20;
@@ -261,4 +261,16 @@ fn a_new_node_does_not_make_the_planners_read_the_tasks_of_other_nodes() {
     leader.apply(Change::CreateNode(CreateNode { node: node("new") }));
     leader.settle();
     assert!(leader.work["plan"] < 30 * REPLICAS / 4, "{:?}", leader.work);
+}
+
+#[test]
+fn the_gateway_and_ingress_addresses_read_no_tasks_of_other_services() {
+    let mut leader = Leader::of(NODES, 30);
+    leader.count("read", |leader| {
+        let state = &leader.world.state;
+        assert!(gateway::routed(state).is_empty() && gateway::items(state).is_empty());
+        assert!(gateway::is_inhabited(state, "s0"));
+        ingress::Behind::read(state);
+    });
+    assert!(leader.work["read"] < 30 * REPLICAS, "{:?}", leader.work);
 }
