@@ -8,6 +8,7 @@
 //! both ways share.
 
 pub mod catalog;
+mod stale;
 pub mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,11 +132,14 @@ fn live_tasks<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item 
     state.tasks.by(By::LiveOn, node_id).map(|task| &**task)
 }
 
-fn hosted_networks<'a>(state: &'a ClusterState, node_id: &str) -> BTreeMap<&'a str, &'a Network> {
+/// The places of the node's live tasks and plain containers on networks.
+fn attached<'a>(state: &'a ClusterState, node_id: &str) -> impl Iterator<Item = &'a NetworkAttachment> {
     let of_tasks = live_tasks(state, node_id).flat_map(|t| t.networks.iter());
-    let of_attachments = state.attachments.by(By::Node, node_id).map(|a| &a.network);
-    of_tasks
-        .chain(of_attachments)
+    of_tasks.chain(state.attachments.by(By::Node, node_id).map(|a| &a.network))
+}
+
+fn hosted_networks<'a>(state: &'a ClusterState, node_id: &str) -> BTreeMap<&'a str, &'a Network> {
+    attached(state, node_id)
         .filter_map(|n| state.networks.get(&n.network_id))
         .map(|n| (n.id.as_str(), &**n))
         .collect()

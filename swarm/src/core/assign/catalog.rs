@@ -1,16 +1,17 @@
 //! Keeps the items of all nodes, and builds anew only those whose objects have changed. Each item is encoded once for all its nodes.
 //! So a change costs the leader time for the changed objects and for the nodes that are told of them.
 //!
-//! [`Stale::between`] says which objects an item depends on. `core/tests/catalog.rs` compares the catalog with `assign`.
+//! `stale.rs` says which objects an item depends on. `core/tests/catalog.rs` compares the catalog with `assign`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::stale::Stale;
 use super::view::{NetworkPart, NodePart, Peer, View};
 use crate::core::shared_map::SharedMap;
 use crate::core::state::*;
 use crate::core::volumes::is_live;
-use crate::core::{assign, gateway};
+use crate::core::{assign, gateway, payload};
 use crate::model::*;
 
 #[derive(Default)]
@@ -39,78 +40,9 @@ struct Host {
     /// The last edition that changed something for this node.
     changed_in: u64,
     part: NodePart,
-    networks: Arc<BTreeSet<String>>,
+    /// The number of the node's live tasks and attachments on each network, by the network's id.
+    networks: BTreeMap<String, usize>,
     runs_gateway: bool,
-}
-
-/// The ids of the objects whose items must be built anew.
-#[derive(Default)]
-struct Stale<'a> {
-    swarm: bool,
-    peers: BTreeSet<&'a String>,
-    networks: BTreeSet<&'a String>,
-    services: BTreeSet<&'a String>,
-    tasks: BTreeSet<&'a String>,
-    attachments: BTreeSet<&'a String>,
-    /// The nodes whose tasks use a network, a secret or a config that has changed.
-    hosts: BTreeSet<&'a String>,
-}
-
-fn changed<'a, T>(old: &'a Records<T>, new: &'a Records<T>) -> BTreeSet<&'a String> {
-    old.changes_to(new).map(|(id, ..)| id).collect()
-}
-
-impl<'a> Stale<'a> {
-    fn between(old: &'a ClusterState, new: &'a ClusterState) -> Stale<'a> {
-        let mut stale = Stale {
-            swarm: false,
-            peers: changed(&old.nodes, &new.nodes),
-            networks: changed(&old.networks, &new.networks),
-            services: changed(&old.services, &new.services),
-            tasks: changed(&old.tasks, &new.tasks),
-            attachments: changed(&old.attachments, &new.attachments),
-            hosts: BTreeSet::new(),
-        };
-        let pointers = |state: &ClusterState| {
-            (
-                state.cluster.as_ref().map(Arc::as_ptr),
-                state.ingress().map(Arc::as_ptr),
-            )
-        };
-        let is_everything = pointers(old) != pointers(new);
-        stale.swarm = is_everything || !stale.peers.is_empty();
-        if is_everything {
-            stale.networks.extend(new.networks.keys());
-            stale.services.extend(new.services.keys());
-            stale.tasks.extend(new.tasks.keys());
-        }
-        for id in &stale.networks {
-            stale
-                .services
-                .extend(new.services.by(By::Network, id).map(|service| &service.id));
-        }
-        let moves = old.volume_moves.values().chain(new.volume_moves.values());
-        let moves = moves.filter(|of| old.volume_moves.get(&of.id) != new.volume_moves.get(&of.id));
-        let payloads = changed(&old.secrets, &new.secrets)
-            .into_iter()
-            .chain(changed(&old.configs, &new.configs));
-        let keys = stale.peers.iter().map(|id| (By::Node, *id));
-        let keys = keys
-            .chain(stale.networks.iter().map(|id| (By::Network, *id)))
-            .chain(stale.services.iter().map(|id| (By::Service, *id)))
-            .chain(payloads.map(|id| (By::Payload, id)))
-            .chain(moves.map(|of| (By::Node, &of.from)));
-        for (by, id) in keys {
-            stale.tasks.extend(new.tasks.by(by, id).map(|task| &task.id));
-            if matches!(by, By::Network | By::Payload) {
-                stale.hosts.extend(new.tasks.by(by, id).map(|task| &task.node_id));
-            }
-            stale
-                .attachments
-                .extend(new.attachments.by(by, id).map(|attachment| &attachment.id));
-        }
-        stale
-    }
 }
 
 /// What an update has changed so far.
@@ -218,7 +150,7 @@ impl Catalog {
             published: self.published.clone(),
             networks: host
                 .networks
-                .iter()
+                .keys()
                 .filter_map(|id| self.networks.get(id).cloned())
                 .collect(),
             own: host.part.clone(),
@@ -361,8 +293,14 @@ impl Catalog {
             {
                 host.changed_in = self.edition;
             }
-            if !is_similar {
-                touched.hosts.insert(node_id.clone());
+        }
+        if !is_similar {
+            for (task, step) in task
+                .map(|task| (task, 1))
+                .into_iter()
+                .chain(before.map(|task| (task, -1)))
+            {
+                self.count_task(task, step, touched);
             }
         }
         match task.filter(|task| assign::is_withdrawn(task)) {
@@ -380,16 +318,44 @@ impl Catalog {
         touched: &mut Touched,
     ) {
         for network_id in BTreeSet::from_iter(networks.map(|on| &on.network_id)) {
-            let item = items.iter().rfind(|item| item.network_id == *network_id).cloned();
-            if let Some(network) = self.networks.get_mut(network_id)
-                && set(
-                    &mut Arc::make_mut(network).endpoints,
-                    id,
-                    item.map(EncodedItem::of),
-                )
+            let item = items.iter().rfind(|item| item.network_id == *network_id);
+            let item = item.cloned().map(EncodedItem::of);
+            // A write would copy the network's part, and each of its nodes would then compare that part.
+            let known = self
+                .networks
+                .get(network_id)
+                .and_then(|network| network.endpoints.get(id));
+            if known.map(Arc::as_ref) != item.as_ref()
+                && let Some(network) = self.networks.get_mut(network_id)
             {
+                set(&mut Arc::make_mut(network).endpoints, id, item);
                 touched.networks.insert(network_id.clone());
             }
+        }
+    }
+
+    /// Adds a task to the networks of its node (`step` is 1), or removes it (-1). A task that needs more than networks leaves that
+    /// work to [`Catalog::update_host`].
+    fn count_task(&mut self, task: &Task, step: isize, touched: &mut Touched) {
+        let Some(host) = self.hosts.get_mut(&task.node_id).filter(|_| is_live(task)) else {
+            return;
+        };
+        if assign::runs_gateway(task) || payload::references(&task.spec.container).next().is_some() {
+            touched.hosts.insert(task.node_id.clone());
+        }
+        if touched.hosts.contains(&task.node_id) {
+            return;
+        }
+        for id in task.networks.iter().map(|on| &on.network_id) {
+            let users = host.networks.remove(id).unwrap_or(0).saturating_add_signed(step);
+            host.networks.extend((users > 0).then(|| (id.clone(), users)));
+            set_host(
+                &mut self.networks,
+                id,
+                &task.node_id,
+                users > 0,
+                &mut touched.networks,
+            );
         }
     }
 
@@ -397,20 +363,43 @@ impl Catalog {
     fn update_host(&mut self, new: &ClusterState, id: &str, networks: &mut BTreeSet<String>) {
         let exists = new.nodes.contains_key(id);
         let mut host = self.hosts.remove(id).unwrap_or_default();
-        let hosted = assign::hosted_networks(new, id).into_keys().filter(|_| exists);
-        let hosted: BTreeSet<String> = hosted.map(str::to_string).collect();
-        for network_id in hosted.symmetric_difference(&host.networks) {
-            if let Some(network) = self.networks.get_mut(network_id).map(Arc::make_mut) {
-                set(&mut network.hosts, id, hosted.contains(network_id).then_some(()));
-                networks.extend(network.is_encrypted.then(|| network_id.clone()));
-            }
+        let mut hosted = BTreeMap::new();
+        for on in assign::attached(new, id).filter(|_| exists) {
+            *hosted.entry(on.network_id.clone()).or_default() += 1;
+        }
+        for network_id in hosted.keys().chain(host.networks.keys()) {
+            set_host(
+                &mut self.networks,
+                network_id,
+                id,
+                hosted.contains_key(network_id),
+                networks,
+            );
         }
         if exists {
             replace(&mut host.part.needs, assign::needs(new, id));
-            host.networks = Arc::new(hosted);
+            host.networks = hosted;
             host.runs_gateway = assign::live_tasks(new, id).any(assign::runs_gateway);
             host.changed_in = self.edition;
             self.hosts.insert(id.to_string(), host);
         }
+    }
+}
+
+/// Records whether a node hosts the network `id`. Adds the network to `touched` if its nodes need other WireGuard keys now.
+fn set_host(
+    networks: &mut Records<NetworkPart>,
+    id: &str,
+    node_id: &str,
+    hosts: bool,
+    touched: &mut BTreeSet<String>,
+) {
+    if networks
+        .get(id)
+        .is_some_and(|network| network.hosts.contains_key(node_id) != hosts)
+        && let Some(network) = networks.get_mut(id).map(Arc::make_mut)
+    {
+        set(&mut network.hosts, node_id, hosts.then_some(()));
+        touched.extend(network.is_encrypted.then(|| id.to_string()));
     }
 }
