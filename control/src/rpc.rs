@@ -1,7 +1,8 @@
 //! Calls between nodes: gRPC over mutual TLS on the managers' port. `control/build.rs` lists the calls and who may use them.
 //!
 //! In reading order:
-//! - Messages: [`hello`] (a node's report about itself), [`wire`] (all other messages), [`contents`] (how secrets and configs travel).
+//! - Messages: [`hello`] (a node's report about itself), [`wire`] (all other messages), [`contents`] (how secrets and configs travel),
+//!   [`pieces`] (how large messages travel).
 //! - Connections: [`tls`] (who is at the other end), [`gate`] (closes connections), [`moves`] (new addresses of managers),
 //!   [`channel`] (dials), [`line`] (a connection inside a call).
 //! - The node's side: [`client`] (its session, and all other calls).
@@ -18,6 +19,7 @@ pub mod line;
 pub mod moves;
 pub mod orders;
 pub mod peer;
+pub mod pieces;
 pub mod server;
 pub mod tls;
 pub mod wire;

@@ -73,10 +73,13 @@ fn start() -> Run {
         if world.state.index != first.state.index {
             world.age();
             let changes = Items::default().changes_to(&world.items(WORKER));
-            let word = ManagerWord::Assignments(Assignments {
-                changes,
-                ..Assignments::default()
-            });
+            let word = ManagerWord::Assignments(
+                Assignments {
+                    changes,
+                    ..Assignments::default()
+                }
+                .into(),
+            );
             assert!(!contents::split(word, None).is_empty());
         }
     })

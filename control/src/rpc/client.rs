@@ -21,6 +21,7 @@ use super::channel::{ANY_MANAGER, Credentials, Dialer, PATIENCE, Trust, describe
 use super::contents::Contents;
 use super::gate::LastRead;
 use super::hello::Hello;
+use super::pieces::Pieces;
 use super::wire::service::dispatcher_client::DispatcherClient;
 use super::wire::{Beat, LogOrder, ManagerToNode, ManagerWord, NodeToManager, NodeWord, Report, VisitOrder};
 use crate::clock::Clock;
@@ -272,6 +273,7 @@ impl SessionClient {
         let hello = word(NodeWord::Hello(Hello {
             seen: self.seen.clone(),
             held: Some(self.contents.held()),
+            joins_pieces: true,
             ..self.hello.clone()
         }));
         outgoing
@@ -329,27 +331,15 @@ impl SessionClient {
         let clock = self.managers.credentials.clock.clone();
         let beats = heartbeats(outgoing.clone(), period.subscribe(), clock);
         let _beating = AbortOnDropHandle::new(tokio::spawn(beats));
+        let mut pieces = Pieces::default();
         let reason = loop {
             tokio::select! {
                 message = incoming.message() => match message {
-                    Ok(Some(ManagerToNode { word: Some(word) })) => match word {
-                        ManagerWord::Content(item) => self.contents.add(item),
-                        ManagerWord::Assignments(mut assignments) => match self.contents.fill(&mut assignments) {
-                            Ok(()) => self.say(SessionEvent::Assignments(assignments)).await?,
-                            Err(missing) => break missing.to_string(),
-                        },
-                        ManagerWord::Seen(seen) => {
-                            self.seen = Some(seen.clone());
-                            self.say(SessionEvent::Seen(seen)).await?;
-                        }
-                        ManagerWord::Log(order) => self.say(SessionEvent::Log(order)).await?,
-                        ManagerWord::Visit(order) => self.say(SessionEvent::Visit(order)).await?,
-                        ManagerWord::Redirect(_) => break "the manager no longer leads".to_string(),
-                        ManagerWord::Welcome(welcome) => {
-                            period.send_replace(Duration::from_millis(welcome.heartbeat_period_ms.max(100)));
-                        }
+                    Ok(Some(message)) => match self.hear(message, &mut pieces, &period) {
+                        Ok(Some(event)) => self.say(event).await?,
+                        Ok(None) => {}
+                        Err(reason) => break reason,
                     },
-                    Ok(Some(ManagerToNode { word: None })) => {}
                     Ok(None) => break "the manager closed the session".to_string(),
                     Err(status) => break status.message().to_string(),
                 },
@@ -365,6 +355,42 @@ impl SessionClient {
             }
         };
         Ok(reason)
+    }
+
+    /// Returns what the agent must learn from a message. An error is the reason why the session ends.
+    fn hear(
+        &mut self,
+        message: ManagerToNode,
+        pieces: &mut Pieces,
+        period: &watch::Sender<Duration>,
+    ) -> Result<Option<SessionEvent>, String> {
+        let Some(word) = pieces.join(message).map_err(|error| error.to_string())? else {
+            return Ok(None);
+        };
+        Ok(match word {
+            ManagerWord::Content(item) => {
+                self.contents.add(item);
+                None
+            }
+            ManagerWord::Assignments(mut assignments) => {
+                self.contents
+                    .fill(&mut assignments)
+                    .map_err(|missing| missing.to_string())?;
+                Some(SessionEvent::Assignments(*assignments))
+            }
+            ManagerWord::Seen(seen) => {
+                self.seen = Some(seen.clone());
+                Some(SessionEvent::Seen(seen))
+            }
+            ManagerWord::Log(order) => Some(SessionEvent::Log(order)),
+            ManagerWord::Visit(order) => Some(SessionEvent::Visit(order)),
+            ManagerWord::Welcome(welcome) => {
+                period.send_replace(Duration::from_millis(welcome.heartbeat_period_ms.max(100)));
+                None
+            }
+            ManagerWord::Redirect(_) => return Err("the manager no longer leads".to_string()),
+            ManagerWord::Piece(_) => return Err("the manager sent a piece inside of a piece".to_string()),
+        })
     }
 
     fn spoken(&mut self, message: NodeMessage) -> NodeToManager {

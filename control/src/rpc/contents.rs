@@ -98,11 +98,14 @@ mod tests {
 
     fn word(old: Option<&Items>, new: &Items) -> ManagerWord {
         let kind = old.map_or(AssignmentsKind::Complete, |_| AssignmentsKind::Incremental);
-        ManagerWord::Assignments(Assignments {
-            kind: kind as i32,
-            changes: old.unwrap_or(&Items::default()).changes_to(new),
-            ..Assignments::default()
-        })
+        ManagerWord::Assignments(
+            Assignments {
+                kind: kind as i32,
+                changes: old.unwrap_or(&Items::default()).changes_to(new),
+                ..Assignments::default()
+            }
+            .into(),
+        )
     }
 
     /// Takes the words as a node does, and returns how many contents came apart from the assignments.

@@ -32,6 +32,9 @@ pub struct Hello {
     /// The session client sets this in a session's first greeting. Older versions do not.
     #[prost(message, optional, tag = "9")]
     pub held: Option<Held>,
+    /// The node understands [`super::pieces`]. The session client sets this like `held`.
+    #[prost(bool, tag = "10")]
+    pub joins_pieces: bool,
 }
 
 /// What a node found when it tested the network to its partners ([`skep_swarm::core::reach::partners`]).

@@ -359,21 +359,18 @@ pub struct Report {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ManagerToNode {
-    #[prost(oneof = "ManagerWord", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "ManagerWord", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub word: Option<ManagerWord>,
 }
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "few exist at a time, and a box would hide in every match"
-)]
+/// Keep the variants small: the queues of each session reserve memory for 64 words.
 #[derive(Clone, PartialEq, Oneof)]
 pub enum ManagerWord {
     /// First of a session with the leader.
     #[prost(message, tag = "1")]
     Welcome(Welcome),
     #[prost(message, tag = "2")]
-    Assignments(Assignments),
+    Assignments(Box<Assignments>),
     /// The one asked does not lead (any more): go there, or elsewhere when the address is empty.
     #[prost(message, tag = "3")]
     Redirect(Redirect),
@@ -387,6 +384,18 @@ pub enum ManagerWord {
     /// A secret or config that the next assignments name. Only for nodes that said which contents they hold.
     #[prost(message, tag = "7")]
     Content(PayloadItem),
+    /// Only for nodes that said that they join pieces.
+    #[prost(message, tag = "8")]
+    Piece(Piece),
+}
+
+/// A part of a large encoded [`ManagerToNode`]. See [`super::pieces`].
+#[derive(Clone, PartialEq, Message)]
+pub struct Piece {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub bytes: bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub is_last: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

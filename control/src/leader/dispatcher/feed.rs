@@ -224,7 +224,12 @@ impl Dispatcher {
             return false;
         };
         let is_sent = message.is_some();
-        if message.is_some_and(|message| session.words.try_send(ManagerWord::Assignments(message)).is_err()) {
+        if message.is_some_and(|message| {
+            session
+                .words
+                .try_send(ManagerWord::Assignments(message.into()))
+                .is_err()
+        }) {
             return false;
         }
         session.progress.compute(index, is_sent);

@@ -11,9 +11,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::guard::{caller, source};
 use super::{Desk, first_message};
 use crate::raft::recall::hear_node;
-use crate::rpc::contents;
 use crate::rpc::wire::service::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
+use crate::rpc::{contents, pieces};
 
 fn say(word: ManagerWord) -> ManagerToNode {
     ManagerToNode { word: Some(word) }
@@ -54,6 +54,11 @@ impl Dispatcher for Desk {
             hear_node(&self.proposer, &node_id, seen).await;
         }
         let held = hello.held.take();
+        let cut = if hello.joins_pieces {
+            pieces::cut
+        } else {
+            |word| vec![word]
+        };
         let opened = self.lead.dispatcher.open(&node_id, source, hello);
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
         let Some(mut session) = opened else {
@@ -81,7 +86,8 @@ impl Dispatcher for Desk {
         });
         // The welcome must come first.
         let welcome = tokio_stream::iter(session.words.recv().await);
-        let in_parts = move |word| tokio_stream::iter(contents::split(word, held.as_ref()));
+        let in_parts =
+            move |word| tokio_stream::iter(contents::split(word, held.as_ref()).into_iter().flat_map(cut));
         let parts = futures_util::StreamExt::flat_map(ReceiverStream::new(session.words), in_parts);
         let later = parts.merge(ReceiverStream::new(session.orders));
         let answers = welcome.chain(later).map(|word| Ok(say(word)));
