@@ -39,10 +39,10 @@ impl Desired {
         if !complete && (!self.complete || message.applies_to != self.index) {
             return Err(mismatch);
         }
-        let mut items = if complete {
-            Items::default()
-        } else {
-            (*self.items).clone()
+        let mut items = match complete {
+            true if message.keeps_peers => self.items.kept_peers(),
+            true => Items::default(),
+            false => (*self.items).clone(),
         };
         items.apply(&message.changes);
         Ok(Desired {
@@ -100,7 +100,7 @@ impl Desired {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use skep_swarm::model::NetworkItem;
+    use skep_swarm::model::{NetworkItem, PeerItem};
 
     use super::*;
 
@@ -121,6 +121,7 @@ mod tests {
             applies_to: from,
             results_in: to,
             changes: old.changes_to(new),
+            ..Assignments::default()
         }
     }
 
@@ -138,6 +139,22 @@ mod tests {
             prop_assert_eq!(&*desired.items, sets.last().unwrap());
             prop_assert_eq!(desired.index, sets.len() as u64);
         }
+    }
+
+    #[test]
+    fn a_complete_set_keeps_the_peers_only_if_it_says_so() {
+        let peer = Items::of(PeerItem::default());
+        let before = Desired {
+            items: Arc::new(Items::from_iter([peer.clone(), items(&[1])])),
+            ..Desired::default()
+        };
+        let mut complete = message(AssignmentsKind::Complete, 0, 5, &Items::default(), &items(&[2]));
+        assert_eq!(*before.folded(&complete).unwrap().items, items(&[2]));
+        complete.keeps_peers = true;
+        assert_eq!(
+            *before.folded(&complete).unwrap().items,
+            Items::from_iter([peer, items(&[2])])
+        );
     }
 
     #[test]

@@ -157,6 +157,7 @@ fn complete(index: u64, items: &Items) -> SessionEvent {
         applies_to: 0,
         results_in: index,
         changes: Items::default().changes_to(items),
+        ..Assignments::default()
     })
 }
 
@@ -288,6 +289,7 @@ async fn changes_that_do_not_fit_start_a_new_client_and_remove_nothing() {
         applies_to: 7,
         results_in: 8,
         changes: task(Starting).changes_to(&Items::default()),
+        ..Assignments::default()
     };
     client.say(SessionEvent::Assignments(gap)).await;
     node.next_client().await;

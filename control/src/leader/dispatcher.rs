@@ -60,6 +60,8 @@ struct Session {
     source: Option<IpAddr>,
     /// What the node last said of itself.
     hello: Hello,
+    /// [`Hello::peers_digest`] of the first greeting.
+    peers_digest: Vec<u8>,
     words: mpsc::Sender<ManagerWord>,
     /// A queue of its own, so that many orders never keep assignments waiting.
     orders: mpsc::Sender<ManagerWord>,
@@ -179,6 +181,7 @@ impl Dispatcher {
         let session = Session {
             id,
             source,
+            peers_digest: hello.peers_digest.clone(),
             hello,
             words,
             orders,

@@ -193,7 +193,11 @@ impl Leader {
     }
 
     fn open(&self, node_id: &'static str) -> Session {
-        let opened = self.dispatcher.open(node_id, None, hello(""));
+        self.open_with(node_id, hello(""))
+    }
+
+    fn open_with(&self, node_id: &'static str, hello: Hello) -> Session {
+        let opened = self.dispatcher.open(node_id, None, hello);
         Session {
             dispatcher: self.dispatcher.clone(),
             node_id,

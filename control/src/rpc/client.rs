@@ -97,6 +97,7 @@ pub fn session(config: SessionConfig) -> SessionHandle {
         },
         hello: config.hello,
         contents: Contents::default(),
+        peers_digest: Vec::new(),
         events: events_sender,
         messages,
         failed: BTreeSet::new(),
@@ -111,6 +112,8 @@ struct SessionClient {
     hello: Hello,
     seen: Option<Seen>,
     contents: Contents,
+    /// The digest in the last assignments. The agent applies all assignments, or else starts a new client.
+    peers_digest: Vec<u8>,
     events: mpsc::Sender<SessionEvent>,
     messages: mpsc::Receiver<NodeMessage>,
     /// Addresses whose last call failed.
@@ -274,6 +277,7 @@ impl SessionClient {
             seen: self.seen.clone(),
             held: Some(self.contents.held()),
             joins_pieces: true,
+            peers_digest: self.peers_digest.clone(),
             ..self.hello.clone()
         }));
         outgoing
@@ -376,6 +380,7 @@ impl SessionClient {
                 self.contents
                     .fill(&mut assignments)
                     .map_err(|missing| missing.to_string())?;
+                self.peers_digest.clone_from(&assignments.peers_digest);
                 Some(SessionEvent::Assignments(*assignments))
             }
             ManagerWord::Seen(seen) => {

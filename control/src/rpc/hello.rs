@@ -35,6 +35,9 @@ pub struct Hello {
     /// The node understands [`super::pieces`]. The session client sets this like `held`.
     #[prost(bool, tag = "10")]
     pub joins_pieces: bool,
+    /// The last [`Assignments::peers_digest`] that the session client has got. The client sets this like `held`.
+    #[prost(bytes, tag = "11")]
+    pub peers_digest: Vec<u8>,
 }
 
 /// What a node found when it tested the network to its partners ([`skep_swarm::core::reach::partners`]).

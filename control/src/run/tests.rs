@@ -485,7 +485,7 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
         node.state() == NodeState::Ready && node.address == "127.0.0.9"
     })
     .await;
-    let mut at = complete.results_in;
+    let (mut at, mut digest) = (complete.results_in, complete.peers_digest);
     let client =
         crate::rpc::client::NodeClient::new(credentials(&joined.identity, joined.managers.addresses.clone()));
     one.write("app").await.unwrap();
@@ -508,13 +508,26 @@ async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
             (assignments.kind(), assignments.applies_to),
             (AssignmentsKind::Incremental, at)
         );
-        at = assignments.results_in;
+        (at, digest) = (assignments.results_in, assignments.peers_digest);
         items.apply(&assignments.changes);
     }
     one.running.stop().await;
-    while !matches!(next(&mut handle).await, SessionEvent::Disconnected { .. }) {}
-    let complete = next_assignments(&mut handle).await;
-    assert_eq!(complete.kind(), AssignmentsKind::Complete);
+    let complete = loop {
+        let assignments = next_assignments(&mut handle).await;
+        if assignments.kind() == AssignmentsKind::Complete {
+            break assignments;
+        }
+        digest = assignments.peers_digest;
+    };
+    // A manager without a session is taken for down after a while, which may have changed the peers.
+    assert_eq!(complete.keeps_peers, complete.peers_digest == digest);
+    let mut items = if complete.keeps_peers {
+        items.kept_peers()
+    } else {
+        Items::default()
+    };
+    items.apply(&complete.changes);
+    assert_eq!(items.peers.len(), 4);
     let renewed = client.renew().await.unwrap();
     client.prove(&renewed).await.unwrap();
     assert_eq!(renewed.node_id, joined.identity.node_id);

@@ -8,6 +8,7 @@
 //! both ways share.
 
 pub mod catalog;
+mod peers;
 mod stale;
 pub mod view;
 

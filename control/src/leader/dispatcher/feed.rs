@@ -155,20 +155,21 @@ impl Feed {
     fn tell(&mut self, dispatcher: &Dispatcher, listener: &Listener, round: &mut Round) {
         let (view, index) = (self.catalog.view(&listener.node_id), self.state.index);
         let sent = self.sent.get(&listener.session);
-        let message = match sent {
-            None => Assignments {
-                kind: AssignmentsKind::Complete as i32,
-                applies_to: 0,
-                results_in: index,
-                changes: View::default().changes_to(&view),
-            },
-            Some(sent) => Assignments {
-                kind: AssignmentsKind::Incremental as i32,
-                applies_to: sent.index,
-                results_in: index,
-                changes: sent.view.changes_to(&view),
-            },
+        let mut message = Assignments {
+            results_in: index,
+            peers_digest: view.peers_digest(),
+            ..Assignments::default()
         };
+        if let Some(sent) = sent {
+            message.set_kind(AssignmentsKind::Incremental);
+            message.applies_to = sent.index;
+            message.changes = sent.view.changes_to(&view);
+        } else {
+            let kept = self.catalog.kept_peers(&dispatcher.peers_digest(listener));
+            message.set_kind(AssignmentsKind::Complete);
+            message.keeps_peers = kept.is_some();
+            message.changes = kept.unwrap_or_default().changes_to(&view);
+        }
         let began = sent.map_or_else(Instant::now, |sent| sent.began);
         let (message, told) = match sent {
             Some(sent) if message.changes.is_empty() => (None, sent.index),
@@ -213,6 +214,16 @@ impl Dispatcher {
             has_room: session.words.capacity() > 0,
         });
         listeners.collect()
+    }
+
+    /// The digest in the session's first greeting. Empty if the session has ended.
+    fn peers_digest(&self, listener: &Listener) -> Vec<u8> {
+        let inner = self.inner.lock();
+        let session = inner
+            .sessions
+            .get(&listener.node_id)
+            .filter(|session| session.id == listener.session);
+        session.map_or_else(Vec::new, |session| session.peers_digest.clone())
     }
 
     /// Sends the message, if there is one, and records that the node has been told the state at `index`. Returns false if the session

@@ -225,3 +225,28 @@ async fn only_so_many_complete_sets_are_on_their_way_and_silent_nodes_do_not_kee
     pass(2).await;
     assert_eq!(served(&sessions), sessions.len());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_sends_only_the_peers_that_have_changed_since_the_old_leader() {
+    let complete_set = async |leader: &Leader, peers_digest: Vec<u8>| {
+        let mut session = leader.open_with(
+            "a",
+            Hello {
+                peers_digest,
+                ..hello("")
+            },
+        );
+        let Some(ManagerWord::Assignments(set)) = session.read().await.pop() else {
+            panic!("no assignments");
+        };
+        ((set.keeps_peers, set.changes.put.peers.len()), set.peers_digest)
+    };
+    let (sent, digest) = complete_set(&dispatching(), Vec::new()).await;
+    assert_eq!(sent, (false, 2));
+    let new = dispatching();
+    assert_eq!(complete_set(&new, digest.clone()).await.0, (true, 0));
+    move_node(&new, "b", 2);
+    let (sent, later) = complete_set(&new, digest).await;
+    assert_eq!(sent, (true, 1));
+    assert_eq!(complete_set(&dispatching(), later).await.0, (false, 2));
+}

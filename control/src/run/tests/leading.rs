@@ -31,6 +31,7 @@ impl FakeNode {
     async fn step(&mut self) {
         let assignments = next_assignments(&mut self.handle).await;
         match assignments.kind() {
+            AssignmentsKind::Complete if assignments.keeps_peers => self.items = self.items.kept_peers(),
             AssignmentsKind::Complete => self.items = Items::default(),
             AssignmentsKind::Incremental => assert_eq!(assignments.applies_to, self.at),
         }

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::peers::{Peer, Peers};
 use super::stale::Stale;
-use super::view::{NetworkPart, NodePart, Peer, View};
+use super::view::{NetworkPart, NodePart, View};
 use crate::core::shared_map::SharedMap;
 use crate::core::state::*;
 use crate::core::volumes::is_live;
@@ -25,7 +26,9 @@ pub struct Catalog {
     /// The Raft index of each withdrawal, by task id.
     withdrawn: BTreeMap<String, u64>,
     swarm: SwarmItem,
-    peers: Records<Peer>,
+    peers: Peers,
+    /// The peers in the first state. The previous leader has probably told these to the nodes.
+    first_peers: Option<Peers>,
     published: Records<EncodedItem>,
     common: Arc<Items>,
     /// Is empty while no node runs the gateway.
@@ -97,6 +100,7 @@ impl Catalog {
     pub fn follow(&mut self, state: &ClusterState) {
         let old = std::mem::replace(&mut self.state, state.clone());
         self.update(&old, state, &Stale::between(&old, state));
+        self.first_peers.get_or_insert_with(|| self.peers.clone());
         let has_gateway = self.hosts.values().any(|host| host.runs_gateway);
         let gateway = if has_gateway {
             gateway::items(state)
@@ -160,6 +164,15 @@ impl Catalog {
         }
     }
 
+    /// The view of [`Items::kept_peers`] for a node that names this digest. `None` if the catalog does not know these peers.
+    pub fn kept_peers(&self, digest: &[u8]) -> Option<View> {
+        let mut known = [&self.peers].into_iter().chain(&self.first_peers);
+        Some(View {
+            peers: known.find(|peers| peers.digest() == digest)?.clone(),
+            ..View::default()
+        })
+    }
+
     fn volumes(&self, node_id: &str) -> Option<Arc<Items>> {
         let items = assign::volume_items(&self.state, node_id);
         (!items.is_empty()).then(|| Arc::new(items))
@@ -175,7 +188,7 @@ impl Catalog {
             self.swarm = swarm;
         }
         for id in &stale.peers {
-            touched.everybody |= set(&mut self.peers, id, new.nodes.get(*id).map(|node| peer(node)));
+            touched.everybody |= self.peers.set(id, new.nodes.get(*id).map(|node| peer(node)));
             touched.hosts.insert(id.to_string());
         }
         for id in &stale.networks {

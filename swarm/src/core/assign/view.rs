@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::peers::{Peer, Peers};
 use crate::core::state::Records;
 use crate::model::*;
 
@@ -28,13 +29,6 @@ impl NetworkPart {
     }
 }
 
-/// The two forms of a node's item.
-#[derive(PartialEq)]
-pub(super) struct Peer {
-    pub with_keys: EncodedItem,
-    pub without_keys: EncodedItem,
-}
-
 /// What only one node is told.
 #[derive(Clone, Default)]
 pub(super) struct NodePart {
@@ -50,7 +44,7 @@ pub struct View {
     /// The catalog's edition from which this view was made.
     pub(super) edition: u64,
     pub(super) swarm: Option<SwarmItem>,
-    pub(super) peers: Records<Peer>,
+    pub(super) peers: Peers,
     pub(super) published: Records<EncodedItem>,
     /// Ordered by id.
     pub(super) networks: Vec<Arc<NetworkPart>>,
@@ -106,6 +100,11 @@ impl View {
         add(&mut changes, self.gateway.as_ref(), new.gateway.as_ref());
         add(&mut changes, self.volumes.as_ref(), new.volumes.as_ref());
         changes
+    }
+
+    /// See [`Assignments::peers_digest`].
+    pub fn peers_digest(&self) -> Vec<u8> {
+        self.peers.digest().to_vec()
     }
 
     fn is_mesh_encrypted(&self) -> bool {

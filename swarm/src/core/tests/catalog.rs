@@ -39,6 +39,15 @@ impl Followers {
         if !self.catalog.is_current(node_id, view) {
             let next = self.catalog.view(node_id);
             changes = received(&view.changes_to(&next));
+            if let Some(kept) = self.catalog.kept_peers(&view.peers_digest()) {
+                let mut resumed = items.kept_peers();
+                resumed.apply(&received(&kept.changes_to(&next)));
+                assert_eq!(
+                    resumed,
+                    assign(state, node_id, released),
+                    "a new session of {node_id}"
+                );
+            }
             *view = next;
         }
         let expected = assign(state, node_id, released);

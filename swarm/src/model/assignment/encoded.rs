@@ -10,6 +10,10 @@ use prost::encoding::{WireType, decode_varint, encode_key, encode_varint};
 pub struct EncodedItem(pub(super) Box<[u8]>);
 
 impl EncodedItem {
+    pub fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     /// The map's tag, and the field with the key. `None` for bytes of another form.
     fn tag_and_key(&self) -> Option<(u32, &[u8])> {
         let mut rest = &self.0[..];

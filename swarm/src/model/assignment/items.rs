@@ -31,6 +31,12 @@ pub struct Assignments {
     pub results_in: u64,
     #[prost(message, required, tag = "4")]
     pub changes: ItemChanges,
+    /// Stands for the peers in the resulting set. The node repeats the last digest when it opens a session. Older versions send none.
+    #[prost(bytes, tag = "5")]
+    pub peers_digest: Vec<u8>,
+    /// The changes of this COMPLETE set apply to [`Items::kept_peers`] instead of an empty set. The leader knew the node's digest.
+    #[prost(bool, tag = "6")]
+    pub keeps_peers: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -248,6 +254,16 @@ impl Items {
         let mut items = Items::default();
         items.put(item);
         items
+    }
+
+    /// Only the peers of this set, without their WireGuard keys.
+    pub fn kept_peers(&self) -> Items {
+        let mut peers = self.peers.clone();
+        peers.values_mut().for_each(|peer| peer.tunnel_keys.clear());
+        Items {
+            peers,
+            ..Items::default()
+        }
     }
 
     /// Adds an item, or replaces the one with its key.
