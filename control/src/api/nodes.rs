@@ -12,11 +12,13 @@ use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, UpdateNode, Word};
 
 use super::Api;
-use super::answer::{Answer, bad_request, empty, filters, look_up, manager, ok, read_json, version_index};
+use super::answer::{
+    Answer, bad_request, empty, filters, list_of, look_up, manager, ok, read_json, version_index,
+};
 use super::core::find;
 use super::core::query::Query;
 use super::core::shape::Labels;
-use super::core::shape::node::{ManagerStatus, NodeShape, node_shape};
+use super::core::shape::node::{ManagerStatus, NodeShape, TlsInfos, node_shape};
 use crate::manager::Manager;
 
 /// How long a promotion waits for the end of a demotion.
@@ -50,13 +52,13 @@ impl Reader {
     }
 }
 
-fn shape(
+fn shape<'a>(
     manager: &Manager,
-    state: &ClusterState,
+    tls: Option<&'a TlsInfos>,
     subnets: &Subnets,
     node: &Node,
     reader: Reader,
-) -> NodeShape {
+) -> NodeShape<'a> {
     let leader = manager.leader().borrow().clone();
     let joining = manager.joining(node.raft_id);
     let status = is_manager(node).then(|| ManagerStatus {
@@ -73,7 +75,7 @@ fn shape(
     notes.extend(
         joining.map(|percent| format!("joins as a manager, and has copied {percent}% of the swarm's data")),
     );
-    node_shape(node, state.cluster.as_deref(), status, notes)
+    node_shape(node, tls, status, notes)
 }
 
 pub fn list(api: &Api, query: &Query, reader: Reader) -> Answer {
@@ -102,16 +104,21 @@ pub fn list(api: &Api, query: &Query, reader: Reader) -> Answer {
             && filters.exact("membership", "accepted")
     });
     let subnets = Subnets::of(&state);
-    let shapes: Vec<NodeShape> = nodes
-        .map(|node| shape(&manager, &state, &subnets, node, reader))
-        .collect();
-    ok(&shapes)
+    let tls = state.cluster.as_deref().map(TlsInfos::of);
+    list_of(nodes.map(|node| shape(&manager, tls.as_ref(), &subnets, node, reader)))
 }
 
 pub async fn inspect(api: &Api, reference: &str, reader: Reader) -> Answer {
     let manager = manager(api.daemon.membership())?;
     let (state, node) = look_up(&manager, |state| find::node(state, reference)).await?;
-    ok(&shape(&manager, &state, &Subnets::of(&state), &node, reader))
+    let tls = state.cluster.as_deref().map(TlsInfos::of);
+    ok(&shape(
+        &manager,
+        tls.as_ref(),
+        &Subnets::of(&state),
+        &node,
+        reader,
+    ))
 }
 
 pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -> Answer {

@@ -11,13 +11,13 @@ use super::{Labels, MetaShape, is_empty};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct NodeShape {
+pub struct NodeShape<'a> {
     #[serde(rename = "ID")]
     id: String,
     #[serde(flatten)]
     meta: MetaShape,
     spec: NodeSpec,
-    description: Description,
+    description: Description<'a>,
     status: Status,
     #[serde(skip_serializing_if = "Option::is_none")]
     manager_status: Option<ManagerStatus>,
@@ -28,14 +28,14 @@ pub struct NodeShape {
 
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Description {
+struct Description<'a> {
     #[serde(skip_serializing_if = "is_empty")]
     hostname: String,
     platform: Platform,
     resources: Resources,
     engine: EngineDescription,
     #[serde(rename = "TLSInfo")]
-    tls_info: Value,
+    tls_info: Option<&'a Value>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -77,19 +77,36 @@ pub struct ManagerStatus {
     pub addr: String,
 }
 
-/// What the node trusts and who signed its certificate. `node ls` calls it ready when both are the swarm's.
-fn node_tls(node: &model::Node, cluster: &model::Cluster) -> Value {
-    let has = |digest: &[u8], pem: &str| digest == root::digest(pem);
-    let current = cluster.root_ca_cert.as_str();
-    let rotated = cluster.root_rotation.as_ref().map(|r| r.ca_cert.as_str());
-    let issuer = rotated
-        .filter(|new| has(&node.issuer_digest, new))
-        .unwrap_or(current);
-    // Before a rotation ends both roots are trusted, of which the old one is the swarm's; after it, one that has not
-    // renewed again trusts more than the swarm's.
-    let trusts =
-        cluster.root_rotation.is_some() || node.trust_digest.is_empty() || has(&node.trust_digest, current);
-    tls_info(if trusts { current } else { "" }, issuer)
+/// Each `TLSInfo` that a node of the swarm can have. Building one parses a certificate, which is too slow for each node of a list.
+pub struct TlsInfos {
+    root_digest: Vec<u8>,
+    trusting: Value,
+    /// For a node that has not renewed its certificate since a rotation ended, and trusts more than the swarm's root.
+    outdated: Value,
+    /// During a rotation: the digest of the new root, and the info of the nodes that this root has signed.
+    rotated: Option<(Vec<u8>, Value)>,
+}
+
+impl TlsInfos {
+    pub fn of(cluster: &model::Cluster) -> TlsInfos {
+        let current = cluster.root_ca_cert.as_str();
+        let rotation = cluster.root_rotation.as_ref();
+        TlsInfos {
+            root_digest: root::digest(current),
+            trusting: tls_info(current, current),
+            outdated: tls_info("", current),
+            rotated: rotation.map(|new| (root::digest(&new.ca_cert), tls_info(current, &new.ca_cert))),
+        }
+    }
+
+    /// What the node trusts and who signed its certificate. `node ls` calls the node ready when both are the swarm's.
+    fn of_node(&self, node: &model::Node) -> &Value {
+        match &self.rotated {
+            Some((digest, info)) if *digest == node.issuer_digest => info,
+            None if !node.trust_digest.is_empty() && node.trust_digest != self.root_digest => &self.outdated,
+            _ => &self.trusting,
+        }
+    }
 }
 
 /// What is wrong with the node, in words.
@@ -102,12 +119,12 @@ pub fn message(node: &model::Node, overlaps: Vec<String>) -> String {
 }
 
 /// `manager` is what Raft says of a manager node, `notes` are added to the node's message.
-pub fn node_shape(
+pub fn node_shape<'a>(
     node: &model::Node,
-    cluster: Option<&model::Cluster>,
+    tls: Option<&'a TlsInfos>,
     manager: Option<ManagerStatus>,
     notes: Vec<String>,
-) -> NodeShape {
+) -> NodeShape<'a> {
     let description = node.description.clone().unwrap_or_default();
     let plugins = description.plugins.iter().filter_map(|text| {
         let (kind, name) = text.split_once('/')?;
@@ -134,7 +151,7 @@ pub fn node_shape(
                 labels: description.engine_labels,
                 plugins: plugins.collect(),
             },
-            tls_info: cluster.map_or(Value::Null, |cluster| node_tls(node, cluster)),
+            tls_info: tls.map(|tls| tls.of_node(node)),
         },
         status: Status {
             state: node.state().word(),
