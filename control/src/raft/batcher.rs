@@ -69,7 +69,7 @@ struct Waiter {
 
 #[derive(Default)]
 struct Queue {
-    /// Has at most one element for each caller that waits, so the callers bound its length.
+    /// Grows only if all its callers still wait, so the callers bound its length.
     waiting: VecDeque<Waiter>,
     /// Whether a task is writing the commands of this queue.
     is_served: bool,
@@ -94,7 +94,9 @@ impl<C: Core> Batcher<C> {
         let (answer, answered) = oneshot::channel();
         let is_served = {
             let mut queue = self.queue.lock();
-            queue.waiting.retain(|waiter| !waiter.answer.is_closed());
+            if queue.waiting.len() == queue.waiting.capacity() {
+                queue.waiting.retain(|waiter| !waiter.answer.is_closed());
+            }
             queue.waiting.push_back(Waiter { command, answer });
             std::mem::replace(&mut queue.is_served, true)
         };

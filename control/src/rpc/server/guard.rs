@@ -146,9 +146,7 @@ impl Guard {
         let Some(level) = self.level(names) else {
             return false;
         };
-        let mut connections = self.connections.lock();
-        connections.retain(|connection| !connection.token.is_cancelled());
-        connections.push(Connection {
+        self.connections.lock().push(Connection {
             names: names.clone(),
             level,
             token: token.clone(),
@@ -173,6 +171,9 @@ impl Guard {
 
     fn look_at_connections(&self) {
         self.connections.lock().retain_mut(|connection| {
+            if connection.token.is_cancelled() {
+                return false;
+            }
             match self.level(&connection.names) {
                 // Also higher than before: the state has caught up with it.
                 Some(level) if level >= connection.level => {
