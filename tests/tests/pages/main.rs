@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::Result;
 use skep_tests::{command, target_dir, tools, workspace};
 
-const DEADLINE: Duration = Duration::from_secs(300);
+/// Only ends a run that hangs. On a slow machine, the cases take more than five minutes beside the other layers.
+const DEADLINE: Duration = Duration::from_secs(1200);
 
 #[test]
 fn the_live_page_in_a_browser() -> Result<()> {
