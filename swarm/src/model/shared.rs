@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType};
@@ -12,7 +12,20 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Behaves like a `T`, and has the same protobuf and JSON forms. A clone copies the value only at its first write.
 #[derive(Clone, Default)]
-pub struct Shared<T>(Arc<T>);
+pub struct Shared<T>(Arc<Inner<T>>);
+
+#[derive(Clone, Default)]
+struct Inner<T> {
+    value: T,
+    /// The protobuf form of `value`. A snapshot needs these bytes once for each task.
+    encoded: OnceLock<Box<[u8]>>,
+}
+
+impl<T: Message> Shared<T> {
+    fn encoded(&self) -> &[u8] {
+        self.0.encoded.get_or_init(|| self.0.value.encode_to_vec().into())
+    }
+}
 
 impl<T: PartialEq> Shared<T> {
     /// Uses the memory of `other` if both values are equal.
@@ -25,7 +38,10 @@ impl<T: PartialEq> Shared<T> {
 
 impl<T> From<T> for Shared<T> {
     fn from(value: T) -> Self {
-        Shared(Arc::new(value))
+        Shared(Arc::new(Inner {
+            value,
+            encoded: OnceLock::new(),
+        }))
     }
 }
 
@@ -33,31 +49,33 @@ impl<T> Deref for Shared<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        &self.0
+        &self.0.value
     }
 }
 
 impl<T: Clone> DerefMut for Shared<T> {
     fn deref_mut(&mut self) -> &mut T {
-        Arc::make_mut(&mut self.0)
+        let inner = Arc::make_mut(&mut self.0);
+        inner.encoded.take();
+        &mut inner.value
     }
 }
 
 impl<T: PartialEq> PartialEq for Shared<T> {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+        Arc::ptr_eq(&self.0, &other.0) || **self == **other
     }
 }
 
 impl<T: fmt::Debug> fmt::Debug for Shared<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        T::fmt(self, f)
     }
 }
 
 impl<T: Message + Clone> Message for Shared<T> {
     fn encode_raw(&self, buf: &mut impl BufMut) {
-        self.0.encode_raw(buf);
+        buf.put_slice(self.encoded());
     }
 
     fn merge_field(
@@ -71,7 +89,7 @@ impl<T: Message + Clone> Message for Shared<T> {
     }
 
     fn encoded_len(&self) -> usize {
-        self.0.encoded_len()
+        self.encoded().len()
     }
 
     fn clear(&mut self) {
@@ -88,5 +106,21 @@ impl<T: Serialize> Serialize for Shared<T> {
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Shared<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         T::deserialize(deserializer).map(Shared::from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_changes_the_encoding_of_only_that_clone() {
+        let first = Shared::from(1_u32);
+        let mut second = first.clone();
+        for value in 1..4_u32 {
+            assert_eq!(second.encode_to_vec(), value.encode_to_vec());
+            *second += 1;
+        }
+        assert_eq!(first.encode_to_vec(), 1_u32.encode_to_vec());
     }
 }

@@ -187,14 +187,16 @@ impl ItemChanges {
     pub fn is_empty(&self) -> bool {
         self.fields()
             .iter()
-            .all(|(_, items, more)| items.is_empty() && more.is_empty())
+            .all(|(_, items, more)| items.is_none() && more.is_empty())
     }
 
-    fn fields(&self) -> [(u32, &Items, &[u8]); 2] {
+    /// An empty set is `None`, because prost builds a default item of every kind to encode a set.
+    fn fields(&self) -> [(u32, Option<&Items>, &[u8]); 2] {
         [
             (1, &self.put, &self.encoded.put),
             (2, &self.removed, &self.encoded.removed),
         ]
+        .map(|(tag, items, more)| (tag, (!items.is_empty()).then_some(items), &more[..]))
     }
 }
 
@@ -202,8 +204,10 @@ impl Message for ItemChanges {
     fn encode_raw(&self, buf: &mut impl BufMut) {
         for (tag, items, more) in self.fields() {
             encoding::encode_key(tag, WireType::LengthDelimited, buf);
-            encoding::encode_varint((items.encoded_len() + more.len()) as u64, buf);
-            items.encode_raw(buf);
+            encoding::encode_varint((items.map_or(0, Items::encoded_len) + more.len()) as u64, buf);
+            if let Some(items) = items {
+                items.encode_raw(buf);
+            }
             buf.put_slice(more);
         }
     }
@@ -224,7 +228,7 @@ impl Message for ItemChanges {
 
     fn encoded_len(&self) -> usize {
         let lengths = self.fields().map(|(tag, items, more)| {
-            let len = items.encoded_len() + more.len();
+            let len = items.map_or(0, Items::encoded_len) + more.len();
             encoding::key_len(tag) + encoding::encoded_len_varint(len as u64) + len
         });
         lengths.iter().sum()
