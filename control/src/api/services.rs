@@ -55,7 +55,7 @@ pub async fn inspect(api: &Api, reference: &str, query: &Query) -> Answer {
     let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
     let mut shape = ServiceShape::from(service.as_ref());
     if with_defaults {
-        defaults::insert(&mut shape.spec);
+        defaults::insert(shape.spec.to_mut());
     }
     ok(&shape)
 }

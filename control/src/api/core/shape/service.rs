@@ -1,6 +1,8 @@
 //! Builds the JSON of a service for `docker service ls` and `inspect`, including its ports, virtual IPs and update status.
 //! `swarm/src/core/overview.rs` counts the tasks for the REPLICAS column.
 
+use std::borrow::Cow;
+
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_swarm::core::overview::ServiceStatus;
@@ -11,14 +13,14 @@ use super::{MetaShape, VersionShape, is_empty, time};
 
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct ServiceShape {
+pub struct ServiceShape<'a> {
     #[serde(rename = "ID")]
     pub id: String,
     #[serde(flatten)]
     pub meta: MetaShape,
-    pub spec: ServiceSpec,
+    pub spec: Cow<'a, ServiceSpec>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub previous_spec: Option<ServiceSpec>,
+    pub previous_spec: Option<&'a ServiceSpec>,
     pub endpoint: Endpoint,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub update_status: Option<UpdateStatus>,
@@ -67,8 +69,8 @@ pub struct UpdateStatus {
     message: String,
 }
 
-impl From<&model::Service> for ServiceShape {
-    fn from(service: &model::Service) -> ServiceShape {
+impl<'a> From<&'a model::Service> for ServiceShape<'a> {
+    fn from(service: &'a model::Service) -> ServiceShape<'a> {
         // What has neither a port nor a virtual address has no endpoint that could be allocated (swarmkit
         // manager/allocator/network.go): Swarm shows an empty one, whatever its mode.
         let has_vips = is_vip_mode(service.spec.endpoint.as_ref()) && !networks_of(&service.spec).is_empty();
@@ -76,8 +78,8 @@ impl From<&model::Service> for ServiceShape {
         ServiceShape {
             id: service.id.clone(),
             meta: MetaShape::from(&service.meta),
-            spec: service.spec.clone(),
-            previous_spec: service.previous_spec.clone(),
+            spec: Cow::Borrowed(&service.spec),
+            previous_spec: service.previous_spec.as_ref(),
             endpoint: Endpoint {
                 spec: match service.spec.endpoint.as_ref().filter(|_| allocated) {
                     Some(spec) => json!(spec),
