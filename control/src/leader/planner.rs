@@ -11,11 +11,9 @@ use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 
 use super::log::Log;
-use super::pace::pace;
+use super::pace::{self, Pace};
 use crate::raft::propose::ControlError;
 
-/// Between two looks at the state: what changes meanwhile is gathered.
-const GATHER: Duration = Duration::from_millis(10);
 /// Rounds in a row that are planned at full speed. More means that apply skips what is planned: that must not fill the log.
 const FULL_SPEED: u64 = 64;
 /// Each log entry that is not the planner's own explains this many rounds. In a busy swarm, the planners always have new work.
@@ -29,9 +27,10 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
     let mut failures = FailureMemory::default();
     let mut rest = Rest::default();
     let mut rounds: u64 = 0;
-    let mut pace = pace(GATHER);
+    let mut pace = Pace::default();
     loop {
         let current = state.borrow_and_update().clone();
+        let period = pace::period(&current);
         let time = log.now();
         failures.observe(&current, time);
         rest.prepare(&current);
@@ -58,6 +57,10 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
                     tokio::time::sleep(RETRY).await;
                 }
             }
+            // A small swarm plans the next step at once.
+            if period > pace::SHORTEST {
+                pace.wait(period).await;
+            }
             let of_others = state.borrow().index.saturating_sub(before + own);
             rounds = rounds.saturating_sub(of_others * ROUNDS_OF_ENTRY);
             continue;
@@ -69,7 +72,7 @@ pub async fn plan_and_propose(log: Arc<impl Log>) {
                 if changed.is_err() {
                     return;
                 }
-                pace.tick().await;
+                pace.wait(period).await;
             }
             () = sleep_until(log.now(), plan.wake_at) => {}
         }
@@ -89,7 +92,7 @@ async fn sleep_until(now: Timestamp, wake_at: Option<Timestamp>) {
         Some(at) => {
             let nanos = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
             // Not in a tight loop, should the planner name a time that does nothing.
-            tokio::time::sleep(Duration::from_nanos(nanos).max(GATHER)).await;
+            tokio::time::sleep(Duration::from_nanos(nanos).max(pace::SHORTEST)).await;
         }
         None => std::future::pending().await,
     }

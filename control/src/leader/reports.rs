@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_plumbing::chain;
@@ -12,11 +11,8 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::dispatcher::{Dispatcher, News};
 use super::log::Log;
-use super::pace::pace;
+use super::pace::{self, Pace};
 use crate::raft::propose::ControlError;
-
-/// Between two rounds of proposals: what comes meanwhile is gathered.
-const GATHER: Duration = Duration::from_millis(10);
 
 /// What is proposed for one node, in this order.
 #[derive(Default)]
@@ -33,14 +29,15 @@ pub async fn propose(
     news: Arc<Mutex<mpsc::Receiver<News>>>,
 ) {
     let mut news = news.lock().await;
-    let mut pace = pace(GATHER);
+    let mut pace = Pace::default();
     loop {
         let mut gathered: BTreeMap<String, Gathered> = BTreeMap::new();
         let Some(first) = news.recv().await else {
             return;
         };
         gather(&mut gathered, first);
-        pace.tick().await;
+        let period = pace::period(&log.state().borrow());
+        pace.wait(period).await;
         while let Ok(next) = news.try_recv() {
             gather(&mut gathered, next);
         }

@@ -101,3 +101,20 @@ async fn the_planner_keeps_its_speed_while_others_keep_giving_it_work() {
     }
     assert_eq!(log.proposals(), 101);
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_large_swarm_pauses_between_two_plans() {
+    for (nodes, proposals) in [(100, 64..70), (1000, 19..24)] {
+        let ids: Vec<String> = (0..nodes).map(|number| format!("n{number}")).collect();
+        let log = Leader::of(&Vec::from_iter(ids.iter().map(String::as_str))).log;
+        log.answers.lock().extend((0..1000).map(|_| Answer::Ignored));
+        log.create_service();
+        tokio::spawn(plan_and_propose(log.clone()));
+        pass(1).await;
+        assert!(
+            proposals.contains(&log.proposals()),
+            "{} proposals",
+            log.proposals()
+        );
+    }
+}
