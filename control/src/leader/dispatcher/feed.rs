@@ -25,6 +25,8 @@ const PAUSE_OF_MESSAGE: Duration = Duration::from_micros(400);
 /// A shorter pause is skipped, so a small swarm never waits.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// A round yields its thread after serving so many nodes. On a busy leader, each yield waits for all other work that is due.
+const NODES_OF_TURN: usize = 16;
 /// The most complete sets that are sent at a time. A set lists all nodes, and stays in the leader's memory until its node has read it.
 pub const COMPLETE_SETS: usize = 128;
 /// A complete set that is not acknowledged after this time no longer counts, because its node may never acknowledge it.
@@ -105,7 +107,7 @@ impl Feed {
                     .is_some_and(|sent| sent.began.elapsed() < ON_ITS_WAY)
         };
         let mut complete_sets = listeners.iter().filter(is_on_its_way).count();
-        let mut round = Round::default();
+        let (mut round, mut served) = (Round::default(), 0);
         for listener in &listeners {
             round.sessions += 1;
             let sent = self.sent.get(&listener.session);
@@ -128,9 +130,14 @@ impl Feed {
                 continue;
             }
             complete_sets += usize::from(sent.is_none());
+            // A complete set is enough work for a whole turn.
+            served += if sent.is_none() { NODES_OF_TURN } else { 1 };
             self.tell(dispatcher, listener, &mut round);
-            // Lets the connection take the message, and lets heartbeats and Raft use this thread.
-            tokio::task::yield_now().await;
+            if served >= NODES_OF_TURN {
+                served = 0;
+                // Lets the connections take the messages, and lets heartbeats and Raft use this thread.
+                tokio::task::yield_now().await;
+            }
         }
         // A node that was sent nothing has just caught up without an acknowledgement.
         if !self.catalog.withdrawn().is_empty()
