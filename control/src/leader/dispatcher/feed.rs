@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// A round is followed by a pause of this length for each session, and by [`PAUSE_OF_MESSAGE`] for each message. In a large and busy
 /// swarm, changes then gather into fewer messages, and the leader keeps time for its other work.
 const PAUSE_OF_SESSION: Duration = Duration::from_micros(20);
-const PAUSE_OF_MESSAGE: Duration = Duration::from_micros(400);
+const PAUSE_OF_MESSAGE: Duration = Duration::from_micros(150);
 /// A shorter pause is skipped, so a small swarm never waits.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(25);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
