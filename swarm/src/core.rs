@@ -52,6 +52,7 @@ pub mod snapshot;
 pub mod sockets;
 pub mod state;
 pub mod table;
+mod taken;
 pub mod template;
 pub mod title;
 pub mod trust;

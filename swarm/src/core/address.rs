@@ -1,7 +1,7 @@
 //! Chooses the subnet and VNI of a network, and the published port of a service, if the user did not specify them. Defines the default
 //! address pool, ingress subnet and dynamic port range. `core/address/book.rs` allocates container addresses and virtual IPs.
 //!
-//! Nothing is cached. Each command looks up the used values in the state, so all managers make the same choice.
+//! Each choice depends only on the state, so all managers make the same choice.
 
 mod book;
 
@@ -14,6 +14,7 @@ pub use book::{AddressBook, Unavailable};
 
 use super::ingress::scope_of;
 use super::state::*;
+use super::taken::{addresses_of, local_networks_of, parsed_subnets};
 use crate::model::*;
 
 /// The first VNI (VXLAN network identifier) that is assigned automatically. The ingress network gets this VNI.
@@ -74,22 +75,17 @@ fn numbered(family: Family, number: u128) -> Option<IpAddr> {
 
 /// Finds the next free VNI after the most recently assigned VNI. The search wraps around.
 pub fn next_vni(state: &ClusterState) -> Option<u32> {
-    let used: BTreeSet<u32> = state.networks.values().map(|n| n.vni).collect();
     let after = state.last_vni.max(FIRST_VNI - 1) + 1;
     (after..=LAST_VNI)
         .chain(FIRST_VNI..after.min(LAST_VNI))
-        .find(|vni| !used.contains(vni))
+        .find(|vni| state.networks.count(By::Vni, &vni.to_string()) == 0)
 }
 
 /// The subnets of all networks, each with the name of its network.
 pub fn subnets(state: &ClusterState) -> Vec<(IpNet, &str)> {
     let mut subnets = Vec::with_capacity(state.networks.len());
     for network in state.networks.values() {
-        let parsed = network
-            .ipam
-            .iter()
-            .filter_map(|config| config.subnet.parse::<IpNet>().ok());
-        subnets.extend(parsed.map(|subnet| (subnet, network.spec.name.as_str())));
+        subnets.extend(parsed_subnets(network).map(|subnet| (subnet, network.spec.name.as_str())));
     }
     subnets
 }
@@ -106,26 +102,15 @@ pub fn ingress(state: &ClusterState) -> impl Iterator<Item = IpAddr> {
 
 /// The addresses of all nodes, each with its node's id. A subnet that contains such an address would cut the node off from its peers.
 pub fn underlay(state: &ClusterState) -> impl Iterator<Item = (IpAddr, &str)> {
-    state.nodes.values().flat_map(|n| {
-        let second = Some(&n.data_path_address).filter(|second| **second != n.address);
-        std::iter::once(&n.address)
-            .chain(second)
-            .filter_map(|a| a.parse().ok())
-            .map(|a| (a, n.id.as_str()))
-    })
+    state
+        .nodes
+        .values()
+        .flat_map(|node| addresses_of(node).map(|address| (address, node.id.as_str())))
 }
 
-/// The hosts' local networks, which are not part of the swarm. If a swarm subnet overlaps such a network, either containers cannot
-/// reach that network or the node cannot create the overlay.
-pub fn local(state: &ClusterState) -> BTreeSet<IpNet> {
-    let descriptions = state.nodes.values().filter_map(|n| n.description.as_ref());
-    // Most nodes name the same networks, which are parsed only once.
-    let mut networks = BTreeSet::new();
-    networks.extend(descriptions.flat_map(|d| &d.local_networks));
-    networks
-        .into_iter()
-        .filter_map(|text| text.parse().ok())
-        .collect()
+/// The networks that a new subnet avoids in this state.
+pub fn taken(state: &ClusterState) -> Taken {
+    state.taken.after(&state.nodes, &state.networks)
 }
 
 /// The swarm's subnets in the order of their addresses, each with the name of its network. No two of them overlap.
@@ -141,9 +126,8 @@ impl<'a> Subnets<'a> {
     /// Returns a warning for each subnet that overlaps a local network of the node. Ignores very broad routes (10.0.0.0/8 through a
     /// VPN), because they do not show which addresses are really in use.
     pub fn overlaps(&self, node: &Node) -> Vec<String> {
-        let own = node.description.iter().flat_map(|d| &d.local_networks);
         let mut warnings = BTreeMap::new();
-        for own in own.filter_map(|text| text.parse().ok()).filter(is_exact) {
+        for own in local_networks_of(node).filter(is_exact) {
             let first = self
                 .0
                 .partition_point(|(subnet, _)| subnet.broadcast() < own.network());
@@ -176,16 +160,20 @@ pub fn overlap_text(own: &IpNet, subnet: &IpNet, name: &str) -> String {
 /// avoids the hosts' local networks and the subnets of recently removed networks.
 pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Option<IpNet> {
     let (pools, size) = pools(state, family);
-    let mut avoid: Vec<IpNet> = subnets(state).into_iter().map(|(s, _)| s).collect();
-    let hosts = underlay(state).map(|(a, _)| a).chain(ingress(state));
-    avoid.extend(hosts.map(IpNet::from));
+    let taken = taken(state);
+    let avoid: Vec<IpNet> = taken
+        .used
+        .keys()
+        .copied()
+        .chain(ingress(state).map(IpNet::from))
+        .collect();
     let resting: Vec<IpNet> = state
         .resting
         .of("")
         .filter(|(_, rested)| rested.until > now)
         .map(|(subnet, _)| subnet)
         .collect();
-    let local: Vec<IpNet> = local(state).into_iter().collect();
+    let local: Vec<IpNet> = taken.local.keys().copied().collect();
     // A route that covers a whole pool (10.0.0.0/8 through a VPN) cannot be avoided, but narrower routes still can.
     let is_narrow = |net: &&IpNet| !pools.iter().any(|pool| net.contains(pool));
     let narrow: Vec<IpNet> = local.iter().filter(is_narrow).copied().collect();
@@ -199,7 +187,7 @@ pub fn next_subnet(state: &ClusterState, now: Timestamp, family: Family) -> Opti
 /// Chooses the default subnet of the ingress network. Skips each /16 that overlaps the nodes' addresses or networks, and takes the
 /// last remaining /16 of the default pool.
 pub fn ingress_subnet(state: &ClusterState) -> String {
-    let mut avoid = local(state);
+    let mut avoid: Vec<IpNet> = taken(state).local.keys().copied().collect();
     avoid.extend(underlay(state).map(|(address, _)| IpNet::from(address)));
     // A route that covers the whole pool cannot be avoided.
     avoid.retain(|net| net.prefix_len() > 8);
@@ -243,7 +231,8 @@ fn first_gap(pools: &[IpNet], prefix_len: u8, avoid: &[IpNet]) -> Option<IpNet> 
         let mut others: Vec<(u128, u128)> = others
             .map(|other| (number(other.network()), number(other.broadcast())))
             .collect();
-        others.sort_unstable();
+        // The list is nearly sorted, which the stable sort makes use of.
+        others.sort();
         // Only last addresses are compared: the number after an IPv6 network that a node names may not fit into 128 bits.
         let host_bits = (1_u128 << pool.max_prefix_len().saturating_sub(prefix_len)) - 1;
         let mut at = number(pool.network());

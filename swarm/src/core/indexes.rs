@@ -69,7 +69,7 @@ impl Indexed for Network {
     fn keys(&self) -> Vec<Key<'_>> {
         mark(By::Ingress, self.spec.ingress)
             .into_iter()
-            .chain([name(&self.spec.name)])
+            .chain([name(&self.spec.name), (By::Vni, self.vni.to_string().into())])
             .collect()
     }
 }

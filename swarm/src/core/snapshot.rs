@@ -9,7 +9,7 @@ use std::sync::Arc;
 use prost::Message;
 
 use super::answers::ProposerRecord;
-use super::state::{ClusterState, Rested};
+use super::state::{ClusterState, Rested, Taken};
 use crate::model::*;
 
 /// The version of the snapshot format. Raise it if older versions of Skep would misread a new snapshot.
@@ -178,6 +178,7 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         last_ingress_index: snapshot.last_ingress_index,
         secrets: by_id(snapshot.secrets, |s| &s.id),
         configs: by_id(snapshot.configs, |c| &c.id),
+        taken: Taken::default(),
         answers: snapshot.answers.into_iter().collect(),
         volume_moves: by_id(snapshot.volume_moves, |of| &of.id),
         volume_homes: by_id(snapshot.volume_homes, |home| &home.volume),

@@ -10,6 +10,7 @@ use super::answers::Answers;
 pub use super::resting::{LOST_REST, REST, Rested, RestingAddresses};
 pub use super::shared_map::Records;
 pub use super::table::{By, Table};
+pub use super::taken::Taken;
 use crate::model::*;
 
 /// The whole state of the swarm at one Raft index. Copies of the state share their memory, so the state is cheap to clone and publish
@@ -40,6 +41,8 @@ pub struct ClusterState {
     /// Recently freed addresses, by network id. [`Rested`] says when each may be reused. Subnets of removed networks are listed here
     /// too, with an empty network id.
     pub resting: RestingAddresses,
+    /// A cache, which may be out of date. Read it through `address::taken`.
+    pub taken: Taken,
     pub answers: Answers,
     pub volume_moves: BTreeMap<String, Arc<VolumeMove>>,
     /// By the volume's name.

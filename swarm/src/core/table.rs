@@ -26,6 +26,8 @@ pub enum By {
     RunsFor,
     /// The id of a secret or a config that a task uses. Tasks that have ended are left out.
     Payload,
+    /// The VNI of a network, in decimal.
+    Vni,
     /// Marks a wanted task that has no addresses or no node yet.
     Waiting,
     /// Marks the ingress network.

@@ -34,6 +34,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
     let (ipam, vni) = if c.spec.is_node_local() {
         (Vec::new(), 0)
     } else {
+        state.taken = address::taken(state);
         (subnets(state, at, &c.spec)?, vni(state, &c.spec)?)
     };
     for subnet in ipam.iter().filter_map(|config| config.subnet.parse().ok()) {
@@ -53,7 +54,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNetwork) -> Answer {
 /// Returns the VNI that the spec asks for, or else allocates the next free VNI.
 fn vni(state: &mut ClusterState, spec: &NetworkSpec) -> Result<u32, Refused> {
     if let Some(vni) = asked_vni(spec)? {
-        return match state.networks.values().find(|network| network.vni == vni) {
+        return match state.networks.by(By::Vni, &vni.to_string()).next() {
             Some(other) => {
                 let name = &other.spec.name;
                 let text = format!("failed to obtain vxlan id {vni}: network {name} has it");

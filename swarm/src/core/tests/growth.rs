@@ -274,3 +274,11 @@ fn the_gateway_and_ingress_addresses_read_no_tasks_of_other_services() {
     });
     assert!(leader.work["read"] < 30 * REPLICAS, "{:?}", leader.work);
 }
+
+#[test]
+fn a_new_network_does_not_read_all_nodes_and_networks() {
+    let mut leader = Leader::of(200, 0);
+    (0..200).for_each(|number| leader.create_network(&format!("s{number}")));
+    leader.count("create", |leader| leader.create_network("z"));
+    assert!(leader.work["create"] < 50, "{:?}", leader.work);
+}
