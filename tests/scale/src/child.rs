@@ -38,14 +38,11 @@ pub struct Child {
 }
 
 impl Child {
-    pub fn start(role: &str, cores: &[usize], environment: &[(&str, &str)]) -> Result<Child> {
+    pub fn start(role: &str, cores: &[usize]) -> Result<Child> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(role).args(cores.iter().map(usize::to_string));
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command
-            .envs(environment.iter().copied())
-            .kill_on_drop(true)
-            .spawn()?;
+        let mut process = command.kill_on_drop(true).spawn()?;
         Ok(Child {
             pid: process.id().context("the child has no process id")?,
             questions: process.stdin.take().context("the child has no input")?,

@@ -49,6 +49,7 @@ pub enum Question {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Census {
     pub leads: bool,
+    /// Workers only, because the run kills a manager.
     pub nodes_down: usize,
     /// All tasks, with those that have ended.
     pub tasks: usize,
@@ -214,7 +215,7 @@ fn count(running: &RunningManager) -> Census {
         nodes_down: state
             .nodes
             .values()
-            .filter(|node| node.state() == NodeState::Down)
+            .filter(|node| node.raft_id == 0 && node.state() == NodeState::Down)
             .count(),
         tasks: state.tasks.len(),
         current: current.len(),

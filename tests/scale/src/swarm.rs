@@ -16,15 +16,6 @@ const MANAGERS: usize = 3;
 const NODES_OF_PROCESS: usize = 2500;
 /// A run gives up if one wait takes longer.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// The settings of the C library's allocator that the agent makes for itself (`agent/src/io/memory.rs`).
-const ALLOCATOR: [(&str, &str); 3] = [
-    ("MALLOC_ARENA_MAX", "2"),
-    ("MALLOC_MMAP_THRESHOLD_", "1048576"),
-    ("MALLOC_TRIM_THRESHOLD_", "1048576"),
-];
-
-/// The nodes decode and free many small items. A larger cache keeps that work from taking CPU time from the managers.
-const NODES_ALLOCATOR: [(&str, &str); 1] = [("GLIBC_TUNABLES", "glibc.malloc.tcache_count=20000")];
 
 pub struct Manager {
     pub process: Child,
@@ -64,7 +55,7 @@ impl Swarm {
             std::fs::create_dir(&folder)?;
             serve_engine(&folder)?;
             let api = Api(folder.join(manager::SOCKET));
-            let mut process = Child::start(manager::ROLE, &cores[0], &ALLOCATOR)?;
+            let mut process = Child::start(manager::ROLE, &cores[0])?;
             let own: Invitation = process.ask(&manager::Start { folder, invitation }).await?;
             managers.push(Manager {
                 process,
@@ -93,7 +84,7 @@ impl Swarm {
                     .collect(),
                 nodes: share.to_vec(),
             };
-            let mut process = Child::start(nodes::ROLE, &self.cores[1], &NODES_ALLOCATOR)?;
+            let mut process = Child::start(nodes::ROLE, &self.cores[1])?;
             let tally = process.ask(&start).await?;
             self.add(tally);
             self.nodes.push(process);
