@@ -115,15 +115,18 @@ impl Swarm {
             planning: Duration::ZERO,
             applying: Duration::ZERO,
         };
-        swarm.apply(Change::InitCluster(InitCluster {
-            cluster: Cluster {
-                id: "swarm".into(),
-                ..Cluster::default()
-            },
-            node: node(0),
-            ingress_network_id: "ingress".into(),
-            ingress_subnet: String::new(),
-        }));
+        swarm.apply(Change::InitCluster(
+            InitCluster {
+                cluster: Cluster {
+                    id: "swarm".into(),
+                    ..Cluster::default()
+                },
+                node: node(0),
+                ingress_network_id: "ingress".into(),
+                ingress_subnet: String::new(),
+            }
+            .into(),
+        ));
         for number in 1..nodes {
             let node = node(number);
             swarm.apply(Change::CreateNode(CreateNode { node }));

@@ -271,12 +271,15 @@ fn first_changes() -> Vec<Change> {
     };
     let (id, spec) = ("id-web".to_string(), service_spec("web"));
     vec![
-        Change::InitCluster(InitCluster {
-            cluster,
-            node: manager,
-            ingress_network_id: "id-ingress".to_string(),
-            ingress_subnet: String::new(),
-        }),
+        Change::InitCluster(
+            InitCluster {
+                cluster,
+                node: manager,
+                ingress_network_id: "id-ingress".to_string(),
+                ingress_subnet: String::new(),
+            }
+            .into(),
+        ),
         Change::CreateNode(CreateNode {
             node: node(WORKER, "two", "192.0.2.2"),
         }),

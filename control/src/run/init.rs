@@ -166,10 +166,13 @@ fn first_command(
         issuer_digest: root::digest(&authority.root_pem),
         ..Default::default()
     };
-    Change::InitCluster(InitCluster {
-        cluster,
-        node,
-        ingress_network_id: object_id(rand::random()),
-        ingress_subnet: String::new(),
-    })
+    Change::InitCluster(
+        InitCluster {
+            cluster,
+            node,
+            ingress_network_id: object_id(rand::random()),
+            ingress_subnet: String::new(),
+        }
+        .into(),
+    )
 }

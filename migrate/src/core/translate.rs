@@ -126,7 +126,7 @@ impl Builder<'_> {
             ingress_network_id: id.clone(),
             ingress_subnet: String::new(),
         };
-        self.require(&old.cluster.id, Change::InitCluster(init))?;
+        self.require(&old.cluster.id, Change::InitCluster(init.into()))?;
         self.require(&old.cluster.id, Change::RemoveNetwork(RemoveNetwork { id }))?;
         for node in old.nodes.iter().filter(|node| node.id != *own_id) {
             let create = CreateNode {

@@ -53,7 +53,7 @@ pub struct Ticket {
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Change {
     #[prost(message, tag = "2")]
-    InitCluster(InitCluster),
+    InitCluster(Box<InitCluster>),
     #[prost(message, tag = "3")]
     UpdateCluster(UpdateCluster),
     #[prost(message, tag = "4")]

@@ -131,7 +131,7 @@ impl SwarmStub {
             ids: 0,
             fuzzed: None,
         };
-        let applied = inner.apply(Change::InitCluster(first_command()));
+        let applied = inner.apply(Change::InitCluster(first_command().into()));
         assert_eq!(applied.refused, None);
         let state = Arc::new(inner.state.clone());
         let leader = Leader {

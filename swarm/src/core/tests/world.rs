@@ -59,7 +59,7 @@ impl World {
             ingress_network_id: "ingress".into(),
             ingress_subnet: String::new(),
         };
-        let applied = world.apply(Change::InitCluster(init));
+        let applied = world.apply(Change::InitCluster(init.into()));
         assert_eq!(applied.refused, None);
         world
     }
