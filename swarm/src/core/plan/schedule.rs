@@ -1,5 +1,6 @@
 //! Finds a node for every pending task. `schedule/ask.rs` decides which nodes can take the task ("no suitable node").
 //! `schedule/tree.rs` picks one of those nodes. `schedule/room.rs` counts the resources that a node has left.
+//! In the common case, `obvious_nodes` first narrows the choice to the least loaded nodes, which `schedule/loads.rs` keeps in order.
 //!
 //! In Swarm: swarmkit manager/scheduler.
 

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// The sort key of a node. The node with the lowest rank gets the task.
+/// The sort key of a node. The node with the lowest rank gets the task. `obvious_nodes` in `schedule.rs` relies on this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeRank {
     /// Recent failures of the service on the node.
