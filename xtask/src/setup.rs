@@ -35,7 +35,9 @@ pub fn run(purposes: &[Purpose], dry_run: bool) -> Result<()> {
             println!("    nothing was changed (--dry-run)");
             return Ok(());
         }
-        install(&missing, purposes.contains(&Purpose::Nodes))?;
+        // Benchmarks run a release build, and a compiler in the background would disturb them.
+        let builds_ahead = purposes.contains(&Purpose::Nodes) && !purposes.contains(&Purpose::Benches);
+        install(&missing, builds_ahead)?;
         let left: Vec<&str> = self::missing(&needs).iter().map(|need| need.what).collect();
         if !left.is_empty() {
             bail!("still missing after the installation: {}", left.join(", "));
@@ -66,9 +68,9 @@ fn say(need: &Need) {
     println!("    missing: {} ({}): {how}", need.what, need.why);
 }
 
-/// Side by side, because packages and clients are mostly waited for: apt unpacks on one core, and the network is slow. If nodes are to
-/// run, a debug build of the agent follows; it begins here.
-fn install(missing: &[&Need], runs_nodes: bool) -> Result<()> {
+/// Side by side, because packages and clients are mostly waited for: apt unpacks on one core, and the network is slow. With
+/// `builds_ahead`, the debug build of the agent begins here too.
+fn install(missing: &[&Need], builds_ahead: bool) -> Result<()> {
     if missing.iter().any(|need| !need.packages().is_empty()) {
         need_root("installing packages")?;
         refresh_package_lists()?;
@@ -76,7 +78,7 @@ fn install(missing: &[&Need], runs_nodes: bool) -> Result<()> {
     let (first, missing): (Vec<&Need>, Vec<&Need>) =
         missing.iter().partition(|need| need.purpose == Purpose::Agent);
     install_packages(&first)?;
-    if runs_nodes {
+    if builds_ahead {
         ahead::begin();
     }
     let crates: Vec<Work> = missing
