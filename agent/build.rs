@@ -1,4 +1,4 @@
-//! Lists the third-party parts of the program with their versions and licences, for `skep licences`.
+//! Lists the third-party parts of the program with their versions and licences, for `skep licences`. Also sets how a release is linked.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -12,6 +12,26 @@ fn main() -> Result<()> {
     for file in ["build.rs", "Cargo.toml", "../Cargo.lock"] {
         println!("cargo::rerun-if-changed={file}");
     }
+    if env::var("PROFILE")? == "release" && env::var("DEBUG")? == "false" {
+        drop_unwind_tables()?;
+    }
+    list_parts()
+}
+
+/// A release aborts at a panic, and its package has no symbols for a backtrace, so the tables would waste 5 MB. The linker must drop
+/// them: `strip` leaves their program header behind, and `RUST_BACKTRACE=1` then crashes the program.
+fn drop_unwind_tables() -> Result<()> {
+    let script = Path::new(&env::var("OUT_DIR")?).join("no-unwind.ld");
+    fs::write(
+        &script,
+        "SECTIONS { /DISCARD/ : { *(.eh_frame) *(.gcc_except_table*) } } INSERT AFTER .text;",
+    )?;
+    println!("cargo::rustc-link-arg-bins=-Wl,--no-eh-frame-hdr");
+    println!("cargo::rustc-link-arg-bins=-T{}", script.display());
+    Ok(())
+}
+
+fn list_parts() -> Result<()> {
     let mut parts = crates(&["--package", "skep-agent", "--target", &env::var("TARGET")?])?;
     let ebpf = ["--package", "skep-ebpf-programs", "--features", "kernel"];
     parts.extend(crates(
