@@ -252,6 +252,8 @@ mod tests {
             sleep(Duration::from_secs(60)).await;
             let answer = format!("HTTP/1.1 200 OK\r\n\r\n{{\"ApiVersion\":\"1.{minor}\"}}");
             stream.write_all(answer.as_bytes()).await.unwrap();
+            // Dropping the stream is not enough: a program that another test is starting holds a copy of the socket until its `exec`.
+            stream.shutdown().await.unwrap();
         }
     }
 
