@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_sim::free_address;
 use skep_swarm::core::level;
 use skep_swarm::model::Subject;
 use skep_swarm::model::id::object_id;
@@ -55,13 +56,6 @@ impl RunningManager {
     fn group(&self) -> &Arc<Group> {
         &self.group
     }
-}
-
-fn free_address() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
 }
 
 fn join_params() -> JoinParams {

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{File, Permissions};
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -17,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_ingress::feed::{Counted, Counts, Feed, Word};
 use skep_ingress::io::{supervisor, worker};
+use skep_sim::free_address;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
@@ -51,7 +50,7 @@ pub struct Stage {
 
 impl Setting {
     pub fn new() -> Setting {
-        let (http, https) = (free_port(), free_port());
+        let (http, https) = (free_address().port(), free_address().port());
         Setting {
             folder: PathBuf::new(),
             http,
@@ -262,18 +261,6 @@ async fn hear(
         counted.lock().extend(word.counted);
         if word.applied && answer.send(serde_json::from_str(&line).unwrap()).is_err() {
             return;
-        }
-    }
-}
-
-/// Below the ports that the system gives to clients.
-fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = std::process::id() % 500 * 20;
-    loop {
-        let port = 20_000 + (start as u16 + NEXT.fetch_add(1, Ordering::Relaxed)) % 12_000;
-        if TcpListener::bind(("::", port)).is_ok() {
-            return port;
         }
     }
 }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use skep_control::{Clock, InitParams, JoinParams, Manager};
+use skep_sim::free_address;
 use skep_swarm::core::level;
 use skep_swarm::core::trust::roster;
 use skep_swarm::model::id::object_id;
@@ -61,11 +62,6 @@ impl Node {
         let change = Change::CreateNetwork(CreateNetwork { id, spec });
         self.manager.propose(change).await.unwrap();
     }
-}
-
-fn free_address() -> SocketAddr {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap()
 }
 
 async fn first(directory: &Path, listen: SocketAddr) -> RunningManager {
