@@ -144,7 +144,11 @@ impl Stage {
 
     /// The next answer of any worker.
     pub async fn answer(&mut self) -> Value {
-        self.answers.recv().await.unwrap()
+        tokio::select! {
+            biased;
+            answer = self.answers.recv() => answer.unwrap(),
+            () = until(|| self.supervisor.try_wait().unwrap().is_some()) => panic!("the gateway has ended"),
+        }
     }
 
     pub fn http(&self) -> (&'static str, u16) {
