@@ -49,6 +49,9 @@ const STRANGER_RESETS: usize = 4;
 const LEARN: Duration = Duration::from_secs(1);
 /// Connections that wait for the servers to take them.
 const QUEUE: usize = 16;
+/// How often [`bind`] tries a port that is in use again, and the pause before each attempt.
+const BIND_RETRIES: u32 = 30;
+const BIND_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, thiserror::Error)]
 #[error("listen on {address}")]
@@ -58,10 +61,19 @@ pub struct ServerError {
 }
 
 /// Binds the port. Nothing is served before [`serve`].
+///
+/// Waits briefly for a port that is in use. The socket of a manager that has just stopped may still be open: while the agent starts
+/// a program such as `nft`, the child process holds a copy of every socket until its execve(2).
 pub async fn bind(address: SocketAddr) -> Result<TcpListener, ServerError> {
-    TcpListener::bind(address)
-        .await
-        .map_err(|source| ServerError { address, source })
+    let mut retries = 0..BIND_RETRIES;
+    loop {
+        match TcpListener::bind(address).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && retries.next().is_some() => {
+                tokio::time::sleep(BIND_PAUSE).await;
+            }
+            bound => return bound.map_err(|source| ServerError { address, source }),
+        }
+    }
 }
 
 pub type Stream = Closable<TlsStream<TcpStream>>;
@@ -270,4 +282,28 @@ async fn greet(
 /// Whether the client asked for the thread of the pulses.
 fn is_for_pulses(stream: &Stream) -> bool {
     stream.get_ref().get_ref().1.alpn_protocol() == Some(PULSES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_that_is_released_late_is_bound() {
+        let address = skep_sim::free_address();
+        let former = bind(address).await.unwrap();
+        let (bound, ()) = tokio::join!(bind(address), async {
+            tokio::time::sleep(BIND_PAUSE).await;
+            drop(former);
+        });
+        bound.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_port_that_stays_in_use_is_an_error() {
+        let address = skep_sim::free_address();
+        let _other = bind(address).await.unwrap();
+        let error = bind(address).await.unwrap_err();
+        assert_eq!(error.source.kind(), io::ErrorKind::AddrInUse);
+    }
 }
