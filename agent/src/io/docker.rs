@@ -559,8 +559,11 @@ mod tests {
     async fn users_read_no_words_of_libraries() {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("engine.sock");
-        // Nobody listens there any more.
-        drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
+        // The socket exists, but nobody listens on it.
+        tokio::net::UnixSocket::new_stream()
+            .unwrap()
+            .bind(&socket)
+            .unwrap();
         let text = chain(&Engine::new(socket).info().await.unwrap_err());
         assert_eq!(
             text,

@@ -103,8 +103,20 @@ fn bind(port: Port, address: IpAddr) -> std::io::Result<Socket> {
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
+    use std::time::Duration;
 
     use super::*;
+
+    /// Waits until a closed port is free. A program that another test is starting holds a copy of each socket until its `exec`.
+    fn until(mut is_free: impl FnMut() -> bool) {
+        for _ in 0..300 {
+            if is_free() {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        panic!("the port is still in use");
+    }
 
     #[test]
     fn ports_do_not_take_all_files() {
@@ -117,9 +129,8 @@ mod tests {
             sockets: BTreeMap::new(),
             most: 1,
         };
-        // Another test may have bound one of the ports in the meantime.
-        let failed = guards.hold(&BTreeSet::from(wanted), &[]).len();
-        assert_eq!(guards.sockets.len() + failed, 3);
+        until(|| guards.hold(&BTreeSet::from(wanted), &[]).is_empty());
+        assert_eq!(guards.sockets.len(), 3);
         assert_eq!(guards.sockets.values().flatten().count(), 1);
     }
 
@@ -134,9 +145,9 @@ mod tests {
         let mut guards = Guards::default();
         assert_eq!(guards.hold(&wanted, &[]).len(), 1);
         drop(other);
-        assert!(guards.hold(&wanted, &[]).is_empty());
+        until(|| guards.hold(&wanted, &[]).is_empty());
         assert!(TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_err());
         assert!(guards.hold(&BTreeSet::new(), &[]).is_empty());
-        assert!(TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok());
+        until(|| TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok());
     }
 }
