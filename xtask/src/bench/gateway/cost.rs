@@ -58,25 +58,29 @@ fn sum(text: &str, start: &str) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::process::{Command, Stdio};
+
     use super::*;
 
     #[test]
     fn what_a_process_works_and_what_its_children_work_is_counted() {
-        let own = i32::try_from(std::process::id()).unwrap();
-        let before = cpu_time(own).unwrap();
-        let busy = ["-c", "for n in $(seq 20000); do :; done; echo done; read line"];
-        let mut child = std::process::Command::new("sh")
-            .args(busy)
-            .stdin(std::process::Stdio::piped())
-            .stdout(std::process::Stdio::piped())
+        // An idle shell with a busy child. The test's own process is no use here, because the children of other tests come and go.
+        let script = "sh -c 'for n in $(seq 20000); do :; done; echo $$; read line'; true";
+        let mut shell = Command::new("sh")
+            .args(["-c", script])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
-        let of_child = cpu_time(child.id().cast_signed()).unwrap();
-        assert!(of_child > Duration::ZERO && cpu_time(own).unwrap() >= before + of_child);
-        assert!(memory(own).unwrap() > memory(child.id().cast_signed()).unwrap());
-        drop(child.stdin.take());
-        child.wait().unwrap();
+        let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines();
+        let child = lines.next().unwrap().unwrap().parse().unwrap();
+        let parent = shell.id().cast_signed();
+        let of_child = cpu_time(child).unwrap();
+        assert!(of_child > Duration::ZERO && cpu_time(parent).unwrap() > of_child);
+        assert!(memory(child).unwrap() < memory(parent).unwrap());
+        drop(shell.stdin.take());
+        shell.wait().unwrap();
     }
 
     #[test]
