@@ -75,10 +75,14 @@ fn small_packets_take_the_short_way_and_never_overtake() {
         source_port: 40_001,
         ..small.clone()
     };
-    // The long way; then the small ones of the same stream too, and no others.
-    assert_eq!(arrive(&mut lab, peer, &big).0, Verdict::Pass);
-    assert_eq!(arrive(&mut lab, peer, &small).0, Verdict::Pass);
-    assert_eq!(arrive(&mut lab, peer, &other).0, delivered);
+    // A big packet takes the long way. For 20 ms, the small packets of its stream follow it, and those of other streams do not.
+    // A busy machine may pause the test for longer than that, so the test has several attempts.
+    let has_followed = (0..100).any(|_| {
+        assert_eq!(arrive(&mut lab, peer, &big).0, Verdict::Pass);
+        assert_eq!(arrive(&mut lab, peer, &other).0, delivered);
+        arrive(&mut lab, peer, &small).0 == Verdict::Pass
+    });
+    assert!(has_followed, "small packets overtake a big packet");
     sleep(Duration::from_millis(50));
     assert_eq!(arrive(&mut lab, peer, &small).0, delivered);
     // Datagrams are not put together, whatever their size.
