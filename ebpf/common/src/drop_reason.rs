@@ -26,7 +26,7 @@ drop_reasons! {
     UnsupportedProtocol = 2, "protocol not carried (broadcast, multicast, non-IP, or IPv6 on a network without it)";
     UnknownInterface = 3, "interface belongs to no endpoint";
     SpoofedMac = 4, "source MAC is not the container's";
-    SpoofedAddress = 5, "source address is not the container's";
+    SpoofedAddress = 5, "source address is not the container's (a router needs the label skep.network.sources)";
     SpoofedArp = 6, "ARP sender is not the container";
     ArpUnknown = 7, "ARP for an address nobody has";
     NoSuchEndpoint = 8, "no such address in the network";

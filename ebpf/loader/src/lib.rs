@@ -18,7 +18,7 @@ pub use io::object::Program;
 pub use io::place::Hook;
 pub use io::test_run::{TestOutcome, TestPacket, Verdict};
 pub use skep_ebpf_common::{
-    DropReason, ETHERTYPE_TEST, FOREIGN_LENGTH, FOREIGN_MAGIC, GATEWAY_MAC, GUARD_MARK, KNOCK, STAND_INS,
-    STAND_INS_PREFIX, TUNNEL_ADDRESSES, published,
+    DropReason, ETHERTYPE_TEST, FOREIGN_LENGTH, FOREIGN_MAGIC, GATEWAY_MAC, GUARD_MARK, KNOCK,
+    MAX_ROUTED_NETWORKS, STAND_INS, STAND_INS_PREFIX, TUNNEL_ADDRESSES, published,
 };
 pub use tables::*;

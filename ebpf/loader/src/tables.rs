@@ -5,12 +5,13 @@
 //! [`crate::Datapath::sync`] makes the kernel's maps equal to a [`Tables`] value. The order inside the vectors does not change the
 //! result.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 
 /// What stays the same for the life of a node's data plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +64,28 @@ pub struct Tables {
     pub mesh_encrypted: bool,
     /// TCP port of the node's metrics on the resolver's address. Containers reach nothing else there but DNS.
     pub metrics_port: Option<u16>,
+    pub gwbridge: Option<GwbridgeEntry>,
+    pub routers: Vec<RouterEntry>,
+}
+
+/// The bridge on which the host receives the packets of its containers, usually `docker_gwbridge`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GwbridgeEntry {
+    pub ifindex: u32,
+    pub mac: [u8; 6],
+    /// The host's address on the bridge, with the prefix length of the subnet.
+    pub address: Ipv4Net,
+    /// Maps the address of a local endpoint to its alias in the bridge's subnet.
+    pub aliases: BTreeMap<Ipv4Addr, Ipv4Addr>,
+}
+
+/// An endpoint that routes for other networks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RouterEntry {
+    pub vni: u32,
+    pub address: Ipv4Addr,
+    /// At most [`skep_ebpf_common::MAX_ROUTED_NETWORKS`].
+    pub networks: Vec<Ipv4Net>,
 }
 
 /// An address of the swarm on which published ports answer on whatever node its packets reach.

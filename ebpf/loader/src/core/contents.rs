@@ -3,17 +3,17 @@
 //! `datapath/publish.rs`.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_SERVING,
-    ENDPOINT_VIP, EndpointKey, EndpointValue, InterfaceValue, NETWORK_ENCRYPTED, NETWORK_INGRESS,
-    NETWORK_INTERNAL, NETWORK_SUBNETS, NO_WAY, NetworkValue, NodeValue, OWN_DEDICATED, OWN_INGRESS,
-    OwnAddressValue, SIDE_V6, SourceKey, SourceValue,
+    ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, NETWORK_ENCRYPTED,
+    NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NO_WAY, NetworkValue, NodeValue, OWN_DEDICATED,
+    OWN_INGRESS, OwnAddressValue, RouterValue, SIDE_V6, SourceKey, SourceValue,
 };
 
-use crate::tables::{EndpointEntry, NetworkEntry, Tables};
+use crate::tables::{EndpointEntry, NetworkEntry, RouterEntry, Tables};
 
 /// Calls a macro with all maps that are filled here: the name of the field and of the map, and the types of its keys and values.
 /// Each map stands before those whose entries lead to it.
@@ -26,6 +26,8 @@ macro_rules! content_maps {
             backends "BACKENDS" BackendKey BackendValue;
             endpoints "ENDPOINTS" EndpointKey EndpointValue;
             sources "SOURCES" SourceKey SourceValue;
+            host_aliases "HOST_ALIASES" u32 HostAliasValue;
+            routers "ROUTERS" EndpointKey RouterValue;
             interfaces "INTERFACES" u32 InterfaceValue;
             own_addresses "OWN_ADDRESSES" Address OwnAddressValue;
         }
@@ -79,7 +81,43 @@ pub fn contents(
         .map(|n| (n.vni | side(n.gateway), network(n)))
         .collect();
     add_endpoints(&mut contents, tables, held);
+    contents.host_aliases = host_aliases(tables, &contents.networks);
+    contents.routers = tables.routers.iter().map(router).collect();
     contents
+}
+
+fn host_aliases(tables: &Tables, networks: &BTreeMap<u32, NetworkValue>) -> BTreeMap<u32, HostAliasValue> {
+    let values = tables.endpoints.iter().filter_map(|endpoint| {
+        let bridge = tables.gwbridge.as_ref()?;
+        let IpAddr::V4(own) = endpoint.address else {
+            return None;
+        };
+        Some(HostAliasValue {
+            ifindex: endpoint.local?.ifindex,
+            address_be: network_order(own),
+            alias_be: network_order(*bridge.aliases.get(&own)?),
+            gateway_be: networks.get(&endpoint.vni)?.gateway.to_v4()?,
+            bridge_address_be: network_order(bridge.address.addr()),
+            bridge_ifindex: bridge.ifindex,
+            bridge_mac: bridge.mac,
+            pad: 0,
+        })
+    });
+    values
+        .flat_map(|value| [(value.address_be, value), (value.alias_be, value)])
+        .collect()
+}
+
+fn router(entry: &RouterEntry) -> (EndpointKey, RouterValue) {
+    let mut value = RouterValue::default();
+    for (pair, network) in value.networks_be.iter_mut().zip(&entry.networks) {
+        *pair = [network.network(), network.netmask()].map(network_order);
+    }
+    (key(entry.vni, entry.address.into()), value)
+}
+
+fn network_order(address: Ipv4Addr) -> u32 {
+    u32::from_ne_bytes(address.octets())
 }
 
 /// The holder of an ingress address has it on its interface: it stays the swarm's. Without a MAC address the interface is

@@ -9,6 +9,7 @@ use skep_ebpf_programs::packet::Packet;
 use skep_ebpf_programs::parse;
 
 use crate::maps::{ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, SOURCES, is_of_host, resolver_be};
+use crate::routed::arp_mac;
 use crate::send::{endpoint_key, into_peer, out_of};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, drop};
@@ -43,7 +44,8 @@ pub fn from_container(skb: &mut Skb, work: &mut Work<u32>) -> Code {
     if !is_for_client && !is_neighbour(network, arp.target_be) && !is_neighbour(work.network, arp.target_be) {
         return drop(DropReason::ArpUnknown);
     }
-    if skb.store(0, &arp_reply(&arp, GATEWAY_MAC)).is_err() {
+    let mac = arp_mac(work.network, arp.target_be);
+    if skb.store(0, &arp_reply(&arp, mac)).is_err() {
         return drop(DropReason::ReplyFailed);
     }
     let ifindex = skb.ifindex();

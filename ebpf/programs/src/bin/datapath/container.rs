@@ -16,13 +16,14 @@ use crate::maps::{
     ENDPOINTS, INTERFACES, LOCAL_ADDRESSES, METRICS_PORT, NETWORKS, PEERS, SOURCES, control_port_be,
     data_port_be, probe_port_be, resolver_be,
 };
-use crate::send::{endpoint_key, is_too_big, leads_to_container, remote_of, through_tunnel, to_local};
+use crate::send::{endpoint_key, is_too_big, remote_of, through_tunnel, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::work::{BACK_PEER, Work};
-use crate::{arp, flows, mesh, vip};
+use crate::{arp, flows, gwbridge, mesh, routed, send, vip};
 
 const DNS_PORT: u16 = 53;
+const FOREIGN_SOURCE: Code = drop(DropReason::SpoofedAddress);
 
 /// `answer_neighbour` answers a container that looks for a neighbour.
 #[inline(always)]
@@ -34,6 +35,7 @@ pub fn run<A: Family>(
     match admit(skb, work) {
         UNDECIDED => {}
         NEIGHBOUR => return answer_neighbour(skb, work),
+        FOREIGN_SOURCE if A::SIDE == 0 => return routed::from_container(skb, work, FOREIGN_SOURCE),
         code => return code,
     }
     if !flows::fragment_ports(work) {
@@ -82,7 +84,7 @@ fn admit<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
         work.source_vip_be = A::of(&interface.vip);
         enter(work, &interface.site);
     } else if !find_source(work) {
-        return drop(DropReason::SpoofedAddress);
+        return FOREIGN_SOURCE;
     }
     if let Some(reason) = suspicion(&work.headers) {
         return drop(reason);
@@ -175,6 +177,12 @@ fn route<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     if inside && destination_be != work.gateway_be {
         return to_neighbour(skb, work);
     }
+    if A::SIDE == 0 && routed::has_next_hop(skb) {
+        let code = routed::from_container(skb, work, UNDECIDED);
+        if code != UNDECIDED {
+            return code;
+        }
+    }
     if flags & NETWORK_INTERNAL != 0 {
         return drop(DropReason::InternalNetwork);
     }
@@ -184,10 +192,15 @@ fn route<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     if is_for_control(work) {
         return refuse(DropReason::ControlPort);
     }
-    if leads_to_container(skb, &work.headers) {
+    // The host has a route to each of its containers. Isolation must not depend on the firewall, which anybody may flush.
+    let ifindex = send::route(skb, work.headers.source_be, destination_be);
+    if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return refuse(DropReason::OtherNetwork);
     }
     skb.set_for_this_host();
+    if ifindex == 0 || destination_be == work.gateway_be {
+        return gwbridge::to_host(skb, work);
+    }
     PASS
 }
 

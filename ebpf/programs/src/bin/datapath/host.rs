@@ -1,5 +1,5 @@
-//! Handles packets that the node's own processes send to published ports. These packets arrive through the node's own veth pair. All
-//! other packets on that pair are dropped. `sockets.rs` decides which connections are sent here.
+//! Handles packets that the node's own processes send to published ports. These packets arrive through the node's own veth pair.
+//! `gwbridge.rs` handles all other packets on that pair. `sockets.rs` decides which connections are sent here.
 
 use skep_ebpf_common::{ASKED, DropReason, ORIGIN_HOST, is_stand_in};
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, ETHERTYPE_IPV4};
@@ -11,7 +11,7 @@ use crate::maps::{is_of_host, node};
 use crate::skb::Skb;
 use crate::verdict::{Code, drop, refuse};
 use crate::work::{BACK_PLAIN, Work};
-use crate::{arp, flows, mesh};
+use crate::{arp, flows, gwbridge, mesh};
 
 #[inline(always)]
 pub fn run(skb: &mut Skb, work: &mut Work<u32>) -> Code {
@@ -29,7 +29,7 @@ pub fn run(skb: &mut Skb, work: &mut Work<u32>) -> Code {
     work.back = BACK_PLAIN;
     let destination_be = work.headers.destination_be;
     if !is_of_host(destination_be) {
-        return drop(DropReason::HostToOverlay);
+        return gwbridge::from_host(skb, work);
     }
     if let Some(reason) = suspicion(&work.headers) {
         return drop(reason);

@@ -15,6 +15,10 @@ pub static INTERFACES: HashMap<u32, InterfaceValue> = HashMap::pinned(16_384, BP
 #[map]
 pub static SOURCES: HashMap<SourceKey, SourceValue> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
 #[map]
+pub static HOST_ALIASES: HashMap<u32, HostAliasValue> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
+#[map]
+pub static ROUTERS: HashMap<EndpointKey, RouterValue> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
+#[map]
 pub static NETWORKS: HashMap<u32, NetworkValue> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC);
 #[map]
 pub static ENDPOINTS: HashMap<EndpointKey, EndpointValue> = HashMap::pinned(262_144, BPF_F_NO_PREALLOC);

@@ -20,7 +20,7 @@ use crate::send::{endpoint_key, is_mesh_encrypted, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, drop, refuse};
 use crate::work::{BACK_MESH, Work};
-use crate::{flows, mesh, shortcut, vip};
+use crate::{flows, mesh, routed, shortcut, vip};
 
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
@@ -60,7 +60,11 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
         return from_mesh(skb, work, &ethernet, vni == mesh_vni(), peer);
     }
     work.network = vni;
-    from_network(skb, work, peer)
+    let code = from_network(skb, work, peer);
+    if A::SIDE == 0 && (code == drop(DropReason::NoSuchEndpoint) || code == drop(DropReason::PeerSpoofed)) {
+        return routed::from_peer(skb, work, peer, code);
+    }
+    code
 }
 
 /// Outer source address, host order, and VNI.

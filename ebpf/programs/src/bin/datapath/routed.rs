@@ -1,0 +1,143 @@
+//! Carries IPv4 packets from and to the networks that a container routes for (`skep.network.sources`).
+//!
+//! As on Ethernet, the MAC addresses name the sending endpoint and the next hop. A router therefore gets packets only from containers
+//! that have a route through it, and cannot attract traffic by its label alone.
+
+use skep_ebpf_common::{
+    Address, DropReason, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, EndpointValue, GATEWAY_MAC,
+};
+use skep_ebpf_programs::parse;
+use skep_ebpf_programs::suspect::suspicion;
+
+use crate::family::Family;
+use crate::global::global;
+use crate::maps::{ENDPOINTS, INTERFACES, ROUTERS};
+use crate::send::{endpoint_key, is_too_big, remote_of, set_macs, to_local, to_remote_node};
+use crate::skb::Skb;
+use crate::verdict::{Code, TOO_BIG, drop, refuse};
+use crate::work::Work;
+
+global! {
+    /// Forwards a container's packet from or to a routed network. Returns `otherwise` for any other packet.
+    pub fn from_container(skb, work, otherwise) = send
+}
+
+global! {
+    /// Delivers such a packet from the node `peer`. Returns `otherwise` for any other packet.
+    pub fn from_peer(skb, work, peer, otherwise) = receive
+}
+
+/// The MAC address with which ARP answers for `address_be`. Only routers need one of their own.
+#[inline(always)]
+pub fn arp_mac(network: u32, address_be: u32) -> [u8; 6] {
+    // SAFETY, here and below: plain numbers that user space replaces as a whole.
+    match unsafe { ROUTERS.get(endpoint_key(network, address_be)) } {
+        Some(_) => address_be.mac(0),
+        None => GATEWAY_MAC,
+    }
+}
+
+/// Whether the sender chose another next hop than the network's gateway.
+#[inline(always)]
+pub fn has_next_hop(skb: &Skb) -> bool {
+    parse::ethernet(skb).is_some_and(|ethernet| tail(ethernet.destination) != tail(GATEWAY_MAC))
+}
+
+#[inline(always)]
+fn send<A: Family>(skb: &mut Skb, work: &mut Work<A>, otherwise: Code) -> Code {
+    let (Some(interface), Some(ethernet)) = (unsafe { INTERFACES.get(skb.ifindex()) }, parse::ethernet(skb))
+    else {
+        return otherwise;
+    };
+    let sender_be = A::of(&interface.address);
+    let hop_be = endpoint_of(ethernet.destination, work.headers.destination_be);
+    let Some(hop) = next_hop(work, interface.network, sender_be, hop_be) else {
+        return otherwise;
+    };
+    if let Some(reason) = suspicion(&work.headers) {
+        return drop(reason);
+    }
+    if hop.ifindex != 0 {
+        return to_local(skb, hop_be.mac(0), hop.ifindex);
+    }
+    work.mtu = interface.site.mtu;
+    work.encrypted = hop.flags & ENDPOINT_ENCRYPTED;
+    let remote = remote_of(work, hop.node);
+    if remote == 0 {
+        return refuse(DropReason::DeadNode);
+    }
+    if is_too_big(skb, &work.headers, work.mtu) {
+        work.teller_be = A::of(&interface.site.gateway);
+        return TOO_BIG;
+    }
+    if set_macs(skb, hop_be.mac(0), sender_be.mac(0)).is_err() {
+        return drop(DropReason::RewriteFailed);
+    }
+    to_remote_node(skb, interface.network, remote)
+}
+
+#[inline(always)]
+fn receive<A: Family>(skb: &mut Skb, work: &mut Work<A>, peer: u32, otherwise: Code) -> Code {
+    let Some(ethernet) = parse::ethernet(skb) else {
+        return otherwise;
+    };
+    let sender_be = endpoint_of(ethernet.source, work.headers.source_be);
+    let hop_be = endpoint_of(ethernet.destination, work.headers.destination_be);
+    let Some(hop) = next_hop(work, work.network, sender_be, hop_be) else {
+        return otherwise;
+    };
+    let sender = unsafe { ENDPOINTS.get(endpoint_key(work.network, sender_be)) };
+    let is_encrypted = hop.flags & ENDPOINT_ENCRYPTED != 0;
+    if sender.is_none_or(|sender| sender.node != peer)
+        || hop.ifindex == 0
+        || is_encrypted != (work.encrypted != 0)
+    {
+        return otherwise;
+    }
+    to_local(skb, hop_be.mac(0), hop.ifindex)
+}
+
+/// Returns the endpoint `hop_be`, if the packet's source belongs to the sender and its destination to that endpoint.
+#[inline(always)]
+fn next_hop<A: Family>(
+    work: &Work<A>,
+    network: u32,
+    sender_be: A,
+    hop_be: A,
+) -> Option<&'static EndpointValue> {
+    let headers = &work.headers;
+    // The two sources differ in an ICMP error.
+    let is_allowed = owns(network, sender_be, headers.source_be)
+        && owns(network, sender_be, headers.tuple.source_be)
+        && owns(network, hop_be, headers.destination_be);
+    if !is_allowed {
+        return None;
+    }
+    unsafe { ENDPOINTS.get(endpoint_key(network, hop_be)) }.filter(|hop| hop.kind == ENDPOINT_CONTAINER)
+}
+
+/// Whether the address is the endpoint's own, or in a network that the endpoint routes for.
+#[inline(never)]
+fn owns<A: Family>(network: u32, endpoint_be: A, address_be: A) -> bool {
+    let Some(v4_be) = address_be.address().to_v4() else {
+        return false;
+    };
+    endpoint_be == address_be
+        || unsafe { ROUTERS.get(endpoint_key(network, endpoint_be)) }
+            .is_some_and(|router| router.contains(v4_be))
+}
+
+/// The endpoint that a MAC address names. The gateway's MAC address names none, so the packet's own address counts.
+#[inline(always)]
+fn endpoint_of<A: Family>(mac: [u8; 6], address_be: A) -> A {
+    if tail(mac) == tail(GATEWAY_MAC) {
+        address_be
+    } else {
+        A::of(&Address::v4(tail(mac)))
+    }
+}
+
+#[inline(always)]
+fn tail(mac: [u8; 6]) -> u32 {
+    u32::from_ne_bytes([mac[2], mac[3], mac[4], mac[5]])
+}
