@@ -19,6 +19,7 @@ pub mod blocking;
 pub mod cards;
 pub mod checked;
 pub mod docker;
+pub mod dynamic_ports;
 pub mod ledger;
 pub mod local_networks;
 pub mod memory;

@@ -10,6 +10,7 @@
 //! - `inputs`, `error`: the network's settings and error type;
 //! - [`start`](mod@start): brings the network up;
 //! - [`driver`]: the Docker network driver and its records;
+//! - `bridges`: the task that finds out which bridges are Docker's;
 //! - [`flows`]: cleans and counts the flow tables;
 //! - [`keeper`]: the task that owns the data plane and keeps it up to date;
 //! - [`lookout`]: the task that notices when others change the firewall;
@@ -21,6 +22,7 @@
 //! - [`remove`]: removes the leftovers of a network that is not running;
 //! - [`io`]: rtnetlink, nft, iptables, firewalld, sysctls, guard sockets, the driver's socket, files.
 
+mod bridges;
 pub mod core;
 pub mod driver;
 mod error;

@@ -114,6 +114,15 @@ pub struct Addresses {
     pub v6: String,
 }
 
+/// A port of this node that leads to a container on an overlay network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostPort {
+    /// `tcp` or `udp`.
+    pub protocol: &'static str,
+    pub host: std::net::SocketAddr,
+    pub container_port: u16,
+}
+
 /// A new attachment of a plain container to a network.
 #[derive(Clone, Debug)]
 pub struct GrantedAttachment {
@@ -151,6 +160,10 @@ pub trait NodeDaemon: Send + Sync + 'static {
     fn warnings(&self) -> Vec<String>;
     /// The items this node works by (also what a worker knows of its networks).
     fn items(&self) -> Arc<Items>;
+    /// The ports that containers on overlays publish on this node, by the Engine's endpoint id.
+    fn host_ports(&self) -> BTreeMap<String, Vec<HostPort>> {
+        BTreeMap::new()
+    }
     /// Engine network id -> swarm network id of every node-local twin network.
     fn twins(&self) -> Arc<BTreeMap<String, String>>;
     /// Reserves an address on an attachable network (id or name) for a container about to be created, and makes the

@@ -73,6 +73,6 @@ pub mod state_dir {
 // The Docker Engine API, and what the API asks of its node.
 pub use api::{Visit, container_log, is_about_the_swarm, measured_by, serve};
 pub use daemon::{
-    AddressOptions, Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Member, Membership,
-    NodeDaemon, ReconnectRequest, RestoreRequest,
+    AddressOptions, Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Member,
+    Membership, NodeDaemon, ReconnectRequest, RestoreRequest,
 };

@@ -38,7 +38,7 @@ pub mod overview;
 pub mod payload;
 pub mod placement;
 pub mod plan;
-mod ports;
+pub mod ports;
 pub mod probe_key;
 pub mod reach;
 pub mod refusal;

@@ -63,6 +63,7 @@ mod tests {
             phase,
             health: Health::Unchecked,
             is_data_elsewhere: false,
+            dynamic_ports: Vec::new(),
         });
         let observed = Observed {
             containers: container.into_iter().map(|c| (c.id.clone(), c)).collect(),

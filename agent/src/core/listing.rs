@@ -50,6 +50,7 @@ mod tests {
             phase,
             health,
             is_data_elsewhere: false,
+            dynamic_ports: Vec::new(),
         }
     }
 

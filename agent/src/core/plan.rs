@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_swarm::core::gateway;
+use skep_swarm::core::ports::fill_dynamic;
 use skep_swarm::model::{ContainerStatus, PublishMode, TaskItem, TaskState, TaskStatus, Timestamp};
 
 use crate::core::desired::Desired;
@@ -50,6 +51,8 @@ pub struct Container {
     pub health: Health,
     /// See `Task::is_data_elsewhere`.
     pub is_data_elsewhere: bool,
+    /// The numbers of all host-mode ports, in order, if the node chose one of them. Otherwise empty.
+    pub dynamic_ports: Vec<u32>,
 }
 
 /// The containers that exist, and what this node remembers about its own actions.
@@ -311,13 +314,16 @@ impl Teller<'_> {
         }
         self.state = state as i32;
         let mut status = status(state, message, err, container, self.wall);
-        if state == TaskState::Running {
+        let dynamic = container.map_or(&[][..], |container| &container.dynamic_ports);
+        // Dynamic ports are reported before the start, so that their allow list is in force by then.
+        if state == TaskState::Running || (state < TaskState::Running && !dynamic.is_empty()) {
             let host = self
                 .task
                 .ports
                 .iter()
                 .filter(|p| p.publish_mode() == PublishMode::Host);
             status.ports = host.cloned().collect();
+            fill_dynamic(&mut status.ports, dynamic.iter().copied());
         }
         let task_id = self.task.id.clone();
         self.plan.actions.push(Action::Report { task_id, status });

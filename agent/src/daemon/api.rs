@@ -6,8 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use skep_control::{
-    Addresses, ApiError, GrantedAttachment, InitRequest, JoinRequest, Manager, Member as Who, Membership,
-    NodeDaemon, ReconnectRequest, RestoreRequest, UnlockKey, state_dir::kept,
+    Addresses, ApiError, GrantedAttachment, HostPort, InitRequest, JoinRequest, Manager, Member as Who,
+    Membership, NodeDaemon, ReconnectRequest, RestoreRequest, UnlockKey, state_dir::kept,
 };
 use skep_swarm::core::sockets::Sockets;
 use skep_swarm::model::{Flow, Items};
@@ -19,6 +19,8 @@ use crate::backups::requests;
 use crate::common::View;
 use crate::core::finding::Finding;
 use crate::io::blocking::in_place;
+use crate::network::core::host_ports::PortRecord;
+use crate::network::core::ports::protocol_name;
 
 #[async_trait]
 impl NodeDaemon for Daemon {
@@ -116,6 +118,19 @@ impl NodeDaemon for Daemon {
         self.view()
             .map(|view| view.desired.borrow().items.clone())
             .unwrap_or_default()
+    }
+
+    fn host_ports(&self) -> BTreeMap<String, Vec<HostPort>> {
+        let port = |record: &PortRecord| HostPort {
+            protocol: protocol_name(record.port().protocol),
+            host: (record.host_ip, record.host_port).into(),
+            container_port: record.container_port,
+        };
+        let locals = self.common.driver.locals().borrow().clone();
+        locals
+            .iter()
+            .map(|(id, local)| (id.clone(), local.ports.iter().map(port).collect()))
+            .collect()
     }
 
     fn twins(&self) -> Arc<BTreeMap<String, String>> {

@@ -35,6 +35,7 @@ impl Source {
         let listen = settings.listen.parse::<SocketAddr>();
         let listen =
             listen.map_err(|error| format!("cannot list targets for '{}': {error}\n", settings.listen))?;
+        let client = self.common.driver.resolve_alias(client);
         let found = targets(&items, &self.view.node_id, listen, client, path);
         Ok(("application/json", found.to_string()))
     }

@@ -48,7 +48,10 @@ type Answer = Response<Full<Bytes>>;
 
 /// Until it is dropped.
 pub async fn serve(listener: TcpListener, source: &Arc<Source>, settings: &MetricsItem) -> Infallible {
-    let is_reader = |client| may_read(client, settings, &source.view.desired.borrow().items);
+    let is_reader = |client| {
+        let client = source.common.driver.resolve_alias(client);
+        may_read(client, settings, &source.view.desired.borrow().items)
+    };
     let (source, settings) = (Arc::clone(source), Arc::new(settings.clone()));
     let respond = move |request, client| {
         let (source, settings) = (Arc::clone(&source), Arc::clone(&settings));

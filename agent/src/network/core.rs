@@ -7,6 +7,8 @@
 //! - [`wire`]: the requests and answers between Docker and a network driver.
 //! - [`records`]: the driver's saved state, and the checks of Docker's requests.
 //! - [`ports`]: the published ports of the swarm.
+//! - [`host_ports`]: the ports that single containers publish.
+//! - [`bridges`]: `docker_gwbridge`, and the bridges that containers may reach.
 //! - [`probe_keys`]: the keys that sign probes.
 //! - [`fixed`]: addresses and numbers that are equal on all nodes.
 //! - [`links`]: finds the uplinks, and computes the MTU.
@@ -25,9 +27,11 @@
 //! - [`samples`]: scripts with every kind of rule, to check that `nft` accepts them.
 //! - [`refusal`]: shortens the errors of `nft` and `iptables` to one line.
 
+pub mod bridges;
 pub mod crowding;
 pub mod firewall;
 pub mod fixed;
+pub mod host_ports;
 pub mod limits;
 pub mod links;
 pub mod losses;

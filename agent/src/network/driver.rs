@@ -1,11 +1,11 @@
 //! Connects containers to overlay networks at Docker's request. Waits for the node's network, sets the container's MTU, and handles
-//! `docker run -p` (error: "port ... cannot be published"). `network/core/records.rs` decides whether an address is accepted.
+//! `docker run -p` (with `network/io/host_ports.rs`). `network/core/records.rs` decides whether an address is accepted.
 //!
 //! The driver speaks libnetwork's remote driver protocol, with local scope. A handler never calls Docker and never waits for a
 //! manager. It changes the driver's records and the node's links. The data plane learns of these changes from [`Driver::locals`].
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,17 @@ use tokio::time::{sleep, timeout};
 
 use crate::core::autostart::{NOT_APPLIED, NOT_UP};
 use crate::core::causes::chain;
+use crate::network::core::bridges::Bridges;
 use crate::network::core::fixed::RESOLVER;
+use crate::network::core::host_ports::PortRecord;
 use crate::network::core::links::{Snapshot, network_mtu};
-use crate::network::core::ports::{Port, published_ports};
-use crate::network::core::records::{DriverRecords, JoinPlan, JoinRecord, Local, PortRecord, Refusal};
+use crate::network::core::ports::published_ports;
+use crate::network::core::records::{DriverRecords, JoinPlan, JoinRecord, Local, Refusal};
 use crate::network::core::tables;
 use crate::network::core::wire;
+use crate::network::io::host_ports::{HostPorts, PortError, PortRequest};
 use crate::network::io::links::{LinkError, Links};
+use crate::network::io::port_proxy::{Aliases, Proxy};
 use crate::network::io::records_file::RecordsFile;
 use crate::network::io::sandbox::{self, SandboxError};
 use crate::network::io::sysctl;
@@ -54,8 +58,8 @@ pub enum DriverError {
     NotUp(String),
     #[error("{NOT_APPLIED}: {0}")]
     NotApplied(String),
-    #[error("port {0} of this node cannot be published: {1}")]
-    Port(String, &'static str),
+    #[error(transparent)]
+    Port(#[from] PortError),
     #[error(transparent)]
     Refused(#[from] Refusal),
     #[error(transparent)]
@@ -92,6 +96,7 @@ struct Shared {
     links: Links,
     locals: watch::Sender<Arc<BTreeMap<String, Local>>>,
     twins: watch::Sender<Arc<BTreeMap<String, String>>>,
+    aliases: watch::Sender<Aliases>,
     plane: watch::Sender<Option<Plane>>,
     /// The reason why the data plane cannot start for now, if one is known.
     obstacle: watch::Sender<Option<String>>,
@@ -101,6 +106,9 @@ struct Shared {
 struct State {
     records: DriverRecords,
     file: RecordsFile,
+    ports: HostPorts,
+    /// The last ports of each container, by sandbox key. Docker moves the ports to another endpoint when the default route changes.
+    previous_ports: BTreeMap<String, Vec<PortRecord>>,
 }
 
 impl State {
@@ -109,8 +117,11 @@ impl State {
         self.file.save(&self.records)
     }
 
-    /// Saves the records after a removal. A failure is only logged, because [`Driver::prune`] cleans up stale endpoints later.
+    /// Releases unused ports and saves the records after a removal. A failure is only logged, because [`Driver::prune`] cleans up later.
     fn keep(&mut self) {
+        self.ports.release_unused(&self.records.endpoints);
+        self.previous_ports
+            .retain(|sandbox, _| self.records.is_joined(sandbox));
         if let Err(error) = self.save() {
             tracing::warn!(error = %chain(&error), "forget what has gone");
         }
@@ -138,20 +149,30 @@ impl Driver {
         let (locals, _) = watch::channel(Arc::default());
         let (twins, _) = watch::channel(Arc::new(records.twin_ids()));
         let (plane, _) = watch::channel(None);
-        let state = Mutex::new(State { records, file });
+        let aliases = watch::Sender::default();
+        let state = Mutex::new(State {
+            records,
+            file,
+            ports: HostPorts::new(Proxy::new(aliases.subscribe())),
+            previous_ports: BTreeMap::new(),
+        });
         let links = Links::open()?;
         let shared = Shared {
             state,
             links,
             locals,
             twins,
+            aliases,
             plane,
             obstacle: watch::Sender::new(None),
         };
         let driver = Self {
             shared: Arc::new(shared),
         };
-        driver.prune().await?;
+        let snapshot = driver.prune().await?;
+        for conflict in driver.restore_ports(&snapshot).await {
+            tracing::warn!("{conflict}");
+        }
         Ok(driver)
     }
 
@@ -163,6 +184,42 @@ impl Driver {
     /// Maps the Engine's id of each local network to the swarm's id of that network.
     pub fn twins(&self) -> watch::Receiver<Arc<BTreeMap<String, String>>> {
         self.shared.twins.subscribe()
+    }
+
+    /// Reserves the recorded ports that are not reserved yet. Returns a message for each port that another process has.
+    pub async fn restore_ports(&self, snapshot: &Snapshot) -> Vec<String> {
+        let state = &mut *self.shared.state.lock().await;
+        state.ports.restore(&state.records.endpoints, snapshot)
+    }
+
+    pub fn set_aliases(&self, aliases: Aliases) {
+        publish(&self.shared.aliases, aliases);
+    }
+
+    /// Returns the overlay address of the container that has the alias `client`. Any other address is returned unchanged.
+    pub fn resolve_alias(&self, client: IpAddr) -> IpAddr {
+        let aliases = self.shared.aliases.borrow();
+        let found = aliases.iter().find(|(_, alias)| **alias == client);
+        found.map_or(client, |(address, _)| (*address).into())
+    }
+
+    pub async fn bridges(&self) -> Bridges {
+        self.shared.state.lock().await.records.bridges.clone()
+    }
+
+    /// Records the host's bridges, and updates the network if they have changed.
+    ///
+    /// # Errors
+    /// When the records cannot be saved, or the update fails.
+    pub async fn set_bridges(&self, bridges: Bridges) -> Result<(), DriverError> {
+        let mut state = self.shared.state.lock().await;
+        if state.records.bridges == bridges {
+            return Ok(());
+        }
+        state.records.bridges = bridges;
+        state.save()?;
+        drop(state);
+        self.apply_if_running().await
     }
 
     pub fn links(&self) -> &Links {
@@ -413,38 +470,34 @@ impl Driver {
             return Ok(json!({}));
         }
         let plane = self.plane().await?;
-        let published = published_ports(&plane.desired.borrow().items);
-        let mut state = self.shared.state.lock().await;
-        let mut records = Vec::new();
-        for binding in &bindings {
-            let record = port_record(binding)?;
-            let text = record.host_port.to_string();
-            let taken = |endpoint: &PortRecord| {
-                (endpoint.protocol, endpoint.host_port) == (record.protocol, record.host_port)
+        let mesh = published_ports(&plane.desired.borrow().items);
+        let snapshot = self.shared.links.snapshot().await?;
+        let mut guard = self.shared.state.lock().await;
+        let state = &mut *guard;
+        let unknown = || Refusal::UnknownEndpoint(request.endpoint_id.clone());
+        let endpoint = state
+            .records
+            .endpoints
+            .get_mut(&request.endpoint_id)
+            .ok_or_else(unknown)?;
+        let joined = endpoint.joined.as_ref().ok_or_else(unknown)?;
+        // Lets connections to 127.0.0.1 reach the container. The firewall keeps the container from reaching the loopback.
+        sysctl::route_localnet(&joined.host_name, true)?;
+        // Docker may repeat the call. The bindings of a running container never change.
+        if endpoint.ports.is_empty() {
+            let previous = state.previous_ports.get(&joined.sandbox_key);
+            let wanted = PortRequest {
+                container: endpoint.address,
+                bindings: &bindings,
+                previous: previous.map_or(&[], Vec::as_slice),
+                mesh: &mesh,
+                snapshot: &snapshot,
             };
-            if published.iter().any(|port| is_same(port, &record)) {
-                return Err(DriverError::Port(text, "a service of the swarm publishes it"));
-            }
-            let others = state
-                .records
-                .endpoints
-                .iter()
-                .filter(|(id, _)| **id != request.endpoint_id);
-            if others.flat_map(|(_, endpoint)| &endpoint.ports).any(taken) {
-                return Err(DriverError::Port(text, "another container publishes it"));
-            }
-            records.push(record);
+            endpoint.ports = state.ports.reserve(&wanted).await?;
         }
-        let endpoint = state.records.endpoints.get_mut(&request.endpoint_id);
-        let endpoint = endpoint.ok_or_else(|| Refusal::UnknownEndpoint(request.endpoint_id.clone()))?;
-        if let Some(joined) = &endpoint.joined {
-            // Lets connections to 127.0.0.1 reach the container. The firewall keeps the container from reaching the loopback.
-            sysctl::route_localnet(&joined.host_name, true)?;
-        }
-        endpoint.ports = records;
         state.save()?;
-        self.publish(&state);
-        drop(state);
+        self.publish(state);
+        drop(guard);
         apply(&plane).await?;
         Ok(json!({}))
     }
@@ -452,7 +505,14 @@ impl Driver {
     async fn revoke_ports(&self, request: &wire::EndpointRef) -> Result<Value, DriverError> {
         let mut state = self.shared.state.lock().await;
         if let Some(endpoint) = state.records.endpoints.get_mut(&request.endpoint_id) {
-            endpoint.ports.clear();
+            let ports = std::mem::take(&mut endpoint.ports);
+            let previous = endpoint
+                .joined
+                .as_ref()
+                .map(|joined| (joined.sandbox_key.clone(), ports));
+            state
+                .previous_ports
+                .extend(previous.filter(|(_, ports)| !ports.is_empty()));
             state.keep();
             self.publish(&state);
         }
@@ -502,32 +562,6 @@ async fn apply(plane: &Plane) -> Result<(), DriverError> {
     let result = timeout(PLANE_DEADLINE, answered).await;
     let result = result.map_err(|_| DriverError::NotApplied("it did not answer in time".to_string()))?;
     result.map_err(|_| gone())?.map_err(DriverError::NotApplied)
-}
-
-fn port_record(binding: &wire::PortBinding) -> Result<PortRecord, DriverError> {
-    let text = binding.host_port.to_string();
-    if binding.host_port == 0 {
-        let reason = "on an overlay network a container needs its port of the node named, as in -p 8080:80";
-        return Err(DriverError::Port(text, reason));
-    }
-    if !matches!(binding.proto, 6 | 17) {
-        return Err(DriverError::Port(text, "only TCP and UDP are supported"));
-    }
-    let host_ip = if binding.host_ip.is_empty() {
-        Ok(Ipv4Addr::UNSPECIFIED)
-    } else {
-        binding.host_ip.parse()
-    };
-    Ok(PortRecord {
-        protocol: binding.proto,
-        host_ip: host_ip.map_err(|_| DriverError::Port(text, "its address of the node is not IPv4"))?,
-        host_port: binding.host_port,
-        container_port: binding.port,
-    })
-}
-
-fn is_same(port: &Port, record: &PortRecord) -> bool {
-    port.protocol.number() == record.protocol && port.number == record.host_port
 }
 
 fn read<T: DeserializeOwned>(operation: &str, body: &[u8]) -> Result<T, DriverError> {

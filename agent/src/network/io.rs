@@ -4,6 +4,7 @@
 pub mod driver_socket;
 pub mod firewalld;
 pub mod guard;
+pub mod host_ports;
 pub mod iptables;
 pub mod key_file;
 pub mod links;
@@ -12,6 +13,7 @@ pub mod nft;
 pub mod nft_events;
 pub mod passing_file;
 pub mod port_owner;
+pub mod port_proxy;
 pub mod readable;
 pub mod records_file;
 pub mod resolv_conf;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::{
-    Datapath, DatapathConfig, DropReason, FlowTables, Tables, UplinkEntry, Watch, max_flows,
+    Datapath, DatapathConfig, DropReason, FlowTables, GwbridgeEntry, Tables, UplinkEntry, Watch, max_flows,
 };
 use skep_probe::{DEFAULT_PORT, Lease, Peer, Watched};
 use skep_swarm::core::zones::Answering;
@@ -29,6 +29,7 @@ use crate::gateway::core::told::told;
 use crate::ingress::LocalIngress;
 use crate::ingress::core::home::{Homes, homes};
 use crate::ingress::io::raw;
+use crate::network::core::bridges::{Bridges, missing_aliases};
 use crate::network::core::firewall::{FirewallInputs, dedicated, script};
 use crate::network::core::fixed::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
 use crate::network::core::links::{Snapshot, other_addresses, overlay_mtu, stand, uplinks};
@@ -101,6 +102,8 @@ pub struct Sinks {
     pub watched: watch::Sender<Arc<Watched>>,
     pub local_ingress: watch::Sender<Arc<LocalIngress>>,
     pub mtu: watch::Sender<u32>,
+    /// The names of the host's bridges.
+    pub bridges: watch::Sender<BTreeSet<String>>,
 }
 
 /// The receiving ends of some of the [`Sinks`]. Other tasks read from them.
@@ -125,6 +128,7 @@ impl Sinks {
             watched: watch::Sender::default(),
             local_ingress: watch::Sender::default(),
             mtu: watch::Sender::new(mtu),
+            bridges: watch::Sender::default(),
         };
         let told = KeeperReports {
             applied: sinks.applied.subscribe(),
@@ -268,13 +272,19 @@ impl Keeper {
         self.read_name_servers(problems);
         self.sources.link_changes.mark_unchanged();
         let snapshot = self.driver.prune().await?;
+        let locals = self.sources.locals.borrow_and_update().clone();
         let alive = self.sources.alive.borrow_and_update().clone();
         let silent = self.sources.silent.borrow_and_update().clone();
         let withdrawn = self.withdrawn(desired);
         self.keep_links(&snapshot, problems).await?;
         let homes = self.ground(&desired.items, &snapshot, problems);
-        let locals = self.sources.locals.borrow_and_update().clone();
         let uplinks = uplinks(&snapshot, self.config.data_path_address);
+        let conflicts = self.driver.restore_ports(&snapshot).await;
+        problems.extend(
+            conflicts
+                .into_iter()
+                .map(|text| Problem::new(text, problems::PORT)),
+        );
         let held = self.guard(&desired.items, &uplinks, problems);
         let mtu = *self.sinks.mtu.borrow();
         let tunnel = self.sources.tunnel.borrow_and_update().clone();
@@ -294,6 +304,8 @@ impl Keeper {
         };
         let mut built = tables::build(&inputs);
         built.tables.other_addresses = other_addresses(&snapshot, &uplinks);
+        let bridges = self.driver.bridges().await;
+        built.tables.gwbridge = self.keep_gwbridge(&bridges, &snapshot, &locals, problems).await;
         problems.extend(built.problems);
         match PassingFile::new(&self.config.state_dir).load() {
             Ok(None) => {}
@@ -321,7 +333,8 @@ impl Keeper {
         self.zones
             .follow(&desired.items, &alive, &silent, index, &uplinks, problems)
             .await;
-        self.keep_firewall(desired, &built.tables, &locals, &held, problems)
+        let open_bridges = bridges.open(&snapshot, &uplinks);
+        self.keep_firewall(desired, &built.tables, &locals, &held, open_bridges, problems)
             .await?;
         attached
     }
@@ -442,6 +455,35 @@ impl Keeper {
         Ok(())
     }
 
+    /// Gives the local endpoints their aliases on `docker_gwbridge`, and routes the aliases to the data plane.
+    async fn keep_gwbridge(
+        &mut self,
+        bridges: &Bridges,
+        snapshot: &Snapshot,
+        locals: &BTreeMap<String, Local>,
+        problems: &mut Problems,
+    ) -> Option<GwbridgeEntry> {
+        publish(&self.sinks.bridges, snapshot.bridges.clone());
+        let entry = bridges.entry(snapshot, locals);
+        problems.extend(missing_aliases(entry.as_ref(), locals));
+        self.driver.set_aliases(
+            entry
+                .as_ref()
+                .map(|entry| entry.aliases.clone())
+                .unwrap_or_default(),
+        );
+        let entry = entry?;
+        let routed = self
+            .driver
+            .links()
+            .route_aliases(entry.address, self.links.host)
+            .await;
+        problems.extend(routed.err().map(|error| error.to_string()));
+        let loosened = sysctl::allow_asymmetric_routes(bridges.gwbridge_name());
+        problems.extend(loosened.err().map(|error| error.to_string()));
+        Some(entry)
+    }
+
     /// Reserves the published ports, and returns those that another process has already bound.
     fn guard(&mut self, items: &Items, uplinks: &[UplinkEntry], problems: &mut Problems) -> BTreeSet<Port> {
         let own: Vec<IpAddr> = uplinks
@@ -471,6 +513,7 @@ impl Keeper {
         tables: &Tables,
         locals: &BTreeMap<String, Local>,
         held: &BTreeSet<Port>,
+        open_bridges: BTreeSet<u32>,
         problems: &mut Problems,
     ) -> Result<(), NetworkError> {
         let node_address = self.node_address()?;
@@ -482,6 +525,8 @@ impl Keeper {
             ports: &ports,
             dedicated: dedicated(tables),
             locals: locals.values().collect(),
+            gwbridge: tables.gwbridge.as_ref(),
+            open_bridges,
             mesh_address: MESH_ADDRESS,
             node_address,
             data_path_port: self.config.data_path_port,

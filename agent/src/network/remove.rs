@@ -68,6 +68,7 @@ pub async fn take_twins_away(engine: &Engine, driver: &Driver) -> Result<(), Twi
             Err(error) => result = Err(error),
         }
     }
+    engine.remove_own_gwbridge().await?;
     result
 }
 

@@ -15,7 +15,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::core::fixed::{MESH_ADDRESS, NAMESPACE, RESOLVER};
 use super::keeper::{Keeper, Sinks, Sources, datapath_config};
 use super::{
-    DNS_PORT, Driver, Feed, Network, NetworkConfig, NetworkError, QUEUE, lookout, reach, tunnel, zones,
+    DNS_PORT, Driver, Feed, Network, NetworkConfig, NetworkError, QUEUE, bridges, lookout, reach, tunnel,
+    zones,
 };
 use crate::core::causes::chain;
 use crate::gateway::core::tally::Tally;
@@ -113,6 +114,7 @@ pub async fn start(
     let (engine, run_dir) = (config.engine.clone(), config.run_dir.clone());
     let (tally, requests) = watch::channel(Tally::default());
     let gateway = socket::run(config.gateway.clone(), sinks.gateway.subscribe(), tally);
+    let bridges = bridges::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());
     let keys = KeyFile::new(&config.state_dir);
     let zones = zones::Keeper::new(config.identity.clone());
     let keeper = Keeper {
@@ -142,6 +144,7 @@ pub async fn start(
     helpers.push(AbortOnDropHandle::new(tokio::spawn(lookout::run(seen))));
     helpers.push(AbortOnDropHandle::new(tokio::spawn(tests)));
     helpers.push(AbortOnDropHandle::new(tokio::spawn(gateway)));
+    helpers.push(AbortOnDropHandle::new(tokio::spawn(bridges)));
     helpers.push(tunnel.task);
     Ok(Network {
         driver,

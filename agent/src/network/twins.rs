@@ -5,6 +5,8 @@
 
 use std::sync::atomic::Ordering;
 
+use nix::net::if_::if_nametoindex;
+use skep_plumbing::chain;
 use skep_swarm::model::{Items, NetworkItem};
 
 use super::{Network, NetworkError};
@@ -27,6 +29,25 @@ impl Network {
             self.driver.note_part(&engine_id, &network.network_id).await?;
             return Ok(engine_id);
         }
+        let engine_id = self.find_or_create_twin(network).await?;
+        // The twin comes first, so that Docker does not choose its subnet for the bridge. Containers can run without the bridge, and
+        // the keeper reports that it is missing.
+        if !network.internal
+            && let Err(error) = self.ensure_gwbridge().await
+        {
+            tracing::warn!(error = %chain(&error), "cannot create docker_gwbridge");
+        }
+        Ok(engine_id)
+    }
+
+    async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
+        if if_nametoindex(self.driver.bridges().await.gwbridge_name()).is_ok() {
+            return Ok(());
+        }
+        self.engine.ensure_gwbridge().await
+    }
+
+    async fn find_or_create_twin(&self, network: &NetworkItem) -> Result<String, NetworkError> {
         let known = self.driver.twins().borrow().clone();
         let items = self.desired.borrow().items.clone();
         let mut leaving = false;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use skep_plumbing::or_empty;
+use skep_swarm::core::ports::is_dynamic;
 use skep_swarm::core::sockets::Sockets;
 use skep_swarm::model::{NetworkAttachment, Protocol, TaskItem, TaskState, predefined_name};
 use tokio::sync::Mutex;
@@ -29,8 +30,8 @@ use crate::io::blocking::blocking;
 use crate::io::docker::create::{self, NodeContext, creation, values};
 use crate::io::docker::pulls::Pulls;
 use crate::io::docker::{Engine, EngineError, image, own_image};
-use crate::io::sockets;
 use crate::io::task_files::{Placed, TaskFiles};
+use crate::io::{dynamic_ports, sockets};
 use crate::network::Network;
 use crate::network::io::nft;
 
@@ -108,7 +109,7 @@ impl Worker {
     }
 
     async fn create(&self, task_id: &str, desired: &Desired) -> Outcome {
-        let Some(task) = desired.task(task_id).cloned() else {
+        let Some(mut task) = desired.task(task_id).cloned() else {
             return Outcome::Again {
                 reason: "the task is gone".into(),
             };
@@ -141,10 +142,15 @@ impl Worker {
             Ok(files) => context.files = files,
             Err(outcome) => return outcome,
         }
+        let chosen = match dynamic_ports::choose(&mut task.ports) {
+            Ok(chosen) => chosen.map(|ports| (create::label::DYNAMIC_PORTS.to_string(), ports)),
+            Err(error) => return rejected(format!("choose a free host port: {error}")),
+        };
         let mut creation = match creation(&task, &context) {
             Ok(creation) => creation,
             Err(error) => return rejected(error.to_string()),
         };
+        creation.body.labels.get_or_insert_default().extend(chosen);
         if own_image::is_own(&task.spec.container.image)
             && let Err(error) = own_image::mount(&mut creation, &self.gateway)
         {
@@ -344,6 +350,13 @@ impl Worker {
     }
 
     async fn start(&self, task_id: &str, container_id: String) -> Outcome {
+        if tokio::time::timeout(TABLES_DEADLINE, self.await_allow_list(task_id))
+            .await
+            .is_err()
+        {
+            let reason = "the allow list of the task's host ports is not in force yet".into();
+            return Outcome::Again { reason };
+        }
         let turn = self.turns.to_start().await;
         let swap = swap_in_the_way(&self.view.desired.borrow().items, task_id);
         if let Some(reason) = swap {
@@ -372,6 +385,29 @@ impl Worker {
                 message: "starting",
                 err: format!("starting container failed: {text}"),
             }),
+        }
+    }
+
+    /// Waits until the data plane enforces the task's allow list. It learns the numbers of dynamic ports from the managers.
+    async fn await_allow_list(&self, task_id: &str) {
+        let has_list = self
+            .view
+            .desired
+            .borrow()
+            .task(task_id)
+            .is_some_and(|task| !task.allowed.is_empty());
+        if !has_list {
+            return;
+        }
+        let has_numbers = |task: &TaskItem| !task.ports.iter().any(is_dynamic);
+        let known = self.view.until(&self.view.desired, |desired| {
+            desired.task(task_id).is_none_or(has_numbers)
+        });
+        if let (Some(desired), Some(network)) = (known.await, self.view.network()) {
+            self.view
+                .shutdown
+                .run_until_cancelled(network.applied().wait_for(|&at| at >= desired.index))
+                .await;
         }
     }
 

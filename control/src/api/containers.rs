@@ -5,6 +5,7 @@
 //! The Engine answers these requests. If the container belongs to a task on another node, that node's Engine answers (`visits.rs`).
 //! Answers show the swarm's networks instead of the local Docker networks that represent them.
 
+pub mod default_route;
 mod is_task;
 mod show;
 
@@ -150,6 +151,14 @@ async fn create_attached(api: &Api, call: Call, mut body: Value, attachments: &[
     }
     if !attachments.is_empty() {
         container::write_attachments(&mut body, attachments);
+        let other_mode = Some(mode.as_str())
+            .filter(|mode| !matches!(*mode, "" | "default") && of_mode.clone().next().is_none());
+        let endpoints = &mut body["NetworkingConfig"]["EndpointsConfig"];
+        if default_route::is_local(api, other_mode, endpoints).await? {
+            for attachment in attachments {
+                default_route::omit_gateway(&mut endpoints[&attachment.name]);
+            }
+        }
     }
     let mut later = Vec::new();
     if is_old {

@@ -6,6 +6,7 @@ pub mod container;
 pub mod filter;
 pub mod find;
 pub mod gate;
+pub mod host_ports;
 pub mod image;
 pub mod json;
 pub mod latest;

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::allow::Limits;
 use super::encryption::{self, Partners};
+use super::ports::fill_dynamic;
 use super::state::*;
 use super::volumes::is_live;
 use super::{
@@ -371,6 +372,11 @@ fn task(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Optio
     let has_host_port = task.ports.iter().any(|p| p.publish_mode() == PublishMode::Host);
     // If the service was removed, use the copy of the service's labels that the task stores.
     let labels = service.map_or(&task.service.labels, |s| &s.spec.labels);
+    let mut ports = task.ports.clone();
+    fill_dynamic(
+        &mut ports,
+        task.status.ports.iter().map(|port| port.published_port),
+    );
     Some(TaskItem {
         id: task.id.clone(),
         service_id: task.service_id.clone(),
@@ -379,7 +385,7 @@ fn task(state: &ClusterState, task: &Task, released: &BTreeSet<String>) -> Optio
         spec: task.spec.clone(),
         desired_state: task.desired_state,
         networks: task.networks.clone(),
-        ports: task.ports.clone(),
+        ports,
         observed_state: observed(task),
         released: !is_wanted(task) && (task.withdrawn_at == 0 || released.contains(&task.id)),
         drain: service.map_or(0, |s| match volumes::is_stopped_by_move(state, task) {

@@ -41,3 +41,18 @@ pub fn check_room(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<
     }
     Ok(())
 }
+
+/// Whether the task's node chooses the number of this port.
+pub fn is_dynamic(port: &PortConfig) -> bool {
+    port.publish_mode() == PublishMode::Host && port.published_port == 0
+}
+
+/// Gives dynamic ports the numbers that their node chose. `numbers` has one element for each host-mode port.
+pub fn fill_dynamic(ports: &mut [PortConfig], numbers: impl Iterator<Item = u32>) {
+    let host_ports = ports
+        .iter_mut()
+        .filter(|port| port.publish_mode() == PublishMode::Host);
+    for (port, number) in host_ports.zip(numbers).filter(|(port, _)| is_dynamic(port)) {
+        port.published_port = number;
+    }
+}

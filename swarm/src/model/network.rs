@@ -12,6 +12,10 @@ use super::json::{Labels, is_empty};
 pub const OVERLAY: &str = "overlay";
 /// Driver option: the MTU between the nodes. A container's packet must fit in it together with the outer headers.
 pub const MTU_OPTION: &str = "com.docker.network.driver.mtu";
+/// An endpoint with this driver option gets no default route, because the container has one through a network of its node.
+pub const NO_GATEWAY_OPTION: &str = "com.docker.skep.no-gateway";
+/// The Docker network, and usually the interface, on which a host sees its containers on overlay networks.
+pub const GWBRIDGE: &str = "docker_gwbridge";
 /// Driver option with the network's VNI, as in Swarm's overlay driver.
 pub const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 

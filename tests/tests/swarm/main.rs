@@ -10,6 +10,7 @@ mod disks;
 mod encryption;
 mod export;
 mod flows;
+mod host;
 mod ipv6;
 mod isolation;
 mod load;
@@ -51,6 +52,7 @@ fn main() -> ExitCode {
         networks::TESTS,
         names::TESTS,
         flows::TESTS,
+        host::TESTS,
         ipv6::TESTS,
         isolation::TESTS,
         registry::TESTS,

@@ -86,6 +86,7 @@ impl Engine {
                     phase: Phase::Created,
                     health: Health::Unchecked,
                     is_data_elsewhere: false,
+                    dynamic_ports: Vec::new(),
                 };
                 containers.insert(id, container);
             }

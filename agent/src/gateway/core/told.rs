@@ -226,6 +226,7 @@ mod tests {
 
     fn plugged() -> BTreeMap<String, Local> {
         let local = Local {
+            alias_index: None,
             network_id: "app".into(),
             vni: 4097,
             address: Ipv4Addr::new(10, 0, 1, 9),

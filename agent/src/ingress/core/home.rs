@@ -160,6 +160,7 @@ mod tests {
                 link(4, "eth2", &[]),
             ],
             routers: BTreeMap::from([(3, Ipv4Addr::new(192, 168, 50, 254))]),
+            bridges: Default::default(),
             ..Snapshot::default()
         }
     }

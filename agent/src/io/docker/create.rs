@@ -28,6 +28,8 @@ pub mod label {
     pub const SERVICE_NAME: &str = "com.docker.swarm.service.name";
     /// Marks a container whose volumes look local in the task's spec, but have another driver or options on this node.
     pub const DATA_ELSEWHERE: &str = "skep.volume.elsewhere";
+    /// Stores `Container::dynamic_ports`, separated by commas.
+    pub const DYNAMIC_PORTS: &str = "com.docker.skep.ports";
 }
 
 /// What the Engine is asked for.
@@ -133,13 +135,9 @@ fn container_port(port: &PortConfig) -> String {
     format!("{}/{}", port.target_port, port.protocol().word())
 }
 
-fn port_bindings(task: &TaskItem) -> Result<PortMap, CreationError> {
+fn port_bindings(task: &TaskItem) -> PortMap {
     let mut bindings = PortMap::new();
     for port in host_ports(task) {
-        // The driver is asked for a port by number; it chooses none.
-        if port.published_port == 0 {
-            return Err(CreationError::HostPort(port.target_port));
-        }
         let binding = PortBinding {
             host_ip: None,
             host_port: Some(port.published_port.to_string()),
@@ -147,7 +145,7 @@ fn port_bindings(task: &TaskItem) -> Result<PortMap, CreationError> {
         let of_port = bindings.entry(container_port(port)).or_default();
         of_port.get_or_insert_default().push(binding);
     }
-    Ok(bindings)
+    bindings
 }
 
 fn text(value: &str) -> Option<String> {
@@ -232,7 +230,7 @@ fn host_config(
         ulimits: Some(ulimits.collect::<Vec<_>>()).filter(|u| !u.is_empty()),
         log_config,
         mounts: Some(mounts(spec, context)?),
-        port_bindings: Some(port_bindings(task)?),
+        port_bindings: Some(port_bindings(task)),
         cap_add: list(&spec.capability_add),
         cap_drop: list(&spec.capability_drop),
         dns: list(&dns.nameservers),

@@ -9,7 +9,7 @@ use bollard::models::{
 use bollard::query_parameters::ListNetworksOptionsBuilder;
 use ipnet::IpNet;
 use serde_json::json;
-use skep_swarm::model::{MTU_OPTION, NetworkItem};
+use skep_swarm::model::{GWBRIDGE, MTU_OPTION, NetworkItem};
 
 use super::{CHANGE, DRIVER, Engine, EngineError, READ, gone_is_fine, within};
 use crate::network::core::records::{TWIN_NETWORK, TWIN_VNI};
@@ -20,6 +20,10 @@ pub const TWIN_LABEL: &str = "com.docker.skep.network";
 /// Label of a network that another driver has made for the swarm: its id there. One with a configuration network can have no
 /// labels.
 const LOCAL_LABEL: &str = "com.docker.skep.part";
+/// Marks a `docker_gwbridge` that Skep created.
+const GWBRIDGE_LABEL: &str = "com.docker.skep.gwbridge";
+const BRIDGE_DRIVER: &str = "bridge";
+const BRIDGE_NAME_OPTION: &str = "com.docker.network.bridge.name";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TwinError {
@@ -71,6 +75,67 @@ impl Engine {
         let docker = self.client("make network", &name)?;
         let created = within("make network", &name, CHANGE, docker.create_network(request));
         Ok(created.await?.id)
+    }
+
+    /// Maps the interface of each bridge network to the network's name.
+    ///
+    /// # Errors
+    /// When the Engine does not answer.
+    pub async fn bridge_networks(&self) -> Result<HashMap<String, String>, EngineError> {
+        let networks = self.networks(None).await?.into_iter();
+        let bridges = networks.filter(|network| network.driver.as_deref() == Some(BRIDGE_DRIVER));
+        let entry = |network: Network| {
+            let default = format!("br-{}", network.id?.get(..12)?);
+            let named = network.options.unwrap_or_default().remove(BRIDGE_NAME_OPTION);
+            Some((
+                named.filter(|name| !name.is_empty()).unwrap_or(default),
+                network.name?,
+            ))
+        };
+        Ok(bridges.filter_map(entry).collect())
+    }
+
+    /// Creates the network `docker_gwbridge` with Swarm's options, unless it exists.
+    ///
+    /// # Errors
+    /// When the Engine refuses.
+    pub async fn ensure_gwbridge(&self) -> Result<(), EngineError> {
+        let networks = self.networks(None).await?;
+        if networks
+            .iter()
+            .any(|network| network.name.as_deref() == Some(GWBRIDGE))
+        {
+            return Ok(());
+        }
+        let options = [
+            (BRIDGE_NAME_OPTION, GWBRIDGE),
+            ("com.docker.network.bridge.enable_icc", "false"),
+            ("com.docker.network.bridge.enable_ip_masquerade", "true"),
+        ];
+        let request = NetworkCreateRequest {
+            name: GWBRIDGE.to_string(),
+            driver: Some(BRIDGE_DRIVER.to_string()),
+            options: Some(
+                options
+                    .map(|(key, value)| (key.to_string(), value.to_string()))
+                    .into(),
+            ),
+            labels: Some([(GWBRIDGE_LABEL.to_string(), String::new())].into()),
+            ..Default::default()
+        };
+        self.create_network(request).await.map(drop)
+    }
+
+    /// Removes `docker_gwbridge` if Skep created it and no container uses it.
+    ///
+    /// # Errors
+    /// When the Engine refuses.
+    pub async fn remove_own_gwbridge(&self) -> Result<(), EngineError> {
+        let networks = self.networks(Some(GWBRIDGE_LABEL)).await?;
+        for id in networks.into_iter().filter_map(|network| network.id) {
+            self.remove_network(&id, GWBRIDGE).await?;
+        }
+        Ok(())
     }
 
     /// All twins.

@@ -43,7 +43,13 @@ pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
         phase,
         health,
         is_data_elsewhere: labels.contains_key(label::DATA_ELSEWHERE),
+        dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
     })
+}
+
+fn dynamic_ports(label: Option<&String>) -> Vec<u32> {
+    let numbers = label.into_iter().flat_map(|text| text.split(','));
+    numbers.filter_map(|number| number.parse().ok()).collect()
 }
 
 /// Whether a health check could not begin, because the container was frozen for a copy, a backup or a lease. Such a check says nothing
@@ -79,6 +85,7 @@ pub fn listed(row: ContainerSummary) -> Option<Container> {
         phase,
         health,
         is_data_elsewhere: labels.contains_key(label::DATA_ELSEWHERE),
+        dynamic_ports: dynamic_ports(labels.get(label::DYNAMIC_PORTS)),
     })
 }
 

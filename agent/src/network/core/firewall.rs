@@ -6,16 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use skep_ebpf_loader::{Protocol, STAND_INS, STAND_INS_PREFIX, Tables, published, stand_ins};
+use skep_ebpf_loader::{GwbridgeEntry, Protocol, STAND_INS, STAND_INS_PREFIX, Tables, published, stand_ins};
 
+use crate::network::core::bridges::first_alias;
 use crate::network::core::fixed::RESOLVER;
+use crate::network::core::host_ports::PortRecord;
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME, NAME_PREFIX};
 use crate::network::core::passing::host::ACCEPTED;
 use crate::network::core::ports::{Port, protocol_name, ranges};
-use crate::network::core::records::{Local, PortRecord};
+use crate::network::core::records::Local;
 
 /// The name of Skep's nftables table, which is in the family `inet`.
 pub const TABLE: &str = "skep";
+/// Matches packets to any address of this host.
+const TO_HOST: &str = "fib daddr type local";
 
 #[derive(Debug, Clone)]
 pub struct FirewallInputs<'a> {
@@ -25,6 +29,9 @@ pub struct FirewallInputs<'a> {
     pub dedicated: Vec<Dedicated>,
     /// The connected container endpoints on this node. Their `docker run -p` ports get rules.
     pub locals: Vec<&'a Local>,
+    pub gwbridge: Option<&'a GwbridgeEntry>,
+    /// The indexes of the bridges that containers may reach. All other bridges count as Docker's.
+    pub open_bridges: BTreeSet<u32>,
     /// When this node itself connects to a published port, the connection is redirected to this placeholder address.
     pub mesh_address: Ipv4Addr,
     /// The source address of the node's own connections to published ports.
@@ -75,19 +82,33 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
 ///   rules send the connection into the mesh through `skep0`. Outside clients never reach these rules, because the uplink's program
 ///   takes their packets first. When one of the node's own processes connects, an eBPF socket program redirects it to the mesh
 ///   address. For these processes, the rules only replace a loopback source address.
-/// - A container may call a `docker run -p` port of a container on another network. The source then becomes the node's address,
-///   because the caller's own address means nothing in the other network.
+/// - The host and its overlay containers reach a `docker run -p` port at its alias (`bridges.rs`), because the data plane gives all
+///   replies to the host that source. They come from the address of `docker_gwbridge`. All other clients keep their address.
+/// - A container's default gateway stands for the address of `docker_gwbridge`.
+/// - Containers reach Docker's bridge networks only through published ports.
 /// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries of all containers.
-/// - No container reaches the node's loopback.
+/// - No container reaches the node's loopback, and no other host reaches a port that is published there.
 /// - Connections into an overlay can be opened from outside only through a published port.
 /// - VXLAN packets between nodes are not tracked, because tracking would take longer than the VXLAN device itself.
 /// - A container on a bridge cannot use a node's address as its source to reach this node's VXLAN device.
 /// - No container reaches another node's VXLAN device. The container's packets would have this node's address as their source, and
 ///   nodes recognise each other by that address alone.
 pub fn script(inputs: &FirewallInputs<'_>) -> String {
-    let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs);
+    let to_mesh = dedicated_rules(inputs) + &mesh_rules(inputs, TO_HOST);
     let stand_ins = format!("{}/{STAND_INS_PREFIX}", Ipv4Addr::from(STAND_INS));
-    let to_containers = port_rules(inputs);
+    let to_containers = port_rules(inputs, TO_HOST, |local| local.address);
+    let to_aliases = port_rules(inputs, TO_HOST, |local| alias_of(inputs, local));
+    let gwbridge = inputs
+        .gwbridge
+        .map(|bridge| gwbridge_chains(inputs, bridge))
+        .unwrap_or_default();
+    // nft has no empty sets, and no interface has the index 0.
+    let open: Vec<String> = [0]
+        .iter()
+        .chain(&inputs.open_bridges)
+        .map(ToString::to_string)
+        .collect();
+    let open = open.join(", ");
     let mesh = inputs.mesh_address;
     let node = inputs.node_address;
     let group = ENDPOINT_GROUP;
@@ -107,24 +128,38 @@ table inet {TABLE} {{
 \t\ttype filter hook output priority raw; policy accept;
 \t\tudp dport {data_path_port} notrack
 \t}}
-{limits}\tchain skep_prerouting {{
+{limits}\tchain skep_local_clients {{
+{to_aliases}\t}}
+{gwbridge}\tchain skep_prerouting {{
 \t\ttype nat hook prerouting priority dstnat; policy accept;
-\t\tip daddr {RESOLVER} accept
-{to_mesh}{to_containers}\t}}
+\t\tip daddr {{ {RESOLVER}, 127.0.0.0/8 }} accept
+{to_mesh}\t\tiifgroup {group} goto skep_local_clients
+{to_containers}\t}}
 \tchain skep_output {{
 \t\ttype nat hook output priority -100; policy accept;
-{to_containers}\t}}
-\tchain skep_postrouting {{
-\t\ttype nat hook postrouting priority srcnat; policy accept;
+\t\tip daddr != {RESOLVER} goto skep_local_clients
+\t}}
+\tchain skep_inbound {{
+\t\t# Runs before Docker masquerades the subnets of its bridges.
+\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
 \t\toifname \"{HOST_NAME}\" ip daddr {{ {mesh}, {stand_ins} }} snat ip to {node}
-\t\tiifgroup {group} oifgroup != {group} oifname != \"{HOST_NAME}\" meta nfproto ipv4 masquerade
 \t\toifgroup {group} ip saddr 127.0.0.0/8 snat ip to {node}
 \t\tiifgroup {group} oifgroup {group} snat ip to {node}
+\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
+\t}}
+\tchain skep_postrouting {{
+\t\ttype nat hook postrouting priority srcnat; policy accept;
+\t\tiifgroup {group} oifgroup != {group} oifname != \"{HOST_NAME}\" meta nfproto ipv4 masquerade
+\t}}
+\tchain skep_to_bridge {{
+\t\tct status dnat accept
+\t\tcounter drop
 \t}}
 \tchain skep_forward {{
 \t\ttype filter hook forward priority filter; policy accept;
 \t\toifgroup {group} ct state new ct status & dnat == 0 counter drop
 \t\toifname \"{HOST_NAME}\" ct state new ct status & dnat == 0 counter drop
+\t\tiifgroup {group} meta oifkind \"bridge\" oif != {{ {open} }} goto skep_to_bridge
 \t}}
 \tchain skep_disguised {{
 \t\ttype filter hook postrouting priority srcnat + 1; policy accept;
@@ -160,8 +195,8 @@ fn dedicated_rules(inputs: &FirewallInputs<'_>) -> String {
     rules
 }
 
-/// Rules for the swarm's published ports on this node's addresses.
-fn mesh_rules(inputs: &FirewallInputs<'_>) -> String {
+/// Rules for the swarm's published ports on the addresses that `destination` matches.
+fn mesh_rules(inputs: &FirewallInputs<'_>, destination: &str) -> String {
     let mut rules = String::new();
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let ports = inputs.ports.iter().filter(|port| port.protocol == protocol);
@@ -173,44 +208,84 @@ fn mesh_rules(inputs: &FirewallInputs<'_>) -> String {
         let list = numbers.join(", ");
         let mesh = inputs.mesh_address;
         let rule = format!(
-            "\t\tmeta nfproto ipv4 ip daddr != {mesh} fib daddr type local {name} dport {{ {list} }} dnat ip to {mesh}\n"
+            "\t\tmeta nfproto ipv4 ip daddr != {mesh} {destination} {name} dport {{ {list} }} dnat ip to {mesh}\n"
         );
         rules.push_str(&rule);
     }
     rules
 }
 
-/// Returns the rules for ports that containers on overlays publish with `docker run -p`.
-fn port_rules(inputs: &FirewallInputs<'_>) -> String {
+/// Returns the chains for traffic between the host and the aliases of its containers. A packet from an alias is for the host or for the
+/// container's gateway, because the data plane translates no others.
+fn gwbridge_chains(inputs: &FirewallInputs<'_>, bridge: &GwbridgeEntry) -> String {
+    let index = bridge.ifindex;
+    let address = bridge.address.addr();
+    let aliases = format!("{}-{}", first_alias(bridge.address), bridge.address.broadcast());
+    let node = inputs.node_address;
+    // Replies to loopback clients carry the bridge's address while they are routed. The alternative, `route_localnet`, would open the
+    // loopback to the bridge even after Skep is removed.
+    let loopback_reply =
+        format!("iif {index} meta nfproto ipv4 ct direction reply ct original ip saddr 127.0.0.0/8");
+    let ports = mesh_rules(inputs, "") + &port_rules(inputs, "", |local| alias_of(inputs, local));
+    format!(
+        "\tchain skep_gateway {{
+{ports}\t\tmeta nfproto ipv4 dnat ip to {address}
+\t}}
+\tchain skep_from_aliases {{
+\t\ttype nat hook prerouting priority dstnat - 2; policy accept;
+\t\tiif {index} ip saddr {aliases} fib daddr type != local goto skep_gateway
+\t\tiif {index} ip saddr {aliases} goto skep_local_clients
+\t}}
+\tchain skep_to_aliases {{
+\t\ttype nat hook postrouting priority srcnat - 2; policy accept;
+\t\toifname \"{HOST_NAME}\" ip daddr {aliases} ip saddr != {node} snat ip to {address}
+\t}}
+\tchain skep_loopback_routed {{
+\t\ttype filter hook prerouting priority dstnat + 1; policy accept;
+\t\t{loopback_reply} ip daddr set {address}
+\t}}
+\tchain skep_loopback_restored {{
+\t\ttype filter hook input priority 110; policy accept;
+\t\t{loopback_reply} ip daddr set ct original ip saddr
+\t}}
+"
+    )
+}
+
+/// The endpoint's alias, or its own address if it has none.
+fn alias_of(inputs: &FirewallInputs<'_>, local: &Local) -> Ipv4Addr {
+    let alias = inputs
+        .gwbridge
+        .and_then(|bridge| bridge.aliases.get(&local.address));
+    alias.copied().unwrap_or(local.address)
+}
+
+/// Returns the rules for ports that containers on overlays publish with `docker run -p`. `wildcard` is the match for 0.0.0.0.
+fn port_rules(inputs: &FirewallInputs<'_>, wildcard: &str, target: impl Fn(&Local) -> Ipv4Addr) -> String {
     let mut rules = String::new();
     for local in &inputs.locals {
-        for record in &local.ports {
-            rules.push_str(&port_rule(local, record));
+        for record in local.ports.iter().filter(|record| record.host_ip.is_ipv4()) {
+            rules.push_str(&port_rule(record, wildcard, target(local)));
         }
     }
     rules
 }
 
-fn port_rule(local: &Local, record: &PortRecord) -> String {
+fn port_rule(record: &PortRecord, wildcard: &str, target: Ipv4Addr) -> String {
     let PortRecord {
-        protocol,
         host_ip,
         host_port,
         container_port,
+        ..
     } = record;
     let destination = if host_ip.is_unspecified() {
-        "fib daddr type local".to_string()
+        wildcard.to_string()
     } else {
         format!("ip daddr {host_ip}")
     };
-    let protocol = if *protocol == Protocol::Udp.number() {
-        "udp"
-    } else {
-        "tcp"
-    };
-    let address = local.address;
+    let protocol = protocol_name(record.port().protocol);
     format!(
-        "\t\tmeta nfproto ipv4 {destination} {protocol} dport {host_port} dnat ip to {address}:{container_port}\n"
+        "\t\tmeta nfproto ipv4 {destination} {protocol} dport {host_port} dnat ip to {target}:{container_port}\n"
     )
 }
 
@@ -340,6 +415,8 @@ mod tests {
             ports: &ports,
             dedicated: Vec::new(),
             locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,
@@ -377,6 +454,8 @@ mod tests {
                 },
             }],
             locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,
@@ -436,6 +515,8 @@ mod tests {
             ports: &BTreeSet::new(),
             dedicated: Vec::new(),
             locals: Vec::new(),
+            gwbridge: None,
+            open_bridges: BTreeSet::new(),
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,

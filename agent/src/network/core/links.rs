@@ -57,6 +57,8 @@ pub struct Snapshot {
     pub default_routes: BTreeSet<u32>,
     /// The router of each interface's default route, by interface index.
     pub routers: BTreeMap<u32, Ipv4Addr>,
+    /// The names of the interfaces that are bridges.
+    pub bridges: BTreeSet<String>,
 }
 
 impl Snapshot {
@@ -179,6 +181,7 @@ mod tests {
             ],
             default_routes: BTreeSet::from([3]),
             routers: BTreeMap::new(),
+            bridges: BTreeSet::new(),
         };
         let addresses = |octets: &[[u8; 4]]| octets.iter().map(|&octets| IpAddr::from(octets)).collect();
         let found = uplinks(&snapshot, IpAddr::from([192, 0, 2, 1]));

@@ -11,8 +11,10 @@ use std::path::PathBuf;
 
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
-use skep_swarm::model::{Items, MTU_OPTION, NetworkAttachment, v4};
+use skep_swarm::model::{Items, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, v4};
 
+use crate::network::core::bridges::Bridges;
+use crate::network::core::host_ports::PortRecord;
 use crate::network::core::links::NAME_PREFIX;
 use crate::network::core::wire;
 
@@ -58,6 +60,8 @@ pub struct DriverRecords {
     pub endpoints: BTreeMap<String, EndpointRecord>,
     /// The number that was most recently assigned to a container.
     pub last_container: u32,
+    #[serde(default)]
+    pub bridges: Bridges,
 }
 
 /// The settings of a twin, which is the local Docker network that stands for an overlay on this node.
@@ -112,22 +116,14 @@ pub struct JoinRecord {
     pub ifindex: Option<u32>,
     /// The prefix length of this endpoint's route to the resolver.
     pub resolver_prefix: Option<u8>,
+    /// Selects the endpoint's alias on `docker_gwbridge`. `None` on an internal network.
+    pub alias_index: Option<u32>,
 }
 
 /// Prefix lengths for a container's routes to the DNS resolver. Docker refuses duplicate routes in a container, so each additional
 /// endpoint gets a shorter prefix. The kernel uses the most specific route. When that route's endpoint is removed, the next route
 /// takes over. Apart from the resolver, no address within these prefixes is in use.
 const RESOLVER_PREFIXES: [u8; 6] = [32, 31, 30, 29, 28, 27];
-
-/// A port of this node that is forwarded to one container.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PortRecord {
-    /// The IANA protocol number.
-    pub protocol: u8,
-    pub host_ip: Ipv4Addr,
-    pub host_port: u16,
-    pub container_port: u16,
-}
 
 /// A connected container endpoint on this node, in the form that the data plane and DNS use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,6 +138,8 @@ pub struct Local {
     /// Path of the container's network namespace.
     pub namespace: PathBuf,
     pub internal: bool,
+    /// Selects the endpoint's alias on `docker_gwbridge`. `None` on an internal network.
+    pub alias_index: Option<u32>,
     pub ports: Vec<PortRecord>,
 }
 
@@ -249,7 +247,9 @@ impl DriverRecords {
             }
         };
         let outward_v6 = address_v6.is_some() && is_ingress(items, &twin.network_id);
-        let leaves_elsewhere = leaves_elsewhere(items, &twin.network_id, address);
+        let options = request.options.as_ref();
+        let leaves_elsewhere = options.is_some_and(|options| options.contains_key(NO_GATEWAY_OPTION))
+            || leaves_elsewhere(items, &twin.network_id, address);
         let taken = self.endpoints.iter().any(|(id, other)| {
             *id != request.endpoint_id
                 && other.twin == request.network_id
@@ -318,6 +318,7 @@ impl DriverRecords {
         let is_first = siblings.is_empty();
         let container = siblings.first().map(|joined| joined.container);
         let container = container.unwrap_or_else(|| self.next_container());
+        let alias_index = self.free_alias_index().filter(|_| !twin.internal);
         let short: String = endpoint_id.chars().take(10).collect();
         let host_name = format!("{NAME_PREFIX}{short}");
         let Some(record) = self.endpoints.get_mut(endpoint_id) else {
@@ -329,6 +330,7 @@ impl DriverRecords {
             host_name: host_name.clone(),
             ifindex: None,
             resolver_prefix,
+            alias_index,
         });
         let container_name = format!("{NAME_PREFIX}c{short}");
         let to_resolver = resolver_prefix.and_then(|prefix| Ipv4Net::new(resolver, prefix).ok());
@@ -401,6 +403,7 @@ impl DriverRecords {
                 container: joined.container,
                 namespace: PathBuf::from(&joined.sandbox_key),
                 internal: twin.internal,
+                alias_index: joined.alias_index,
                 ports: endpoint.ports.clone(),
             };
             Some((id.clone(), local))
@@ -419,6 +422,14 @@ impl DriverRecords {
         self.twins
             .get(network_id)
             .ok_or_else(|| Refusal::UnknownNetwork(network_id.to_string()))
+    }
+
+    fn free_alias_index(&self) -> Option<u32> {
+        let endpoints = self.endpoints.values();
+        let used: BTreeSet<u32> = endpoints
+            .filter_map(|endpoint| endpoint.joined.as_ref()?.alias_index)
+            .collect();
+        (0..u32::MAX).find(|index| !used.contains(index))
     }
 
     /// Returns an unused container number, never 0.
@@ -480,7 +491,8 @@ fn answer(
             twin.gateway.to_string()
         },
         static_routes: routes.chain(outward).collect(),
-        disable_gateway_service: has_no_gateway,
+        // If the container later loses its other network, Docker gives it a default route through docker_gwbridge.
+        disable_gateway_service: twin.internal,
     }
 }
 

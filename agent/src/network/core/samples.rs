@@ -5,17 +5,19 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use skep_ebpf_loader::{IngressEntry, NodeEntry, Protocol, Tables, UplinkEntry};
+use ipnet::Ipv4Net;
+use skep_ebpf_loader::{GwbridgeEntry, IngressEntry, NodeEntry, Protocol, Tables, UplinkEntry};
 use skep_migrate::core::passing::{PassedPort, Passing, Transport};
 use skep_swarm::model::{Items, PortConfig, PublishMode, TaskItem};
 
 use crate::core::address::Interface;
 use crate::network::core::firewall::{Dedicated, FirewallInputs, script};
 use crate::network::core::fixed::RESOLVER;
+use crate::network::core::host_ports::PortRecord;
 use crate::network::core::passing::host::HostTable;
 use crate::network::core::passing::rules;
 use crate::network::core::ports::Port;
-use crate::network::core::records::{Local, PortRecord};
+use crate::network::core::records::Local;
 use crate::network::core::{limits, questions, sandbox, source_ports};
 
 /// Addresses that are reserved for documentation (RFC 5737).
@@ -87,10 +89,18 @@ fn host() -> String {
         port: ports[0],
     };
     let container = container();
+    let gwbridge = GwbridgeEntry {
+        ifindex: LOOPBACK,
+        mac: [0; 6],
+        address: Ipv4Net::new_assert(NODE, 24),
+        aliases: [(container.address, STAND_IN)].into(),
+    };
     script(&FirewallInputs {
         ports: &BTreeSet::from(ports),
         dedicated: vec![dedicated],
         locals: vec![&container],
+        gwbridge: Some(&gwbridge),
+        open_bridges: BTreeSet::from([LOOPBACK]),
         mesh_address: STAND_IN,
         node_address: NODE,
         data_path_port: 4789,
@@ -115,9 +125,10 @@ fn container() -> Local {
         container: 0,
         namespace: PathBuf::new(),
         internal: false,
+        alias_index: Some(0),
         ports: vec![
-            port(Protocol::Tcp, Ipv4Addr::UNSPECIFIED),
-            port(Protocol::Udp, NODE),
+            port(Protocol::Tcp, Ipv4Addr::UNSPECIFIED.into()),
+            port(Protocol::Udp, NODE.into()),
         ],
     }
 }

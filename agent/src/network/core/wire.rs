@@ -90,6 +90,9 @@ pub struct CreateEndpoint {
     pub endpoint_id: String,
     #[serde(default)]
     pub interface: Option<Interface>,
+    /// Includes the `DriverOpts` of the endpoint.
+    #[serde(default)]
+    pub options: Option<Map<String, Value>>,
 }
 
 /// An endpoint's addresses. Docker sets some in its request. The driver's answer may set only the fields that Docker left empty.
@@ -165,12 +168,15 @@ pub struct ProgramConnectivity {
 pub struct PortBinding {
     pub proto: u8,
     pub port: u16,
-    /// The node's address to listen on. An empty string or 0.0.0.0 means all addresses.
+    /// The node's address to listen on. An empty string means all addresses of both families.
     #[serde(default, rename = "HostIP")]
     pub host_ip: String,
     /// The port on the node; 0 means any free port.
     #[serde(default)]
     pub host_port: u16,
+    /// The last port of a range from which one port is chosen.
+    #[serde(default)]
+    pub host_port_end: u16,
 }
 
 impl ProgramConnectivity {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::link::{InfoData, InfoVeth, LinkMessage};
 use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope, RouteType};
 use rtnetlink::{
@@ -23,9 +23,10 @@ use skep_plumbing::FileError;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-use self::read::{is_of_the_swarm, read_hops, read_link, read_subnet};
+use self::read::{is_bridge, is_of_the_swarm, read_hops, read_link, read_subnet};
 use crate::core::causes::chain;
-use crate::network::core::fixed::PROTOCOL;
+use crate::network::core::bridges::alias_routes;
+use crate::network::core::fixed::{MESH_ADDRESS, PROTOCOL};
 use crate::network::core::links::{
     ENDPOINT_GROUP, HOST_NAME, HOST_PEER_NAME, Link, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
 };
@@ -142,7 +143,9 @@ impl Links {
             link.addresses = link.subnets.iter().map(IpNet::addr).collect();
             link
         });
+        let bridges = messages.iter().filter(|message| is_bridge(message));
         let mut snapshot = Snapshot {
+            bridges: bridges.map(|message| read_link(message).name).collect(),
             links: links.collect(),
             ..Snapshot::default()
         };
@@ -274,6 +277,25 @@ impl Links {
             host: host.index,
             host_peer: host_peer.index,
         })
+    }
+
+    /// Routes the aliases of containers to the data plane behind the interface `host`. The kernel removes these routes together with the
+    /// address of the bridge, because that is their preferred source. Replacing a route with an equal one causes no event.
+    ///
+    /// # Errors
+    /// When the kernel refuses a route.
+    pub async fn route_aliases(&self, bridge: Ipv4Net, host: u32) -> Result<(), LinkError> {
+        for prefix in alias_routes(bridge) {
+            let route = RouteMessageBuilder::<Ipv4Addr>::new()
+                .destination_prefix(prefix.addr(), prefix.prefix_len())
+                .output_interface(host)
+                .gateway(MESH_ADDRESS)
+                .pref_source(bridge.addr())
+                .protocol(RouteProtocol::Other(PROTOCOL));
+            let request = self.handle.route().add(route.build()).replace();
+            request.execute().await.map_err(change("add route to", &prefix))?;
+        }
+        Ok(())
     }
 
     async fn ensure_vxlan(&self, snapshot: &Snapshot, port: u16) -> Result<(), LinkError> {

@@ -53,6 +53,17 @@ pub fn is_strict(interface: &str) -> Result<bool, FileError> {
     Ok(read("all")?.max(read(interface)?) == "1")
 }
 
+/// Makes a strict reverse-path filter loose, for an interface whose senders are routed through another interface.
+///
+/// # Errors
+/// When the setting cannot be read or written.
+pub fn allow_asymmetric_routes(interface: &str) -> Result<(), FileError> {
+    if is_strict(interface)? {
+        write_ipv4(interface, "rp_filter", "2")?;
+    }
+    Ok(())
+}
+
 /// Whether the node forwards packets at all.
 ///
 /// # Errors

@@ -3,9 +3,11 @@
 use hyper::StatusCode;
 use serde_json::Value;
 
+use super::default_route;
 use crate::api::Api;
 use crate::api::answer::{Answer, json as json_answer};
 use crate::api::core::filter::Filters;
+use crate::api::core::host_ports;
 use crate::api::core::query::Query;
 use crate::api::io::engine::json_of;
 use crate::api::networks::overlays::twins;
@@ -37,9 +39,15 @@ pub(super) async fn shown(api: &Api, call: Call) -> Answer {
         return Ok(stream(response));
     }
     let mut value: Value = json_of(response.into_body(), &path).await?;
-    match &mut value {
-        Value::Array(containers) => containers.iter_mut().for_each(|one| known.rewrite_container(one)),
-        one => known.rewrite_container(one),
+    let ports = api.daemon.host_ports();
+    let containers = match &mut value {
+        Value::Array(containers) => containers.as_mut_slice(),
+        one => std::slice::from_mut(one),
+    };
+    for container in containers {
+        known.rewrite_container(container);
+        host_ports::show(container, &ports);
+        default_route::hide_option(container);
     }
     json_answer(StatusCode::OK, &value)
 }

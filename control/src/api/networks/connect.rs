@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::overlays::{surely, twins};
 use crate::api::answer::{Answer, bad_request, fail, json as json_answer, parse_json};
+use crate::api::containers::default_route;
 use crate::api::core::container::{self, NewAttachment};
 use crate::api::pass::{Call, pass_with, stream, take_body};
 use crate::api::{Api, containers};
@@ -44,6 +45,9 @@ pub async fn connect(api: &Api, reference: &str, call: Call) -> Answer {
         let network = known.exact(&target).map_or(&target, |overlay| &overlay.name);
         let message = format!("{own} is already attached to network {network}");
         return Err(fail(StatusCode::CONFLICT, message));
+    }
+    if default_route::is_local(api, None, &container["NetworkSettings"]["Networks"]).await? {
+        default_route::omit_gateway(&mut body["EndpointConfig"]);
     }
     // The new attachment comes first: without any, the node would remove the twin that the container's `NetworkMode` names.
     let names = [own];

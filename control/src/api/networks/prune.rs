@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_plumbing::chain;
 use skep_swarm::core::duration;
-use skep_swarm::model::{Change, RemoveNetwork, Timestamp};
+use skep_swarm::model::{Change, GWBRIDGE, RemoveNetwork, Timestamp};
 
 use super::overlays::{twins, used_networks};
 use crate::api::Api;
@@ -27,7 +27,11 @@ pub async fn prune(api: &Api, call: Call, query: &Query) -> Answer {
     let until = until(&filters)?;
     let known = twins(api.daemon.as_ref());
     let mut deleted: Vec<Value> = Vec::new();
-    if known.is_empty() {
+    let is_member = matches!(
+        api.daemon.membership(),
+        Membership::Manager(..) | Membership::Worker(_)
+    );
+    if known.is_empty() && !is_member {
         let response = pass_with(api, call, Vec::new()).await?;
         if response.status() != StatusCode::OK {
             return Ok(stream(response));
@@ -89,7 +93,9 @@ async fn prune_engine(
             serde_json::from_value(network["Labels"].clone()).unwrap_or_default();
         let created = network["Created"].as_str().and_then(seconds);
         let is_young = created.is_none_or(|created| created > until);
-        if known.swarm_id(id).is_some() || is_young || !filters.prunes(&labels) {
+        // Containers on overlays use docker_gwbridge without having an endpoint on it.
+        let is_needed = known.swarm_id(id).is_some() || network["Name"] == GWBRIDGE;
+        if is_needed || is_young || !filters.prunes(&labels) {
             continue;
         }
         let (status, _) = api

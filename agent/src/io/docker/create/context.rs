@@ -39,6 +39,4 @@ pub enum CreationError {
         since: usize,
         have: usize,
     },
-    #[error("port {0} is published in host mode: name the host's port too (published=...)")]
-    HostPort(u32),
 }

@@ -19,6 +19,7 @@ fn create_network(id: &str, vni: &str, internal: bool) -> wire::CreateNetwork {
 
 fn create_endpoint(network: &str, endpoint: &str, address: &str) -> wire::CreateEndpoint {
     wire::CreateEndpoint {
+        options: None,
         network_id: network.to_string(),
         endpoint_id: endpoint.to_string(),
         interface: Some(wire::Interface {

@@ -87,6 +87,7 @@ fn published(port: u32) -> Items {
 
 fn local(host: u8, ifindex: u32) -> Local {
     Local {
+        alias_index: None,
         network_id: "net".to_string(),
         vni: 4097,
         address: [10, 0, 1, host].into(),

@@ -78,6 +78,12 @@ pub fn read_link(message: &LinkMessage) -> Link {
     link
 }
 
+pub fn is_bridge(message: &LinkMessage) -> bool {
+    message.attributes.iter().any(|attribute| {
+        matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.contains(&LinkInfo::Kind(InfoKind::Bridge)))
+    })
+}
+
 fn read_vxlan(infos: &[LinkInfo]) -> Option<Vxlan> {
     infos.contains(&LinkInfo::Kind(InfoKind::Vxlan)).then_some(())?;
     let mut vxlan = Vxlan {

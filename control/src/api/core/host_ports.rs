@@ -1,0 +1,60 @@
+//! Adds the ports of containers on overlays to `docker ps`, `docker inspect` and `docker port`. The Engine shows only the mappings of
+//! its built-in network drivers.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use crate::daemon::HostPort;
+
+/// `container` is the response to an inspect request, or an element of the list of containers.
+pub fn show(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<HostPort>>) {
+    let endpoints = container["NetworkSettings"]["Networks"]
+        .as_object()
+        .into_iter()
+        .flat_map(Map::values);
+    let ports = endpoints.filter_map(|endpoint| by_endpoint.get(endpoint["EndpointID"].as_str()?));
+    let ports: Vec<&HostPort> = ports.flatten().collect();
+    if ports.is_empty() {
+        return;
+    }
+    match container.get_mut("Ports") {
+        Some(listed) => add_to_list(listed, &ports),
+        None => add_to_map(&mut container["NetworkSettings"]["Ports"], &ports),
+    }
+}
+
+fn add_to_list(listed: &mut Value, ports: &[&HostPort]) {
+    let is_mapped = |row: &Value| {
+        ports
+            .iter()
+            .any(|port| row["PrivatePort"] == port.container_port && row["Type"] == port.protocol)
+    };
+    let exposed = listed
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|row| !is_mapped(row));
+    let mapped = ports.iter().map(|port| {
+        json!({"IP": port.host.ip(), "PrivatePort": port.container_port, "PublicPort": port.host.port(), "Type": port.protocol})
+    });
+    *listed = exposed.cloned().chain(mapped).collect();
+}
+
+fn add_to_map(map: &mut Value, ports: &[&HostPort]) {
+    let mut bindings: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    for port in ports {
+        let binding = json!({"HostIp": port.host.ip(), "HostPort": port.host.port().to_string()});
+        bindings
+            .entry(format!("{}/{}", port.container_port, port.protocol))
+            .or_default()
+            .push(binding);
+    }
+    let mut all = map.as_object().cloned().unwrap_or_default();
+    all.extend(
+        bindings
+            .into_iter()
+            .map(|(port, list)| (port, Value::Array(list))),
+    );
+    *map = Value::Object(all);
+}
