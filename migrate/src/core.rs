@@ -3,6 +3,7 @@
 
 pub mod back;
 pub mod clients;
+mod container_view;
 pub mod export;
 pub mod firewall;
 pub mod groups;

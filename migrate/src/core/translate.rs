@@ -77,6 +77,13 @@ pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateE
     builder.services();
     builder.plain_containers();
     builder.await_nodes()?;
+    builder
+        .notes
+        .differences
+        .extend(super::container_view::differences(
+            &builder.state,
+            &start.firewalls,
+        ));
     let backup = Backup {
         made_at: old.newest,
         node_id: start.node_id.clone(),
