@@ -8,87 +8,59 @@ use std::path::Path;
 
 use tonic_prost_build::manual::{Builder, Method, Service};
 
-/// Whom it serves (`core::trust::Access`), name, request, answer; a leading `stream ` marks a stream.
-type Rpc = (&'static str, &'static str, &'static str, &'static str);
+/// Who may call (`core::trust::Access`), name, request, response, and the max size of one request message in KiB. A leading `stream `
+/// marks a stream.
+type Rpc = (&'static str, &'static str, &'static str, &'static str, usize);
 
+/// The max size of a message with log entries or a part of a snapshot: `MAX_MESSAGE` in KiB. Only managers may send one.
+const LOG_ENTRIES: usize = 64 << 10;
+
+#[rustfmt::skip]
 const RAFT: &[Rpc] = &[
-    ("Member", "Append", "AppendRequest", "AppendReply"),
-    ("Member", "Vote", "VoteRequest", "VoteReply"),
-    (
-        "Member",
-        "InstallSnapshot",
-        "stream SnapshotChunk",
-        "SnapshotReply",
-    ),
-    ("Member", "PreVote", "PreVoteRequest", "PreVoteReply"),
-    ("Member", "Meet", "Whereabouts", "Whereabouts"),
-    ("Member", "TakeOver", "Nothing", "Nothing"),
-    ("Member", "Pulse", "PulseRequest", "PulseReply"),
+    ("Member", "Append", "AppendRequest", "AppendReply", LOG_ENTRIES),
+    ("Member", "Vote", "VoteRequest", "VoteReply", 4),
+    ("Member", "InstallSnapshot", "stream SnapshotChunk", "SnapshotReply", LOG_ENTRIES),
+    ("Member", "PreVote", "PreVoteRequest", "PreVoteReply", 4),
+    ("Member", "Meet", "Whereabouts", "Whereabouts", 64),
+    ("Member", "TakeOver", "Nothing", "Nothing", 4),
+    ("Member", "Pulse", "PulseRequest", "PulseReply", 4),
 ];
+#[rustfmt::skip]
 const CONTROL: &[Rpc] = &[
-    ("Manager", "Propose", "ProposeRequest", "ProposeReply"),
-    ("Manager", "ReadIndex", "Nothing", "ReadIndexReply"),
-    ("Manager", "Health", "HealthRequest", "HealthReply"),
-    ("Manager", "Audit", "AuditRequest", "AuditReply"),
-    (
-        "Node",
-        "CreateAttachment",
-        "skep_swarm::model::CreateAttachment",
-        "ProposeReply",
-    ),
-    (
-        "Node",
-        "UpdateAttachment",
-        "skep_swarm::model::UpdateAttachment",
-        "ProposeReply",
-    ),
-    (
-        "Node",
-        "ReportMove",
-        "skep_swarm::model::ReportMove",
-        "ProposeReply",
-    ),
-    (
-        "Node",
-        "ReportVolumeJob",
-        "skep_swarm::model::ReportVolumeJob",
-        "ProposeReply",
-    ),
-    (
-        "Node",
-        "ReportCopy",
-        "skep_swarm::model::ReportCopy",
-        "ProposeReply",
-    ),
-    (
-        "Node",
-        "ReportLease",
-        "skep_swarm::model::ReportLease",
-        "ProposeReply",
-    ),
+    ("Manager", "Propose", "ProposeRequest", "ProposeReply", LOG_ENTRIES),
+    ("Manager", "ReadIndex", "Nothing", "ReadIndexReply", 4),
+    ("Manager", "Health", "HealthRequest", "HealthReply", 4),
+    ("Manager", "Audit", "AuditRequest", "AuditReply", 1024),
+    ("Node", "CreateAttachment", "skep_swarm::model::CreateAttachment", "ProposeReply", 32),
+    ("Node", "UpdateAttachment", "skep_swarm::model::UpdateAttachment", "ProposeReply", 32),
+    ("Node", "ReportMove", "skep_swarm::model::ReportMove", "ProposeReply", 64),
+    ("Node", "ReportVolumeJob", "skep_swarm::model::ReportVolumeJob", "ProposeReply", 16),
+    ("Node", "ReportCopy", "skep_swarm::model::ReportCopy", "ProposeReply", 16),
+    ("Node", "ReportLease", "skep_swarm::model::ReportLease", "ProposeReply", 4),
 ];
 const CA: &[Rpc] = &[
-    ("Anyone", "GetRoot", "Nothing", "RootReply"),
-    ("Anyone", "Issue", "IssueRequest", "IssueReply"),
-    ("Node", "Renew", "RenewRequest", "RenewReply"),
-    ("Node", "Prove", "Nothing", "Nothing"),
+    ("Anyone", "GetRoot", "Nothing", "RootReply", 4),
+    ("Anyone", "Issue", "IssueRequest", "IssueReply", 32),
+    ("Node", "Renew", "RenewRequest", "RenewReply", 16),
+    ("Node", "Prove", "Nothing", "Nothing", 4),
 ];
 const MEMBERSHIP: &[Rpc] = &[
-    ("Manager", "Join", "JoinRequest", "MembershipReply"),
-    ("Leaver", "Leave", "Nothing", "MembershipReply"),
+    ("Manager", "Join", "JoinRequest", "MembershipReply", 4),
+    ("Leaver", "Leave", "Nothing", "MembershipReply", 4),
 ];
 const LOGS: &[Rpc] = &[
-    ("Manager", "Order", "OrderLog", "Ordered"),
-    ("Node", "Publish", "stream LogPiece", "stream Nothing"),
+    ("Manager", "Order", "OrderLog", "Ordered", 64),
+    ("Node", "Publish", "stream LogPiece", "stream Nothing", 80),
 ];
 const VISITS: &[Rpc] = &[
-    ("Manager", "Order", "OrderVisit", "Ordered"),
-    ("Node", "Open", "stream VisitPiece", "stream VisitPiece"),
-    ("Node", "Relay", "stream VisitPiece", "stream VisitPiece"),
+    ("Manager", "Order", "OrderVisit", "Ordered", 64),
+    ("Node", "Open", "stream VisitPiece", "stream VisitPiece", 80),
+    ("Node", "Relay", "stream VisitPiece", "stream VisitPiece", 80),
 ];
+#[rustfmt::skip]
 const DISPATCHER: &[Rpc] = &[
-    ("Node", "Session", "stream NodeToManager", "stream ManagerToNode"),
-    ("Node", "Leader", "Nothing", "Redirect"),
+    ("Node", "Session", "stream NodeToManager", "stream ManagerToNode", 512),
+    ("Node", "Leader", "Nothing", "Redirect", 4),
 ];
 
 const SERVICES: &[(&str, &[Rpc])] = &[
@@ -130,16 +102,24 @@ fn all_services() -> String {
     )
 }
 
-/// `METHODS`: the path of each method, and whom it serves.
+/// `METHODS`: the path of each method, who may call it, and its limits.
 fn access() -> String {
-    let row = |service: &str, (access, name, ..): &Rpc| {
-        format!("    (\"/{PACKAGE}.{service}/{name}\", Access::{access}),\n")
+    let row = |service: &str, (access, name, request, _, max_kib): &Rpc| {
+        let class = match *name {
+            "Session" => "Session",
+            _ if request.starts_with("stream ") => "Transfer",
+            _ => "Unary",
+        };
+        let max_message = max_kib << 10;
+        format!(
+            "    (\"/{PACKAGE}.{service}/{name}\", Policy {{ access: Access::{access}, class: Class::{class}, max_message: {max_message} }}),\n"
+        )
     };
     let rows = SERVICES
         .iter()
         .flat_map(|(service, rpcs)| rpcs.iter().map(move |rpc| row(service, rpc)));
     format!(
-        "pub const METHODS: &[(&str, Access)] = &[\n{}];\n",
+        "pub const METHODS: &[(&str, Policy)] = &[\n{}];\n",
         rows.collect::<String>()
     )
 }
@@ -151,7 +131,7 @@ fn service(name: &str, rpcs: &[Rpc]) -> Service {
         .build()
 }
 
-fn method((_, route, request, answer): &Rpc) -> Method {
+fn method((_, route, request, answer, _): &Rpc) -> Method {
     let mut builder = Method::builder()
         .name(snake_case(route))
         .route_name(route)

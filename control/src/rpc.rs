@@ -2,7 +2,7 @@
 //!
 //! In reading order:
 //! - Messages: [`hello`] (a node's report about itself), [`wire`] (all other messages), [`contents`] (how secrets and configs travel),
-//!   [`pieces`] (how large messages travel).
+//!   [`pieces`] (how large messages travel), [`report`] (the states of tasks).
 //! - Connections: [`tls`] (who is at the other end), [`gate`] (closes connections), [`moves`] (new addresses of managers),
 //!   [`channel`] (dials), [`line`] (a connection inside a call).
 //! - The node's side: [`client`] (its session, and all other calls).
@@ -20,6 +20,7 @@ pub mod moves;
 pub mod orders;
 pub mod peer;
 pub mod pieces;
+mod report;
 pub mod server;
 pub mod tls;
 pub mod wire;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::Api;
 use super::answer::{Answer, bad_request, fail, ok, read_own_json};
-use super::io::engine::read;
+use super::io::engine::read_from_node;
 use super::swarm::set_labels;
 use super::visits;
 use crate::daemon::ApiError;
@@ -115,7 +115,7 @@ async fn ask(api: &Api, node_id: &str) -> Result<Answering, String> {
     let path = format!("/skep/{PAGE}");
     let response = visits::page(api, node_id, &path).await;
     let response = response.map_err(|error: ApiError| error.message)?;
-    let body = read(response.into_body(), &path).await;
+    let body = read_from_node(response.into_body(), &path).await;
     let body = body.map_err(|error| error.to_string())?;
     serde_json::from_slice(&body).map_err(|error| error.to_string())
 }

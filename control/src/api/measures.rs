@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Api;
 use super::answer::{Answer, Body, manager, ok, parse_json};
-use super::io::engine::read;
+use super::io::engine::read_from_node;
 use super::visits::{connect, page_by, page_of};
 use crate::daemon::ApiError;
 use crate::manager::Manager;
@@ -79,7 +79,7 @@ fn silent(node_id: &str, error: &ApiError) {
 pub async fn measured_by(manager: &Manager, node_id: &str) -> Option<Measure> {
     let answer = async {
         let response = page_of(manager, node_id, PAGE).await?;
-        parse_json(&read(response.into_body(), PAGE).await?)
+        parse_json(&read_from_node(response.into_body(), PAGE).await?)
     };
     let answer: Result<Measure, ApiError> = timeout(PATIENCE, answer).await.ok()?;
     answer.inspect_err(|error| silent(node_id, error)).ok()
@@ -91,7 +91,7 @@ async fn asked(api: &Api, node_id: &str, idle: Option<SendRequest<Body>>) -> Res
         None => connect(manager(api.daemon.membership())?.as_ref(), node_id).await?,
     };
     let response = page_by(&mut connection, node_id, PAGE).await?;
-    let measure = parse_json(&read(response.into_body(), PAGE).await?)?;
+    let measure = parse_json(&read_from_node(response.into_body(), PAGE).await?)?;
     api.measures.keep(node_id, connection);
     Ok(measure)
 }

@@ -9,7 +9,7 @@ mod guest;
 
 use std::sync::Arc;
 
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper::header::HOST;
@@ -26,7 +26,7 @@ use super::Api;
 use super::answer::{Answer, Body, BoxError, bad_request, empty_body, fail, full_body, manager, read_bytes};
 use super::core::visit::{self, Access};
 use super::events::now;
-use super::io::engine::read;
+use super::io::engine::{MAX_NODE_RESPONSE, read_from_node};
 use super::io::peer;
 use super::pass::{Call, answer_to, pass, request_to};
 use crate::daemon::{ApiError, Membership};
@@ -290,6 +290,7 @@ pub async fn ask(
 /// Keeps in mind where a command was made that the client will start.
 async fn remembered(api: &Api, remote: &Arc<Remote>, answer: hyper::Response<Body>) -> Answer {
     let (parts, body) = answer.into_parts();
+    let body = Body::new(Limited::new(body, MAX_NODE_RESPONSE));
     let read = body.collect().await.map_err(|error: BoxError| {
         let text = format!("{} on node {}: {error}", remote.name, remote.node);
         fail(StatusCode::BAD_GATEWAY, text)
@@ -344,7 +345,7 @@ fn command_of(body: &[u8]) -> String {
 /// Why another node did not join the connections.
 async fn refusal(response: Response<Incoming>) -> String {
     let status = response.status();
-    let body = read(response.into_body(), "/skep/forward").await;
+    let body = read_from_node(response.into_body(), "/skep/forward").await;
     let body: Value = body
         .ok()
         .and_then(|body| serde_json::from_slice(&body).ok())

@@ -17,7 +17,8 @@ use crate::raft::propose::ControlError;
 /// What is proposed for one node, in this order.
 #[derive(Default)]
 struct Gathered {
-    node: Vec<ReportNode>,
+    /// Only the newest `Hello` is proposed. All nodes wait for the batch, so no node may add more than two proposals to it.
+    node: Option<ReportNode>,
     reports: Vec<TaskReport>,
     session: u64,
 }
@@ -52,7 +53,15 @@ pub async fn propose(
 
 fn gather(gathered: &mut BTreeMap<String, Gathered>, news: News) {
     match news {
-        News::Node(report) => gathered.entry(report.id.clone()).or_default().node.push(*report),
+        News::Node(mut report) => {
+            let entry = gathered.entry(report.id.clone()).or_default();
+            if let Some(older) = entry.node.take() {
+                report.description = report.description.or(older.description);
+                report.address = report.address.or(older.address);
+                report.data_path_address = report.data_path_address.or(older.data_path_address);
+            }
+            entry.node = Some(*report);
+        }
         News::Tasks {
             node_id,
             session,
@@ -66,11 +75,11 @@ fn gather(gathered: &mut BTreeMap<String, Gathered>, news: News) {
 }
 
 async fn propose_one(log: &impl Log, dispatcher: &Dispatcher, node_id: String, gathered: Gathered) {
-    for report in gathered.node {
-        if let Err(error) = log.propose(Change::ReportNode(report)).await {
-            tracing::warn!(node_id, error = %chain(&error), "cannot record what a node says of itself");
-            dispatcher.drop_session(&node_id);
-        }
+    if let Some(report) = gathered.node
+        && let Err(error) = log.propose(Change::ReportNode(report)).await
+    {
+        tracing::warn!(node_id, error = %chain(&error), "cannot record what a node says of itself");
+        dispatcher.drop_session(&node_id);
     }
     if gathered.reports.is_empty() {
         return;

@@ -351,8 +351,10 @@ impl SessionClient {
                     let Some(message) = message else {
                         return Err(Dropped);
                     };
-                    if outgoing.send(self.spoken(message)).await.is_err() {
-                        break "the session broke".to_string();
+                    for part in self.spoken(message) {
+                        if outgoing.send(word(part)).await.is_err() {
+                            return Ok("the session broke".to_string());
+                        }
                     }
                 }
                 () = self.events.closed() => return Err(Dropped),
@@ -398,19 +400,25 @@ impl SessionClient {
         })
     }
 
-    fn spoken(&mut self, message: NodeMessage) -> NodeToManager {
-        word(match message {
-            NodeMessage::Report(reports) => NodeWord::Report(Report { reports }),
-            NodeMessage::Applied(index) => NodeWord::Applied(index),
+    fn spoken(&mut self, message: NodeMessage) -> Vec<NodeWord> {
+        match message {
+            NodeMessage::Report(reports) => {
+                Report::split(reports).into_iter().map(NodeWord::Report).collect()
+            }
+            NodeMessage::Applied(index) => vec![NodeWord::Applied(index)],
             NodeMessage::Hello(hello) => {
                 self.hello = hello.clone();
-                NodeWord::Hello(hello)
+                vec![NodeWord::Hello(hello)]
             }
-        })
+        }
     }
 }
 
-fn word(word: NodeWord) -> NodeToManager {
+fn word(mut word: NodeWord) -> NodeToManager {
+    // A long list of problems must not push the message over the manager's size limit.
+    if let NodeWord::Hello(hello) = &mut word {
+        hello.message = hello.problems();
+    }
     NodeToManager { word: Some(word) }
 }
 

@@ -13,6 +13,9 @@ use skep_swarm::model::{Assignments, AssignmentsKind, PayloadItem, payload_key};
 use super::hello::Held;
 use super::wire::ManagerWord;
 
+/// The max number of keys in a `Hello`, whose size is limited. The manager sends the other contents again.
+const MAX_HELD: usize = 4096;
+
 /// The manager's side: the messages that carry `word` to a node. `held` is `None` for a node of an older version.
 pub fn split(word: ManagerWord, held: Option<&Held>) -> Vec<ManagerWord> {
     let (mut assignments, held) = match (word, held) {
@@ -44,7 +47,7 @@ pub struct Contents(BTreeMap<String, Bytes>);
 impl Contents {
     pub fn held(&self) -> Held {
         Held {
-            keys: self.0.keys().cloned().collect(),
+            keys: self.0.keys().take(MAX_HELD).cloned().collect(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Pure functions that limit callers who have no certificate yet.
+//! Pure functions that limit callers.
 
+pub mod framing;
 pub mod joins;
 pub mod strangers;

@@ -1,6 +1,7 @@
 //! The managers' side of calls between nodes. In `rpc/server/`, `port.rs` sets the connection timeouts, `guard.rs` decides who may
-//! call, `door.rs` limits callers without a certificate, and `ca.rs` issues certificates.
+//! call, `budget.rs` limits each node, `door.rs` limits callers without a certificate, and `ca.rs` issues certificates.
 
+mod budget;
 mod ca;
 mod control;
 mod door;

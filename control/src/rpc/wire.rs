@@ -1,4 +1,4 @@
-//! Defines the messages between nodes and their size limit. `control/build.rs` lists the calls and who may use them.
+//! Defines the messages between nodes. `control/build.rs` lists the calls, who may use them, and their size limits.
 //!
 //! Protobuf tags are part of the wire format and never change.
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use prost::{Message, Oneof};
 use skep_swarm::model::*;
 
+pub use super::report::Report;
 use crate::raft::record::*;
 
 pub mod service {
@@ -349,12 +350,6 @@ pub struct Beat {
     /// The node's own clock.
     #[prost(int64, tag = "1")]
     pub now: Timestamp,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct Report {
-    #[prost(message, repeated, tag = "1")]
-    pub reports: Vec<TaskReport>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -553,6 +553,7 @@ mod crashes;
 mod disk;
 mod joins;
 mod leading;
+mod limits;
 mod load;
 mod members;
 mod pieces;

@@ -14,6 +14,8 @@ pub const STDERR: u8 = 2;
 pub const SYSTEM_ERROR: u8 = 3;
 /// The Engine cuts longer lines, and each part has its own time and details (moby daemon/logger/copier.go).
 const LINE: usize = 16 << 10;
+/// The max size of an incomplete line. A worker could announce a frame of 4 GiB.
+const MAX_BUFFERED: usize = 4 << 20;
 /// A time that is earlier than the last one by more than this comes of a clock that was set, not of two streams that raced.
 const RACE: Timestamp = 1_000_000_000;
 
@@ -119,6 +121,10 @@ impl Rewriter {
         }
         self.rest.drain(..used);
         out
+    }
+
+    pub fn is_overfull(&self) -> bool {
+        self.rest.len() > MAX_BUFFERED
     }
 
     /// What was left when the stream ended in mid-line.
@@ -263,6 +269,15 @@ mod tests {
             timed: true,
             ..style(false, tty)
         })
+    }
+
+    #[test]
+    fn an_endless_frame_is_noticed() {
+        let mut log = Rewriter::new(style(false, false));
+        log.take(&[0xff; LINE]);
+        assert!(!log.is_overfull());
+        log.take(&vec![0; MAX_BUFFERED]);
+        assert!(log.is_overfull());
     }
 
     #[test]

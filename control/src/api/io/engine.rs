@@ -212,7 +212,19 @@ fn unknown(message: String) -> (StatusCode, Value) {
 
 /// Reads a whole answer of the Engine; more than 64 MiB is an error.
 pub async fn read(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
-    let collected = Limited::new(body, ANSWER_LIMIT)
+    read_at_most(body, path, ANSWER_LIMIT).await
+}
+
+/// The max size of another node's response. A worker is not trusted, and JSON grows many times when it is parsed.
+pub const MAX_NODE_RESPONSE: usize = 4 << 20;
+
+/// Reads a whole response of another node.
+pub async fn read_from_node(body: Incoming, path: &str) -> Result<Bytes, EngineError> {
+    read_at_most(body, path, MAX_NODE_RESPONSE).await
+}
+
+async fn read_at_most(body: Incoming, path: &str, max_bytes: usize) -> Result<Bytes, EngineError> {
+    let collected = Limited::new(body, max_bytes)
         .collect()
         .await
         .map_err(|source| EngineError::Read {

@@ -99,6 +99,11 @@ impl Gather {
     pub(super) async fn copy(&self, source: &mut Source, log: &mut Rewriter) -> Result<(), LogError> {
         while let Some(piece) = source.next().await {
             self.say(log.take(&piece?)).await;
+            if log.is_overfull() {
+                return Err(LogError::Unreadable(
+                    "the log has a line that is too long".to_string(),
+                ));
+            }
         }
         self.say(log.end()).await;
         Ok(())

@@ -69,11 +69,15 @@ pub async fn container_log<F>(
 where
     F: Future<Output = bool>,
 {
+    /// Below the limit of `Logs/Publish` in `control/build.rs`.
+    const MAX_CHUNK: usize = 64 << 10;
     let engine = Engine::new(socket.to_path_buf());
     let mut source = Source::here(&engine, container_id, query).await?;
     while let Some(piece) = source.next().await {
-        if !send(piece?).await {
-            break;
+        for chunk in piece?.chunks(MAX_CHUNK) {
+            if !send(chunk.to_vec()).await {
+                return Ok(());
+            }
         }
     }
     Ok(())

@@ -21,7 +21,7 @@ use crate::api::answer::{Answer, bad_request, fail, manager, ok};
 use crate::api::core::query::{Query, encode, encode_name};
 use crate::api::core::{find, volumes};
 use crate::api::events::now;
-use crate::api::io::engine::read;
+use crate::api::io::engine::read_from_node;
 use crate::api::visits;
 use crate::daemon::{ApiError, Membership};
 
@@ -211,7 +211,7 @@ impl<'a> Asked<'a> {
                 visits::connect(manager(self.api.daemon.membership())?.as_ref(), &node.id).await?;
             let response = visits::ask(&mut connection, &node.id, method, path).await?;
             let status = response.status();
-            Ok((status, read(response.into_body(), path).await?))
+            Ok((status, read_from_node(response.into_body(), path).await?))
         };
         let answer = timeout(PATIENCE, asked).await;
         answer.unwrap_or_else(|_| {

@@ -101,5 +101,16 @@ async fn a_replaced_session_reports_nothing() {
     old.say(NodeWord::Hello(hello("old")));
     old.say(report("1"));
     settle().await;
-    assert_eq!(proposed(&leader), ["a says ", "a says new"]);
+    assert_eq!(proposed(&leader), ["a says new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_hellos_adds_one_proposal_to_a_batch() {
+    let (leader, a, b) = reporting().await;
+    for number in 1..=10 {
+        a.say(NodeWord::Hello(hello(&number.to_string())));
+    }
+    b.say(report("1"));
+    settle().await;
+    assert_eq!(proposed(&leader), ["a says 10", "b: 1"]);
 }

@@ -12,11 +12,6 @@ use crate::raft::propose::ControlError;
 use crate::rpc::wire::service::control_server::Control;
 use crate::rpc::wire::*;
 
-/// In bytes. The swarm's state stores the report.
-const MAX_MOVE_REPORT: usize = 64 << 10;
-/// In bytes. The swarm's state stores the reports of many jobs.
-const MAX_JOB_REPORT: usize = 16 << 10;
-
 fn status(error: ControlError) -> Status {
     match error {
         ControlError::Timeout(_) => Status::deadline_exceeded(error.to_string()),
@@ -120,9 +115,6 @@ impl Control for Desk {
         if !of.is_some_and(|of| of.from == report.node_id || of.to == report.node_id) {
             return Err(Status::not_found("this node has no part in such a move"));
         }
-        if report.encoded_len() > MAX_MOVE_REPORT {
-            return Err(Status::invalid_argument("the report is too long"));
-        }
         self.propose_for(Change::ReportMove(report)).await
     }
 
@@ -141,9 +133,6 @@ impl Control for Desk {
         if !job.is_some_and(|job| job.is_open() && job.node_id == report.node_id) {
             return Err(Status::not_found("this node has no such job"));
         }
-        if report.encoded_len() > MAX_JOB_REPORT {
-            return Err(Status::invalid_argument("the report is too long"));
-        }
         self.propose_for(Change::ReportVolumeJob(report)).await
     }
 
@@ -158,9 +147,6 @@ impl Control for Desk {
         let copy = state.volume_copies.get(&report.id);
         if !copy.is_some_and(|copy| copy.from == report.node_id || copy.to == report.node_id) {
             return Err(Status::not_found("this node has no part in such a copy"));
-        }
-        if report.encoded_len() > MAX_JOB_REPORT {
-            return Err(Status::invalid_argument("the report is too long"));
         }
         self.propose_for(Change::ReportCopy(report)).await
     }

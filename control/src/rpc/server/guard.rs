@@ -4,6 +4,7 @@
 //! The rule of each method is in `control/build.rs`, beside its name. A path without a rule is refused. The check comes before
 //! any of the call's content is read.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -21,6 +22,7 @@ use tonic::{Request, Status};
 use tower::layer::layer_fn;
 use tower::{Layer, Service};
 
+use super::budget::{self, Budget, Call, Class};
 use crate::raft::group::Group;
 use crate::rpc::gate::Peer;
 
@@ -54,9 +56,20 @@ fn in_time<E>(
     })
 }
 
-fn access_of(path: &str) -> Option<Access> {
+/// Who may call a method, and within which limits.
+#[derive(Clone, Copy)]
+pub struct Policy {
+    pub access: Access,
+    class: Class,
+    /// The max size of one request message, in bytes.
+    pub max_message: usize,
+}
+
+fn policy_of(path: &str) -> Result<Policy, Status> {
     let method = METHODS.iter().find(|(method, _)| *method == path);
-    method.map(|(_, access)| *access)
+    method
+        .map(|(_, policy)| *policy)
+        .ok_or_else(|| Status::unimplemented("there is no such method"))
 }
 
 /// Who calls, in the extensions of every request that was let in with a certificate.
@@ -93,6 +106,8 @@ pub struct Guard {
     told: Roster,
     /// Open connections of nodes.
     connections: Mutex<Vec<Connection>>,
+    /// By node id. A budget outlives connections, so reconnecting does not refill it.
+    budgets: Mutex<BTreeMap<String, Arc<Budget>>>,
 }
 
 impl Guard {
@@ -102,6 +117,7 @@ impl Guard {
             cluster_id: cluster_id.to_string(),
             told,
             connections: Mutex::default(),
+            budgets: Mutex::default(),
         }
     }
 
@@ -160,6 +176,9 @@ impl Guard {
         loop {
             let nodes = state.borrow_and_update().nodes.clone();
             self.look_at_connections();
+            self.budgets
+                .lock()
+                .retain(|node_id, _| nodes.contains_key(node_id));
             tokio::time::sleep(LOOK).await;
             // Changes of tasks and services take nobody's access, and a busy swarm has them all the time.
             let changed = state.wait_for(|state| nodes.changes_to(&state.nodes).next().is_some());
@@ -193,9 +212,39 @@ impl Guard {
         });
     }
 
-    /// What comes of a call to that path: who calls, or why it is not served.
-    fn let_in(&self, path: &str, peer: Option<&Peer>) -> Result<Option<Caller>, Status> {
-        let access = access_of(path).ok_or_else(|| Status::unimplemented("there is no such method"))?;
+    pub(super) fn budget(&self, node_id: &str) -> Arc<Budget> {
+        self.budgets
+            .lock()
+            .entry(node_id.to_string())
+            .or_default()
+            .clone()
+    }
+
+    pub(super) fn has_max_connections(&self, node_id: &str) -> bool {
+        let connections = self.connections.lock();
+        let open = connections
+            .iter()
+            .filter(|one| one.names.subject.node_id == node_id && !one.token.is_cancelled());
+        open.count() >= budget::MAX_CONNECTIONS
+    }
+
+    /// Authorizes a request and limits its body. Methods for managers are not charged to a budget, because Raft must never wait.
+    fn accept(&self, request: &mut http::Request<Body>) -> Result<Option<Arc<Call>>, Status> {
+        let policy = policy_of(request.uri().path())?;
+        let mut call = None;
+        if let Some(caller) = self.let_in(policy.access, request.extensions().get())? {
+            if policy.access < Access::Manager {
+                call = Some(self.budget(&caller.0.subject.node_id).open(policy.class)?);
+            }
+            request.extensions_mut().insert(caller);
+        }
+        let body = std::mem::take(request.body_mut());
+        *request.body_mut() = budget::limit_request(body, policy.max_message, call.clone());
+        Ok(call)
+    }
+
+    /// Returns who calls, or why the caller is not served.
+    fn let_in(&self, access: Access, peer: Option<&Peer>) -> Result<Option<Caller>, Status> {
         let Some(names) = peer.and_then(|peer| peer.names.clone()) else {
             return (access == Access::Anyone).then_some(None).ok_or_else(nobody);
         };
@@ -240,14 +289,13 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let peer = request.extensions().get::<Peer>();
-        match self.guard.let_in(request.uri().path(), peer) {
-            Ok(caller) => {
-                if let Some(caller) = caller {
-                    request.extensions_mut().insert(caller);
-                }
+        match self.guard.accept(&mut request) {
+            Ok(call) => {
                 let uri = request.uri().clone();
-                Either::Left(in_time(uri.path(), self.inner.call(request)))
+                let response = self.inner.call(request);
+                Either::Left(in_time(uri.path(), async move {
+                    Ok(response.await?.map(|body| budget::hold_until_sent(body, call)))
+                }))
             }
             Err(status) => Either::Right(ready(Ok(status.into_http()))),
         }

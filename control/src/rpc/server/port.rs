@@ -1,7 +1,8 @@
 //! Serves the managers' port. Sets the timeouts for TLS handshakes, answers, idle connections and connections without a certificate.
 //! Also limits the size of a joining node's messages. `core/strangers.rs` limits the number of connections without a certificate.
 //!
-//! A caller with a node certificate can use all services. Others can use only the certificate authority, with size and time limits.
+//! A caller with a node certificate can use all services, within the limits of `budget.rs`. Others can use only the certificate
+//! authority, with size and time limits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -249,6 +250,11 @@ async fn greet(
             .is_ok(),
         Some(names) => {
             let node_id = &names.subject.node_id;
+            if desk.guard.has_max_connections(node_id) {
+                return Err(io::Error::other(format!(
+                    "node {node_id} has too many connections"
+                )));
+            }
             if !desk.guard.connected(&names, token) {
                 tracing::info!(
                     node_id,

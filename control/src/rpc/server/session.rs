@@ -8,12 +8,34 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::budget::Budget;
 use super::guard::{caller, source};
 use super::{Desk, first_message};
 use crate::raft::recall::hear_node;
 use crate::rpc::wire::service::dispatcher_server::Dispatcher;
 use crate::rpc::wire::*;
 use crate::rpc::{contents, pieces};
+
+/// What a `Hello` costs of the node's budget, in bytes. It becomes a log entry, and may change the assignments of all nodes.
+const HELLO_COST: usize = 64 << 10;
+
+/// Reads the node's next message. Its encoded size is already charged, so this adds the cost of handling it.
+async fn receive(
+    messages: &mut Streaming<NodeToManager>,
+    budget: &Budget,
+) -> Result<Option<NodeWord>, Status> {
+    while let Some(message) = messages.message().await? {
+        let Some(word) = message.word else { continue };
+        let cost = match &word {
+            NodeWord::Hello(_) => HELLO_COST,
+            NodeWord::Report(report) => report.decoded_overhead(),
+            NodeWord::Heartbeat(_) | NodeWord::Applied(_) => 0,
+        };
+        budget.spend(cost).await;
+        return Ok(Some(word));
+    }
+    Ok(None)
+}
 
 fn say(word: ManagerWord) -> ManagerToNode {
     ManagerToNode { word: Some(word) }
@@ -50,6 +72,11 @@ impl Dispatcher for Desk {
         };
         level::admits(&self.group.state().borrow(), hello.newest_level)
             .map_err(|refused| Status::failed_precondition(refused.message))?;
+        let budget = self.guard.budget(&node_id);
+        // A redirect is cheap, and nodes ask for many during an election.
+        if self.lead.dispatcher.since().is_some() {
+            budget.spend(HELLO_COST).await;
+        }
         if let Some(seen) = &hello.seen {
             hear_node(&self.proposer, &node_id, seen).await;
         }
@@ -72,14 +99,18 @@ impl Dispatcher for Desk {
                 lead.dispatcher.hear(&node_id, id, NodeWord::Hello(hello)).await;
             }
             // Ends with the node's stream, or with the session when the leader drops it.
-            loop {
-                tokio::select! {
-                    () = session.ended.cancelled() => break,
-                    word = words.message() => match word {
-                        Ok(Some(NodeToManager { word: Some(word) })) => lead.dispatcher.hear(&node_id, id, word).await,
-                        Ok(Some(NodeToManager { word: None })) => {}
-                        Ok(None) | Err(_) => break,
-                    },
+            while let Some(next) = session
+                .ended
+                .run_until_cancelled(receive(&mut words, &budget))
+                .await
+            {
+                match next {
+                    Ok(Some(word)) => lead.dispatcher.hear(&node_id, id, word).await,
+                    Ok(None) => break,
+                    Err(status) => {
+                        tracing::info!(node_id, error = status.message(), "a node's session failed");
+                        break;
+                    }
                 }
             }
             lead.dispatcher.close(&node_id, id);

@@ -255,7 +255,7 @@ async fn every_method_serves_only_those_it_is_for() {
         let is_row = |(name, _): &&(&str, &str)| path.ends_with(&format!(".{name}"));
         SERVED.iter().find(is_row).is_none()
     });
-    assert_eq!(unlisted, None, "a method without a row");
+    assert_eq!(unlisted.map(|(path, _)| path), None, "a method without a row");
     assert_eq!(SERVED.len(), METHODS.len());
 
     let (node, manager, identities) = all_callers().await;
