@@ -1,10 +1,10 @@
-//! Translates the regular expressions in Traefik's labels from Go's syntax (RE2) to that of the crate `regex`. The two differ in
-//! braces, in brackets inside classes, and in the meaning of `\w`, `\d` and `\s`.
+//! Compiles the regular expressions in Traefik's labels, which have Go's syntax (RE2).
 
-use std::iter::Peekable;
-use std::str::Chars;
+mod translate;
 
 use regex::{Regex, RegexBuilder};
+
+use translate::translate;
 
 /// The largest compiled expression, in bytes. A larger expression is most likely a mistake, such as `(a{1000}){1000}`.
 const SIZE_LIMIT: usize = 1 << 20;
@@ -29,92 +29,6 @@ pub fn compile(pattern: &str, ignores_case: bool) -> Result<Regex, String> {
             format!("the regular expression `{pattern}` is invalid: {last}")
         }
     })
-}
-
-fn translate(pattern: &str) -> String {
-    let mut translated = String::with_capacity(pattern.len() + 8);
-    let mut rest = pattern.chars().peekable();
-    while let Some(character) = rest.next() {
-        match character {
-            '\\' => escape(&mut rest, &mut translated, false),
-            '[' => class(&mut rest, &mut translated),
-            // In Go, a brace that begins no repetition is a literal.
-            '{' if !is_repetition(rest.clone()) => translated.push_str("\\{"),
-            character => translated.push(character),
-        }
-    }
-    translated
-}
-
-/// Translates what follows a backslash. In Go, classes such as `\w` have only ASCII characters.
-fn escape(rest: &mut Peekable<Chars<'_>>, translated: &mut String, is_in_class: bool) {
-    let Some(character) = rest.next() else {
-        return translated.push('\\');
-    };
-    let members = match character.to_ascii_lowercase() {
-        'd' => "0-9",
-        'w' => "0-9A-Za-z_",
-        's' => "\\t\\n\\f\\r ",
-        _ => "",
-    };
-    match character {
-        'd' | 'w' | 's' if is_in_class => translated.push_str(members),
-        'd' | 'w' | 's' => translated.push_str(&format!("[{members}]")),
-        'D' | 'W' | 'S' => translated.push_str(&format!("[^{members}]")),
-        'b' if !is_in_class => translated.push_str("(?-u:\\b)"),
-        'Q' if !is_in_class => quoted(rest, translated),
-        character => translated.extend(['\\', character]),
-    }
-}
-
-/// `\Q...\E`
-fn quoted(rest: &mut Peekable<Chars<'_>>, translated: &mut String) {
-    let mut text = String::new();
-    while let Some(character) = rest.next() {
-        if character == '\\' && rest.next_if_eq(&'E').is_some() {
-            break;
-        }
-        text.push(character);
-    }
-    translated.push_str(&regex::escape(&text));
-}
-
-/// Translates what follows `[`. Unlike Go, the crate `regex` knows nested classes, and the operators `&&`, `--` and `~~`.
-fn class(rest: &mut Peekable<Chars<'_>>, translated: &mut String) {
-    translated.push('[');
-    translated.extend(rest.next_if_eq(&'^'));
-    if rest.next_if_eq(&']').is_some() {
-        translated.push_str("\\]");
-    }
-    while let Some(character) = rest.next() {
-        match character {
-            ']' => return translated.push(']'),
-            '\\' => escape(rest, translated, true),
-            '[' if rest.peek() == Some(&':') => {
-                translated.push('[');
-                for character in rest.by_ref() {
-                    translated.push(character);
-                    if character == ']' {
-                        break;
-                    }
-                }
-            }
-            '[' | '&' | '~' => translated.extend(['\\', character]),
-            '-' if rest.peek() == Some(&'-') => translated.push_str("\\-"),
-            character => translated.push(character),
-        }
-    }
-}
-
-/// Whether `3}`, `3,}` or `3,5}` follows.
-fn is_repetition(mut rest: Peekable<Chars<'_>>) -> bool {
-    let digits =
-        |rest: &mut Peekable<Chars<'_>>| std::iter::from_fn(|| rest.next_if(char::is_ascii_digit)).count();
-    let has_least = digits(&mut rest) > 0;
-    if rest.next_if_eq(&',').is_some() {
-        digits(&mut rest);
-    }
-    has_least && rest.next() == Some('}')
 }
 
 #[cfg(test)]
@@ -144,6 +58,21 @@ mod tests {
             (r"^\W$", "ä", true),
             (r"\bfoo\b", "a foo b", true),
             (r"^[^/]+$", "a/b", false),
+            (r"^/admin/[\w-.]*$", "/admin/a-b.c", true),
+            (r"^[\d-z]$", "a", false),
+            (r"^[\s-~]$", "a", false),
+            (r"^[+--]$", ",", true),
+            (r"^[--/]$", ".", true),
+            (r"^[]-a]$", "_", true),
+            (r"^[a-c-e]$", "d", false),
+            (r"^[[:]$", ":", true),
+            (r"^\<a\>$", "<a>", true),
+            (r"^\101\x42\x{43}\0?$", "ABC", true),
+            (r"^\p{Greek}\p{^Greek}[\P{^Lu}-]\pL$", "αaAb", true),
+            (r"a\Bä", "aä", false),
+            (r"^(?P<1>a)(?P<n>b)(?P<n>c)$", "abc", true),
+            (r"^(?ii)a(?i-i:b)(?)$", "Ab", true),
+            ("^a{01}$", "a{01}", true),
         ];
         for (pattern, text, expected) in cases {
             assert_eq!(

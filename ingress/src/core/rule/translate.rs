@@ -128,7 +128,13 @@ fn next_part(text: &str) -> Option<(&str, &str, &str)> {
     let starts = text.match_indices('{').map(|(at, _)| at);
     let begins_name =
         |at: &usize| text[at + 1..].starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
-    let start = starts.into_iter().find(begins_name)?;
+    // These braces belong to an escape of a regular expression, such as `\p{Latin}`.
+    let is_escape = |at: &usize| {
+        [r"\p", r"\P", r"\x"]
+            .iter()
+            .any(|escape| text[..*at].ends_with(escape))
+    };
+    let start = starts.filter(|at| !is_escape(at)).find(begins_name)?;
     let mut depth = 0;
     let end = text[start..].char_indices().find_map(|(at, character)| {
         match character {
