@@ -22,7 +22,6 @@ use self::core::memory::Memory;
 use self::core::message::{message, test};
 use self::core::shown::{Shown, shown};
 use self::core::webhook::{SENT, Stored, host, stored};
-use crate::certificates::core::stock;
 use crate::common::Common;
 use crate::core::causes::chain;
 use crate::faults;
@@ -62,7 +61,7 @@ async fn work(common: &Common, node_id: &str, manager: Arc<Manager>) {
                 manager: &manager,
                 secret: stored.secret.id.clone(),
                 memory: stored.memory.clone(),
-                certificates: stock::Known::new(),
+                cache: faults::Cache::default(),
                 disks: BTreeMap::new(),
                 disks_at: None,
             };
@@ -79,7 +78,7 @@ struct Watch<'a> {
     /// Id of the secret.
     secret: String,
     memory: Memory,
-    certificates: stock::Known,
+    cache: faults::Cache,
     /// By node id.
     disks: BTreeMap<String, Disks>,
     disks_at: Option<Instant>,
@@ -105,7 +104,7 @@ impl Watch<'_> {
             self.disks = all_disks(self.common, self.node_id, self.manager, state).await;
             self.disks_at = Some(Instant::now());
         }
-        let mut facts = faults::facts(self.manager, state, &mut self.certificates, now);
+        let mut facts = faults::facts(self.manager, state, &mut self.cache, now);
         facts.disks.clone_from(&self.disks);
         self.memory.observe(worth_an_alert(state, &facts), now, after);
         if let Some(due) = self.memory.due(now, after) {
@@ -180,7 +179,7 @@ async fn note(manager: &Manager, stored: &Stored, memory: &Memory) -> Result<(),
 pub async fn list(manager: &Manager, now: i64) -> Result<Shown, ControlError> {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
-    let facts = faults::facts(manager, &state, &mut stock::Known::new(), now);
+    let facts = faults::facts(manager, &state, &mut faults::Cache::default(), now);
     Ok(shown(&state, worth_an_alert(&state, &facts)))
 }
 

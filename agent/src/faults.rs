@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_control::Manager;
+use skep_ingress::core::table::Table;
 use skep_swarm::core::faults::{Certificate, Facts, Fault, find};
 use skep_swarm::core::finding::Finding;
 use skep_swarm::core::gateway::gateway;
@@ -11,20 +12,30 @@ use skep_swarm::core::state::ClusterState;
 use crate::alerts::core::shown::recorded;
 use crate::certificates::core::names::title;
 use crate::certificates::core::stock::{Known, Stock, stock};
+use crate::certificates::core::wanted::table;
 
 /// A list names this many nodes that are down, and only counts the rest.
 const NAMED: usize = 5;
 
-/// The facts that every manager has. No disks are measured. `known` caches parsed certificates; `now`: Unix seconds.
-pub fn facts(manager: &Manager, state: &ClusterState, known: &mut Known, now: i64) -> Facts {
+/// What [`facts`] has parsed before, and need not parse again.
+#[derive(Default)]
+pub struct Cache {
+    certificates: Known,
+    routes: Option<Table>,
+}
+
+/// The facts that every manager has. No disks are measured. `now`: Unix seconds.
+pub fn facts(manager: &Manager, state: &ClusterState, cache: &mut Cache, now: i64) -> Facts {
     let raft_ids = state.nodes.values().map(|node| node.raft_id);
     // Without a gateway no certificate is in use, so none can be a fault.
-    let stock = gateway(state).map_or_else(Stock::default, |_| stock(state, known));
+    let stock = gateway(state).map_or_else(Stock::default, |_| stock(state, &mut cache.certificates));
+    cache.routes = gateway(state).and_then(|_| table(state, cache.routes.as_ref()));
     Facts {
         now,
         answering: raft_ids.filter(|id| *id != 0 && manager.reachable(*id)).collect(),
         disks: BTreeMap::new(),
         certificates: certificates(&stock),
+        route_errors: cache.routes.as_ref().map(Table::errors).unwrap_or_default(),
     }
 }
 

@@ -19,6 +19,7 @@ mod import;
 mod ingress;
 mod io;
 mod join_tokens;
+mod labels;
 mod logs;
 mod measures;
 mod metrics;

@@ -182,6 +182,10 @@ pub trait NodeDaemon: Send + Sync + 'static {
     async fn dial(&self, container_id: &str, port: u16) -> Result<TcpStream, ApiError>;
     /// What containers get that mount Docker's socket.
     fn sockets(&self) -> Sockets;
+    /// Refuses an unknown option in a `skep.http.*` label. Only a daemon that contains the gateway knows these options.
+    fn check_route_label(&self, _key: &str) -> Result<(), String> {
+        Ok(())
+    }
     /// The body of `GET /skep/<path>`, which the `skep` command reads; `None` = no such page. Served at every API
     /// version and without one; nothing of it goes to the Engine.
     async fn page(&self, path: &str) -> Option<serde_json::Value>;

@@ -36,6 +36,10 @@ pub struct Exposed {
     pub labels: Labels,
     /// What the host names in `labels` mean on this service's networks.
     pub hosts: Hosts,
+    /// The middlewares in `labels` that must not resolve to another stack, as written but in lower case.
+    pub bound_middlewares: Vec<String>,
+    /// The same for load balancers.
+    pub bound_load_balancers: Vec<String>,
     /// Tasks that take new requests.
     pub tasks: Vec<Backend>,
     /// Virtual IP of the service on the network that the gateway shares with it.

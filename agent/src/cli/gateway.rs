@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -48,7 +48,7 @@ const LOOK: Duration = Duration::from_millis(200);
 pub enum GatewayCommand {
     /// Answer HTTP and HTTPS on every node, by the labels of services; or change the settings
     On(On),
-    /// Switch the gateway off
+    /// Switch the gateway off. Its settings and middlewares are kept
     Off,
     /// Show which addresses lead to which services, and what is wrong with labels
     Ls(Output),
@@ -99,6 +99,9 @@ pub struct On {
     /// that names a router is enough
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     strict: Option<bool>,
+    /// Discard the settings and middlewares from before 'skep gateway off'
+    #[arg(long)]
+    reset: bool,
     /// Change nothing, and show what would be served
     #[arg(long)]
     dry_run: bool,
@@ -147,7 +150,15 @@ async fn on(options: &On) -> anyhow::Result<()> {
     ];
     let given = given.into_iter();
     settings.extend(given.filter_map(|(name, value)| Some((name.to_string(), value.clone()?))));
-    let page = routes::page().await?;
+    let mut page = routes::page().await?;
+    if options.reset {
+        ensure!(
+            !page.is_on,
+            "--reset needs a gateway that is off: run 'skep gateway off' first"
+        );
+        page.reset();
+    }
+    let saved = page.saved_spec.take();
     preview::complete(&mut settings, &page)?;
     preview::check_constraint(&settings, &page)?;
     let (before, after) = preview::reports(page, &settings);
@@ -159,19 +170,23 @@ async fn on(options: &On) -> anyhow::Result<()> {
         return Ok(());
     }
     let known = known().await?;
-    let orders = known
-        .as_ref()
-        .is_some_and(|service| service["Spec"]["Labels"][ACME].is_string());
-    if options.email.is_some() && !orders {
+    let is_restored = saved.is_some();
+    let current = known.as_ref().map(|service| service["Spec"].clone());
+    let spec = current.or(saved).unwrap_or_else(fresh);
+    if options.email.is_some() && !spec["Labels"][ACME].is_string() {
         settings.entry(ACME.to_string()).or_insert("on".to_string());
     }
-    let spec = known
-        .as_ref()
-        .map_or_else(fresh, |service| service["Spec"].clone());
     let spec = changed(spec, options, &settings);
     match &known {
         Some(service) => update(service, &spec).await?,
-        None => drop(request(Method::POST, "/services/create", Some(&spec)).await?),
+        None => match request(Method::POST, "/services/create", Some(&spec)).await {
+            Err(error) if is_restored => {
+                return Err(
+                    error.context("start the gateway with its saved settings (--reset discards them)")
+                );
+            }
+            created => drop(created?),
+        },
     }
     if let Some(opened) = preview::opened(&before, &after) {
         eprintln!("{opened}");
@@ -272,7 +287,7 @@ async fn off() -> anyhow::Result<()> {
         None,
     )
     .await?;
-    say!("the gateway is off");
+    say!("the gateway is off; its settings and middlewares are kept");
     Ok(())
 }
 
@@ -289,6 +304,7 @@ mod tests {
             acme: None,
             constraint: None,
             strict: None,
+            reset: false,
             dry_run: false,
             settings: Vec::new(),
         }
@@ -309,6 +325,7 @@ mod tests {
             acme: None,
             constraint: None,
             strict: None,
+            reset: false,
             dry_run: false,
             settings: Vec::new(),
         };

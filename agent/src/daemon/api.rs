@@ -160,6 +160,10 @@ impl NodeDaemon for Daemon {
         dial::dial(&self.member_view()?, container_id, port).await
     }
 
+    fn check_route_label(&self, key: &str) -> Result<(), String> {
+        skep_ingress::core::supported::check_own(key)
+    }
+
     fn sockets(&self) -> Sockets {
         self.common.sockets()
     }

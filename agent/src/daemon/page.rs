@@ -21,7 +21,6 @@ use tokio::time::{sleep, timeout};
 use super::{Daemon, State, errors, findings, managers, progress, reach};
 use crate::alerts;
 use crate::certificates::core::shown::certificates;
-use crate::certificates::core::stock::Known;
 use crate::common::View;
 use crate::core::autostart::NOT_UP;
 use crate::core::causes::chain;
@@ -188,7 +187,12 @@ async fn add_faults(daemon: &Daemon, found: &mut Vec<Finding>) -> Option<Overvie
         .manager()
         .filter(|manager| manager.halted().borrow().is_none())?;
     let state = manager.state().borrow().clone();
-    let facts = faults::facts(&manager, &state, &mut Known::new(), daemon.common.clock.now_s());
+    let facts = faults::facts(
+        &manager,
+        &state,
+        &mut faults::Cache::default(),
+        daemon.common.clock.now_s(),
+    );
     found.extend(faults::listed(faults::all(&state, &facts), &view.node_id));
     Some(overview(&state, &facts.answering))
 }

@@ -18,7 +18,6 @@ use super::core::swarm::Failures;
 use super::core::usage::Usage;
 use super::core::{node, swarm};
 use super::io;
-use crate::certificates::core::stock::Known;
 use crate::common::{Common, View};
 use crate::core::causes::chain;
 use crate::faults;
@@ -43,7 +42,7 @@ pub struct Source {
 pub struct Counters {
     pub usage: Usage,
     pub failures: Failures,
-    certificates: Known,
+    cache: faults::Cache,
     /// When this manager had a leader last.
     led_at: Option<Instant>,
 }
@@ -102,7 +101,7 @@ pub fn swarm(
     counters: &mut Counters,
 ) -> swarm::Facts {
     let now = source.common.clock.now_s();
-    let known = faults::facts(manager, state, &mut counters.certificates, now);
+    let known = faults::facts(manager, state, &mut counters.cache, now);
     let has_leader = manager.leader().borrow().is_some();
     if has_leader {
         counters.led_at = Some(Instant::now());

@@ -14,8 +14,8 @@ pub use is_task::TASK_LABEL;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use skep_plumbing::chain;
+use skep_swarm::core::labels::Scope;
 
-use super::Api;
 use super::answer::{Answer, bad_request, fail, json as json_answer, look_up, read_bytes};
 use super::core::container::{self, NewAttachment, Wish};
 use super::core::find;
@@ -25,6 +25,7 @@ use super::io::engine::json_of;
 use super::networks::overlays::{surely, twins};
 use super::pass::{Call, pass, pass_with, stream};
 use super::visits::{self, Caller, Place};
+use super::{Api, labels};
 use crate::daemon::{ApiError, Membership};
 use show::shown;
 
@@ -88,6 +89,7 @@ async fn create(api: &Api, mut call: Call, query: &Query) -> Answer {
         // The Engine words what is wrong with it.
         return Ok(stream(pass_with(api, call, bytes.to_vec()).await?));
     };
+    labels::check_json(api, Scope::PlainContainer, &body)?;
     if container::redirect_socket(&mut body, &api.daemon.sockets()) {
         tracing::info!(
             container = query.get("name"),

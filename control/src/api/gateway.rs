@@ -33,10 +33,15 @@ fn page(state: &ClusterState) -> Value {
     let gateway = items.gateways.into_values().next();
     let is_on = gateway.is_some();
     let gateway = gateway.unwrap_or_default();
+    let saved = state
+        .cluster
+        .as_ref()
+        .and_then(|cluster| cluster.saved_gateway.as_deref());
     json!({
         "is_on": is_on,
+        "saved_spec": saved,
         "may_be_lenient": state.level() >= STRICT_LEVEL,
-        "settings": gateway.labels,
+        "settings": saved.map_or(&gateway.labels, |spec| &spec.labels),
         "hosts": hosts(&gateway.hosts),
         "services": services,
     })
@@ -63,6 +68,8 @@ fn one(service: &ExposedItem, tasks: &[&Task]) -> Value {
         "stack": service.stack,
         "labels": service.labels,
         "hosts": hosts(&service.hosts),
+        "bound_middlewares": service.bound_middlewares,
+        "bound_load_balancers": service.bound_load_balancers,
         "tasks": on_overlay.chain(on_host).collect::<Vec<_>>(),
         "obstacle": obstacle,
     })

@@ -13,12 +13,12 @@ use hyper::StatusCode;
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use skep_plumbing::chain;
+use skep_swarm::core::labels::Scope;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{
     Change, Code, CreateNetwork, NetworkItem, NetworkSpec, OVERLAY, RemoveNetwork, predefined_name,
 };
 
-use super::Api;
 use super::answer::{
     Answer, bad_request, empty, fail, filters, json as json_answer, manager, not_built, ok, parse_json,
     rpc_error,
@@ -30,6 +30,7 @@ use super::core::shape::network::{driver_of, inspect as shown};
 use super::core::{older, unbuilt};
 use super::io::engine::json_of;
 use super::pass::{Call, pass, pass_with, stream, take_body};
+use super::{Api, labels};
 use crate::daemon::ApiError;
 use crate::manager::Manager;
 use overlays::{by_prefix, manager_for_scope, surely, twins, used_networks};
@@ -85,6 +86,7 @@ fn chosen(overlay: &NetworkItem, filters: &Filters, used: &dyn Fn(&str) -> bool)
 async fn create(api: &Api, call: Call) -> Answer {
     let (call, bytes) = take_body(call).await?;
     let mut request: NetworkSpec = parse_json(&bytes)?;
+    labels::check(api, Scope::Network, &request.labels, None)?;
     let taken = || {
         fail(
             StatusCode::CONFLICT,

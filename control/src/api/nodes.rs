@@ -8,10 +8,10 @@ use hyper::body::Incoming;
 use hyper::header::USER_AGENT;
 use hyper::{HeaderMap, StatusCode};
 use skep_swarm::core::address::Subnets;
+use skep_swarm::core::labels::Scope;
 use skep_swarm::core::state::ClusterState;
 use skep_swarm::model::{Change, Node, NodeSpec, NodeState, RemoveNode, Role, UpdateNode, Word};
 
-use super::Api;
 use super::answer::{
     Answer, bad_request, empty, filters, list_of, look_up, manager, ok, read_json, version_index,
 };
@@ -19,6 +19,7 @@ use super::core::find;
 use super::core::query::Query;
 use super::core::shape::Labels;
 use super::core::shape::node::{ManagerStatus, NodeShape, TlsInfos, node_shape};
+use super::{Api, labels};
 use crate::manager::Manager;
 
 /// How long a promotion waits for the end of a demotion.
@@ -126,6 +127,7 @@ pub async fn update(api: &Api, reference: &str, body: Incoming, query: &Query) -
     let version = version_index(query, "node")?;
     let manager = manager(api.daemon.membership())?;
     let (_, node) = look_up(&manager, |state| find::node(state, reference)).await?;
+    labels::check(api, Scope::Node, &spec.labels, Some(&node.spec.labels))?;
     let role = spec.role();
     if role == Role::Worker && node.spec.role() == Role::Manager {
         manager.check_removal(node.raft_id).await?;

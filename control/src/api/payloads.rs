@@ -4,10 +4,10 @@
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde_json::json;
+use skep_swarm::core::labels::Scope;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{Change, CreatePayload, PayloadKind, PayloadSpec, RemovePayload, UpdatePayload};
 
-use super::Api;
 use super::answer::{
     Answer, bad_request, decode, empty, fail, filters, json as json_answer, look_up, manager, not_built, ok,
     parse_value, read_bytes, read_json,
@@ -17,6 +17,7 @@ use super::core::shape::payload::{PayloadShape, payload_shape};
 use super::core::version::ApiVersion;
 use super::core::{find, unbuilt};
 use super::pass::Call;
+use super::{Api, labels};
 
 /// First version with templates.
 const TEMPLATING: ApiVersion = ApiVersion::v1(37);
@@ -71,6 +72,13 @@ async fn inspect(api: &Api, kind: PayloadKind, reference: &str) -> Answer {
     ok(&payload_shape(kind, &payload))
 }
 
+fn scope(kind: PayloadKind) -> Scope {
+    match kind {
+        PayloadKind::Secret => Scope::Secret,
+        PayloadKind::Config => Scope::Config,
+    }
+}
+
 async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut body: Incoming) -> Answer {
     let value = parse_value(&read_bytes(&mut body).await?)?;
     let has_driver = unbuilt::has_secret_driver(&value);
@@ -85,6 +93,7 @@ async fn create(api: &Api, kind: PayloadKind, version: Option<ApiVersion>, mut b
     if has_driver && kind == PayloadKind::Secret {
         return Err(not_built("a secret driver"));
     }
+    labels::check(api, scope(kind), &spec.labels, None)?;
     let id = object_id(rand::random());
     let change = CreatePayload {
         kind: kind.into(),
@@ -101,6 +110,7 @@ async fn update(api: &Api, kind: PayloadKind, reference: &str, body: Incoming, q
     let version = version.map_err(|_| bad_request(format!("invalid {} version", kind.word())))?;
     let manager = manager(api.daemon.membership())?;
     let (_, payload) = look_up(&manager, |state| find::payload(state, kind, reference)).await?;
+    labels::check(api, scope(kind), &spec.labels, Some(&payload.spec.labels))?;
     let change = UpdatePayload {
         kind: kind.into(),
         id: payload.id.clone(),

@@ -12,7 +12,6 @@ use skep_swarm::core::{allow, defaults, gateway, moves, validate, zones};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{self, Change, Code, CreateService, RemoveService, ServiceSpec, UpdateService};
 
-use super::Api;
 use super::answer::{
     Answer, bad_request, bool_value, decode, empty, fail, filters, json as json_answer, list_of, look_up,
     manager, not_built, ok, parse_value, read_bytes, rpc_error, version_index,
@@ -22,6 +21,7 @@ use super::core::query::Query;
 use super::core::shape::service::ServiceShape;
 use super::core::version::ApiVersion;
 use super::core::{find, gate, image, names, unbuilt};
+use super::{Api, labels};
 use crate::daemon::ApiError;
 use crate::manager::Manager;
 
@@ -96,6 +96,7 @@ pub async fn create(api: &Api, version: Option<ApiVersion>, request: Request<Inc
     let spec = read_spec(body, version).await?;
     let manager = manager(api.daemon.membership())?;
     let mut spec = checked(api, &manager, spec).await?;
+    labels::check_service(api, &spec, None)?;
     spec.task.container.registry_auth = registry_auth(&parts.headers);
     if spec.name.is_empty() {
         let state = manager.state().borrow().clone();
@@ -131,13 +132,17 @@ pub async fn update(
     let manager = manager(api.daemon.membership())?;
     let (_, service) = look_up(&manager, |state| find::service(state, reference)).await?;
     let mut spec = checked(api, &manager, spec).await?;
+    if !rollback {
+        labels::check_service(api, &spec, Some(&service.spec))?;
+    }
     allow::keep(&service.spec.labels, &mut spec.labels);
     spec.task.container.registry_auth = match registry_auth(&parts.headers) {
         Some(given) => Some(given),
         None => kept_auth(&service, query.get("registryAuthFrom"))?,
     };
     let state = manager.state().borrow().clone();
-    let mut warnings = validate::warnings(&spec);
+    let restored = service.previous_spec.as_ref().filter(|_| rollback);
+    let mut warnings = validate::warnings(restored.unwrap_or(&spec));
     warnings.extend(moves::warning(&state, &service, &spec).filter(|_| !rollback));
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     manager

@@ -6,13 +6,13 @@ use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use skep_swarm::core::labels::Scope;
 use skep_swarm::core::newest::restored_text;
 use skep_swarm::core::{encryption, reach};
 use skep_swarm::model::{
     Availability, Change, Cluster, ClusterSpec, Code, Restored, RootRotation, Timestamp, UpdateCluster, Word,
 };
 
-use super::Api;
 use super::answer::{
     Answer, LOCKED, bad_request, bool_value, decode, empty, fail, manager, not_built, ok, read_json,
     rpc_error, unavailable, version_index,
@@ -22,6 +22,7 @@ use super::core::shape::cluster::ClusterInfo;
 use super::core::unbuilt;
 use super::events::now;
 use super::nodes::is_manager;
+use super::{Api, labels};
 use crate::ca::{Authority, AuthorityError, UnlockKey, token};
 use crate::daemon::{ApiError, InitRequest, JoinRequest, Member, Membership};
 use crate::raft::propose::ControlError;
@@ -104,6 +105,7 @@ pub async fn init(api: &Api, body: Incoming) -> Answer {
         )));
     }
     let mut spec = checked_spec(body.spec)?;
+    labels::check(api, Scope::Swarm, &spec.labels, None)?;
     spec.encryption.auto_lock_managers |= body.auto_lock_managers;
     check_pools(&body.default_addr_pool, body.subnet_size)?;
     let node_id = api
@@ -234,6 +236,12 @@ pub async fn update(api: &Api, body: Incoming, query: &Query) -> Answer {
     manager.barrier().await?;
     let state = manager.state().borrow().clone();
     let cluster = state.cluster.as_ref();
+    labels::check(
+        api,
+        Scope::Swarm,
+        &spec.labels,
+        cluster.map(|cluster| &cluster.spec.labels),
+    )?;
     let root_rotation = match cluster.filter(|c| c.spec.ca.force_rotate != spec.ca.force_rotate) {
         Some(cluster) => Some(new_root(cluster)?),
         None => None,

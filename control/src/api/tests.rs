@@ -9,6 +9,7 @@ mod fuzz;
 mod golden;
 mod ingress;
 mod join_tokens;
+mod labels;
 mod passing;
 mod payloads;
 mod stopping;

@@ -6,14 +6,15 @@ pub mod moves;
 
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
+use skep_swarm::core::labels::Scope;
 
-use super::Api;
 use super::answer::{Answer, bad_request, filters, not_built, ok, parse_json, read_bytes, read_own_json};
 use super::core::filter::Filters;
 use super::core::older::{self, is_anonymous};
 use super::core::query::{Query, encode};
 use super::core::shape::Labels;
 use super::pass::{Call, pass, pass_with, stream};
+use super::{Api, labels};
 use crate::daemon::ApiError;
 
 pub async fn answer(api: &Api, method: &str, segments: &[&str], call: Call, query: &Query) -> Answer {
@@ -34,9 +35,11 @@ pub async fn backups(api: &Api, call: Call) -> Answer {
 /// An older Engine would create a local volume when asked for a cluster volume.
 async fn create(api: &Api, mut call: Call) -> Answer {
     let bytes = read_bytes(call.request.body_mut()).await?;
-    let is_of_a_cluster = parse_json::<Value>(&bytes).is_ok_and(|body| body["ClusterVolumeSpec"].is_object());
-    if is_of_a_cluster {
-        return Err(not_built("a cluster volume (CSI)"));
+    if let Ok(body) = parse_json::<Value>(&bytes) {
+        labels::check_json(api, Scope::Volume, &body)?;
+        if body["ClusterVolumeSpec"].is_object() {
+            return Err(not_built("a cluster volume (CSI)"));
+        }
     }
     Ok(stream(pass_with(api, call, bytes.to_vec()).await?))
 }

@@ -1,5 +1,7 @@
 //! The data for `skep gateway ls`: the state of each router, mistakes in labels, and the host names that need certificates.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use super::problem::{Grade, Problem};
@@ -91,6 +93,32 @@ impl Table {
             )
         });
         Report { routers, problems }
+    }
+
+    /// The errors for `skep status`, by service. A service that the gateway's settings exclude has no errors.
+    pub fn errors(&self) -> BTreeMap<String, Vec<String>> {
+        let mut errors: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut served = BTreeSet::new();
+        for listed in self.listed() {
+            if let State::NotServed(reason) = &listed.state
+                && !listed.has_conflict
+                && listed.spec.rule.as_ref().err() != Some(reason)
+            {
+                continue;
+            }
+            served.insert(&listed.service);
+            if listed.state != State::Serves {
+                let error = format!("router {} is {}", listed.spec.name, listed.state);
+                errors.entry(listed.service.clone()).or_default().push(error);
+            }
+        }
+        for problem in self.problems() {
+            if problem.grade == Grade::Error && served.contains(&problem.service) {
+                let error = format!("label {}: {}", problem.label, problem.text);
+                errors.entry(problem.service.clone()).or_default().push(error);
+            }
+        }
+        errors
     }
 
     /// The names of each router on HTTPS that serves, is closed, or only conflicts with another service's router. Several routers can

@@ -59,6 +59,26 @@ impl Rule {
         Ok((rule, (modern != written).then(|| modern.to_string())))
     }
 
+    /// Builds a rule that matches every request that an invalid rule may have meant. Each invalid part counts as true.
+    pub fn approximate(text: &str, syntax: Syntax) -> Rule {
+        let parse = |text: &str| {
+            Some(widen(
+                &translate::to_v3(&syntax::parse(text).ok()?, syntax),
+                false,
+            ))
+        };
+        let tree = parse(text).unwrap_or_else(|| {
+            // A part can only narrow the rule if no alternative or negation surrounds it.
+            let parts = (!text.contains(['|', '!'])).then(|| text.split("&&").filter_map(parse).collect());
+            Node::All(parts.unwrap_or_default())
+        });
+        Rule {
+            hosts: tree.hosts(),
+            names: Vec::new(),
+            tree,
+        }
+    }
+
     pub fn matches(&self, subject: &Subject<'_>, care: Care) -> bool {
         self.tree.matches(subject, care)
     }
@@ -97,6 +117,17 @@ fn compile(expression: &Expression, is_negated: bool) -> Result<Node, String> {
         (Expression::And(parts), false) | (Expression::Or(parts), true) => Node::All(children(parts)?),
         (Expression::Or(parts), false) | (Expression::And(parts), true) => Node::Any(children(parts)?),
     })
+}
+
+/// Like [`compile`], but an invalid matcher matches every request, whether it is negated or not.
+fn widen(expression: &Expression, is_negated: bool) -> Node {
+    let children = |parts: &[Expression]| parts.iter().map(|part| widen(part, is_negated)).collect();
+    match (expression, is_negated) {
+        (Expression::Call(_), _) => compile(expression, is_negated).unwrap_or(Node::All(Vec::new())),
+        (Expression::Not(inner), _) => widen(inner, !is_negated),
+        (Expression::And(parts), false) | (Expression::Or(parts), true) => Node::All(children(parts)),
+        (Expression::Or(parts), false) | (Expression::And(parts), true) => Node::Any(children(parts)),
+    }
 }
 
 impl Node {

@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 
 use list::LABELS;
 pub use list::{Label, Support};
+use strsim::levenshtein as distance;
 
 /// A label that a user wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +58,19 @@ pub fn find(key: &str) -> Option<Found<'_>> {
         section,
         name,
         field,
+    })
+}
+
+/// # Errors
+/// The key begins with `skep.http.` and is unknown.
+pub fn check_own(key: &str) -> Result<(), String> {
+    let lower = key.to_lowercase();
+    if !lower.starts_with("skep.http.") || find(&lower).is_some() {
+        return Ok(());
+    }
+    Err(match nearest(&lower) {
+        Some(known) => format!("unknown label {key} (did you mean {known}?)"),
+        None => format!("unknown label {key} (docs/gateway.md lists all options)"),
     })
 }
 
@@ -125,7 +139,7 @@ pub fn parts(key: &str) -> (Section, &str, &str) {
 
 fn without_prefix(key: &str) -> &str {
     match key.strip_prefix("skep.") {
-        Some(body) if body.starts_with("http.") && body != "http.port" => body,
+        Some(body) if body.starts_with("http.") && !matches!(body, "http.port" | "http.network") => body,
         _ => key.strip_prefix("traefik.").unwrap_or(key),
     }
 }
@@ -170,21 +184,6 @@ fn segment_of_v1(body: &str) -> Option<&'static &'static Label> {
         &format!("*.{rest}")
     };
     BY_KEY.get(kind).filter(|_| is_v1)
-}
-
-/// How many characters must be added, removed or replaced (Levenshtein).
-fn distance(left: &str, right: &str) -> usize {
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (index, one) in left.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = index + 1;
-        for (column, other) in right.bytes().enumerate() {
-            let replaced = diagonal + usize::from(one != other);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row[right.len()]
 }
 
 #[cfg(test)]

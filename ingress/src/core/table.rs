@@ -1,8 +1,9 @@
 //! Builds the table of routers, and finds the router for a request. `table/memory.rs` reads the services' labels. `table/merge.rs`
 //! resolves names that several services define. `table/link.rs` decides whether a router can serve requests. `table/index.rs` keeps
-//! look-ups fast.
+//! look-ups fast. `table/invalid.rs` closes the paths of routers that cannot be parsed.
 
 mod index;
+mod invalid;
 mod link;
 mod memory;
 mod merge;
@@ -22,6 +23,7 @@ use super::request::Request;
 use super::rule::Subject;
 use crate::feed::{Exposed, Feed};
 use index::{Index, Route};
+use invalid::InvalidRoutes;
 use link::Linker;
 pub use link::State;
 pub use memory::Listed;
@@ -33,6 +35,7 @@ pub use router::{Router, Target};
 #[derive(Debug, Default)]
 pub struct Table {
     index: Index,
+    invalid: InvalidRoutes,
     /// The targets, by the key that `table/merge.rs` gives them.
     targets: HashMap<String, Arc<Target>>,
     /// The routers by name. Several have one name if services define it differently.
@@ -85,7 +88,7 @@ impl Table {
         for defined in merge::routers(&served) {
             let ports = memory.ports(defined.spec);
             let (router, state) = linker.link(&defined, &ports);
-            routes.extend(router.map(|router| Route::new(router, Arc::clone(defined.spec), &ports)));
+            routes.extend(router.map(|router| Route::new(router, &defined, &ports)));
             memory.list(defined.owners[0], defined.spec, state, defined.conflict.is_some());
         }
         memory.shelf = shelf;
@@ -96,8 +99,11 @@ impl Table {
                 .or_default()
                 .push(Arc::clone(router));
         }
+        let invalid = InvalidRoutes::new(&routes);
+        routes.retain(|route| route.spec.rule.is_ok());
         Table {
             index: Index::new(routes),
+            invalid,
             targets: targets.by_key(),
             routers,
             memory,
@@ -112,8 +118,9 @@ impl Table {
             return Way::Nowhere;
         };
         let https = || self.index.find(&subject, true);
+        let take = |route| Way::Router(&self.invalid.intercept(route, &subject).router);
         if request.is_tls {
-            return https().map_or(Way::Nowhere, |route| Way::Router(&route.router));
+            return https().map_or(Way::Nowhere, take);
         }
         let redirects = self.memory.settings.redirects;
         match self.index.find(&subject, false) {
@@ -126,7 +133,7 @@ impl Table {
                 if redirects && self.index.guards_https && https().is_some_and(is_stricter) {
                     return self.to_https(request);
                 }
-                Way::Router(&route.router)
+                take(route)
             }
         }
     }

@@ -133,7 +133,7 @@ pub fn chain(names: &[&str], lines: &[&str], settings: &[&str]) -> Result<Chain,
     let (owner, hosts) = (
         Owner {
             service: "test",
-            stack: "",
+            ..Owner::default()
         },
         &Hosts::new(),
     );

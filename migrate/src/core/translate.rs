@@ -11,6 +11,7 @@ mod services;
 use std::sync::Arc;
 
 use skep_swarm::core::backup::Backup;
+use skep_swarm::core::labels;
 use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::core::{awaited, level};
 use skep_swarm::model::*;
@@ -75,6 +76,9 @@ pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateE
     builder.networks();
     builder.payloads();
     builder.services();
+    for (object, warning) in labels::stored_warnings(&builder.state) {
+        builder.notes.differences.push(format!("{object}: {warning}"));
+    }
     builder.plain_containers();
     builder.await_nodes()?;
     builder

@@ -275,3 +275,27 @@ fn the_plan_says_what_moves() {
     };
     insta::assert_snapshot!(plan::text(&old, &translate(&old, &start).unwrap()));
 }
+
+#[test]
+fn a_service_with_an_unknown_label_is_migrated_with_a_warning() {
+    for recording in Recording::all() {
+        let mut old = recording.old();
+        let service = old
+            .services
+            .iter_mut()
+            .find(|service| service.spec.name == "shop_web")
+            .unwrap();
+        service
+            .spec
+            .labels
+            .insert("skep.ingres.allow".into(), "all".into());
+        let Translated { backup, notes, .. } = moved(&old, "host1");
+        assert!(backup.state.service_named("shop_web").is_some());
+        assert!(
+            notes
+                .differences
+                .iter()
+                .any(|note| note.starts_with("service shop_web: unknown label"))
+        );
+    }
+}

@@ -3,7 +3,6 @@
 //! plane applies affinity in `ebpf/programs/src/bin/datapath/row.rs`.
 
 use super::gateway;
-use super::refusal::invalid;
 use super::state::ClusterState;
 use crate::model::*;
 
@@ -53,15 +52,5 @@ pub fn needed(state: &ClusterState, change: &Change) -> u32 {
     match asked {
         Some(text) if parse(text) != Some(false) => LEVEL,
         _ => 1,
-    }
-}
-
-/// Checks the affinity label of a service. For an update, `old` is the previous spec.
-pub fn check(state: &ClusterState, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Result<(), Refused> {
-    match newly_asked(spec, old) {
-        Some(text) if state.level() >= LEVEL && parse(text).is_none() => Err(invalid(format!(
-            "invalid label {LABEL}={text}: expected client or none"
-        ))),
-        _ => Ok(()),
     }
 }

@@ -2,13 +2,11 @@
 //! puts the same label on the swarm, where it sets the default. This module refuses a list if it is too long or has an invalid
 //! network. The data plane enforces the lists in `ebpf/programs/src/bin/datapath/allowed.rs`.
 
-use std::net::{IpAddr, Ipv6Addr};
-
 use ipnet::IpNet;
 
-use super::ports;
 use super::refusal::{blocked, invalid, refuse};
 use super::state::{ClusterState, uses_ingress};
+use super::{labels, ports};
 use crate::model::*;
 
 /// This label can be set on a service or on the swarm.
@@ -19,8 +17,6 @@ pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 pub const ALL: &str = "all";
 /// The swarm level that [`LABEL`] needs. Nodes with an older version of Skep would let everybody connect.
 const LEVEL: u32 = 2;
-/// The maximum number of networks in one label.
-const MAX_OF_ONE: usize = 1024;
 /// The maximum number of networks in all labels together. The data plane has room for twice as many.
 const MAX: usize = 65_536;
 /// The limit on this product: (networks in the default list) × (services that use the list). The product matters because nodes get one
@@ -32,42 +28,7 @@ pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
     if text.trim() == ALL {
         return Ok(Vec::new());
     }
-    let networks = text.split(',').map(|word| network(word.trim()));
-    let mut networks = networks.collect::<Result<Vec<IpNet>, String>>()?;
-    networks.sort_unstable();
-    networks.dedup();
-    if networks.len() > MAX_OF_ONE {
-        let count = networks.len();
-        return Err(format!(
-            "{count} networks are too many, the limit is {MAX_OF_ONE}"
-        ));
-    }
-    Ok(networks)
-}
-
-fn network(word: &str) -> Result<IpNet, String> {
-    let network = match word.parse::<IpAddr>() {
-        Ok(address) => IpNet::from(address),
-        Err(_) => word.parse().map_err(|_| {
-            format!(
-                "'{word}' is no network: expected {ALL}, or a list such as 10.0.0.0/8,192.168.1.7,fd00::/8"
-            )
-        })?,
-    };
-    if network.trunc() != network {
-        let (meant, address) = (network.trunc(), network.addr());
-        return Err(format!("'{word}' is no network: write {meant} or {address}"));
-    }
-    match network.addr() {
-        IpAddr::V6(address) if is_mapped(address) => Err(format!(
-            "'{word}' is an IPv4 address in IPv6 form: write it as IPv4"
-        )),
-        _ => Ok(network),
-    }
-}
-
-fn is_mapped(address: Ipv6Addr) -> bool {
-    address.to_ipv4_mapped().is_some()
+    labels::parse_networks(text)
 }
 
 /// The swarm level that a change needs. Setting or changing the label needs [`LEVEL`]. An unchanged label needs no level, because it
@@ -96,7 +57,7 @@ pub fn needed(state: &ClusterState, change: &Change) -> u32 {
 /// has one of the two labels was made by somebody who knows them, and stays as it is.
 pub fn keep(old: &Labels, new: &mut Labels) {
     let keys = [LABEL, KEEP_LABEL];
-    let is_asked = old.get(KEEP_LABEL).is_some_and(|value| value == "true") && old.contains_key(LABEL);
+    let is_asked = labels::flag(old, KEEP_LABEL) == Some(true) && old.contains_key(LABEL);
     if is_asked && !keys.iter().any(|key| new.contains_key(*key)) {
         let kept = old.iter().filter(|(key, _)| keys.contains(&key.as_str()));
         new.extend(kept.map(|(key, value)| (key.clone(), value.clone())));
@@ -292,7 +253,7 @@ mod tests {
             let error = parse(text).unwrap_err();
             assert!(error.contains(words), "{text}: {error}");
         }
-        let many: Vec<String> = (0..=MAX_OF_ONE)
+        let many: Vec<String> = (0..=1024)
             .map(|n| format!("10.0.{}.{}", n >> 8, n & 255))
             .collect();
         assert!(parse(&many.join(",")).unwrap_err().contains("the limit is 1024"));

@@ -8,7 +8,7 @@ mod ingress;
 mod network;
 
 use super::refusal::invalid;
-use super::{cron, encryption, payload, size, validate};
+use super::{labels, payload, size, validate};
 use crate::model::*;
 
 /// # Errors
@@ -34,12 +34,12 @@ pub fn change(change: &Change) -> Result<(), Refused> {
 }
 
 fn cluster(spec: &ClusterSpec) -> Result<(), Refused> {
-    encryption::check_label(spec).map_err(invalid)
+    labels::entries(labels::Scope::Swarm, &spec.labels)
+        .try_for_each(labels::Entry::check_value)
+        .map_err(invalid)
 }
 
 fn service(spec: &ServiceSpec) -> Result<(), Refused> {
     validate::service(spec)?;
-    size::check_service(spec)?;
-    cron::check(spec)?;
-    ingress::labels(spec)
+    size::check_service(spec)
 }

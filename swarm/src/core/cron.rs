@@ -6,8 +6,7 @@ pub mod schedule;
 #[cfg(test)]
 mod tests;
 
-use super::duration;
-use super::refusal::invalid;
+use super::labels::{Entry, Scope, duration, entries};
 use super::state::ClusterState;
 use crate::model::*;
 use schedule::Schedule;
@@ -26,7 +25,6 @@ pub const ADOPTS: &str = "skep.cron.swarm-cronjob";
 /// By default, a run may start at most this late. Without a limit, a nightly job could run at noon after an outage at night.
 const DEFAULT_DEADLINE: Nanos = 3600 * 1_000_000_000;
 const DEFAULT_HISTORY: u32 = 20;
-const MAX_HISTORY: u32 = 200;
 
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -88,46 +86,18 @@ pub fn settings(swarm: &Labels, labels: &Labels) -> Result<Settings, String> {
             history: DEFAULT_HISTORY,
         });
     }
+    let options = entries(Scope::Service, labels);
+    options
+        .filter(|entry| [CONCURRENCY, DEADLINE, HISTORY].contains(&entry.key))
+        .try_for_each(Entry::check_value)?;
+    let concurrency = labels.get(CONCURRENCY).and_then(|text| Concurrency::parse(text));
+    let history = labels.get(HISTORY).and_then(|text| text.parse().ok());
     Ok(Settings {
         schedule,
-        concurrency: read(
-            labels,
-            CONCURRENCY,
-            Concurrency::Forbid,
-            "forbid, allow or replace",
-            Concurrency::parse,
-        )?,
-        deadline: read(
-            labels,
-            DEADLINE,
-            DEFAULT_DEADLINE,
-            "a duration such as 10m",
-            duration::parse,
-        )?,
-        history: read(
-            labels,
-            HISTORY,
-            DEFAULT_HISTORY,
-            "a number from 1 to 200",
-            |text| {
-                let number = text.parse().ok();
-                number.filter(|number| (1..=MAX_HISTORY).contains(number))
-            },
-        )?,
+        concurrency: concurrency.unwrap_or(Concurrency::Forbid),
+        deadline: duration(labels, DEADLINE).unwrap_or(DEFAULT_DEADLINE),
+        history: history.unwrap_or(DEFAULT_HISTORY),
     })
-}
-
-fn read<T>(
-    labels: &Labels,
-    name: &str,
-    default: T,
-    expected: &str,
-    parse: impl Fn(&str) -> Option<T>,
-) -> Result<T, String> {
-    match labels.get(name) {
-        None => Ok(default),
-        Some(text) => parse(text).ok_or_else(|| format!("label {name}={text}: expected {expected}")),
-    }
 }
 
 /// Returns how many tasks one run of the service has, in total and at the same time. `None` means one task on each node.
@@ -147,15 +117,6 @@ pub fn job(spec: &ServiceSpec) -> Option<ReplicatedJob> {
     let labelled = labelled.filter(|_| !spec.labels.contains_key(SCHEDULE));
     let count = labelled.map_or(replicas, |text| text.parse().ok());
     Some(same(count.unwrap_or(1).max(1)))
-}
-
-/// Checks the cron labels of a new or changed service. Never refuses swarm-cronjob labels, because they have no effect before
-/// `skep cron on`. After that command, `skep cron ls` shows their errors.
-pub fn check(spec: &ServiceSpec) -> Result<(), Refused> {
-    if !spec.labels.contains_key(SCHEDULE) {
-        return Ok(());
-    }
-    settings(&Labels::new(), &spec.labels).map(drop).map_err(invalid)
 }
 
 /// Warnings for cron labels that have no effect because the service has no schedule.

@@ -1,15 +1,16 @@
-//! Parses durations in Go's format, such as `1m30s`. Durations appear in the labels `skep.drain` and `skep.update.deadline`, in
+//! Parses durations in Go's format, such as `1m30s`. Durations appear in labels (`labels/value.rs`), in
 //! options of join tokens, and in the filter `until`. `control/src/api/core/time.rs` parses dates.
 
 use crate::model::Nanos;
 
-/// Units of Go's `time.ParseDuration`, longer names first.
-const UNITS: [(&str, f64); 6] = [
+/// Units of Go's `time.ParseDuration`, and `min`, which Skep itself prints.
+const UNITS: [(&str, f64); 7] = [
     ("ns", 1.0),
     ("us", 1e3),
     ("ms", 1e6),
     ("s", 1e9),
     ("m", 60e9),
+    ("min", 60e9),
     ("h", 3600e9),
 ];
 

@@ -13,14 +13,6 @@ pub const LABEL: &str = "skep.network.encrypt";
 /// The only valid value of [`LABEL`].
 pub const ALWAYS: &str = "always";
 
-/// Checks [`LABEL`]. The error is a message for the user.
-pub fn check_label(spec: &ClusterSpec) -> Result<(), String> {
-    match spec.labels.get(LABEL).map(String::as_str) {
-        None | Some(ALWAYS) => Ok(()),
-        Some(other) => Err(format!("invalid label {LABEL}={other}: expected {ALWAYS}")),
-    }
-}
-
 pub fn is_always(state: &ClusterState) -> bool {
     let cluster = state.cluster.as_ref();
     cluster.is_some_and(|c| c.spec.labels.contains_key(LABEL))

@@ -10,18 +10,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cron::{settings, swarm_labels};
 use super::duration::age;
 use super::finding::Finding;
-use super::level;
 use super::overview::{Counted, managers, members, quorum, services};
 use super::state::{ClusterState, is_wanted, node_name};
 use super::volume_backups::cover::{Cover, Unit};
 use super::volume_backups::due;
 use super::volume_copies::failover::way_out;
+use super::{labels, level};
 use crate::model::{DiskMeasure, Node, NodeState, Run, RunState, SECOND, TaskState};
 
 const RULES: &[Rule] = &[
     Rule::Service(lacks_tasks),
     Rule::Service(update_failed),
     Rule::Service(run_failed),
+    Rule::Many(|state, _| labels_have_no_effect(state)),
+    Rule::Routes(routes_are_broken),
     Rule::Node(|node, _| node_is_down(node)),
     Rule::Node(node_is_troubled),
     Rule::Node(|node, facts| disk_is_full(&node.id, node_name(node), facts.disks.get(&node.id)?)),
@@ -39,6 +41,7 @@ enum Rule {
     Service(fn(&ClusterState, &Counted) -> Option<Fault>),
     Node(fn(&Node, &Facts) -> Option<Fault>),
     Certificate(fn(&str, &Certificate, &Facts) -> Option<Fault>),
+    Routes(fn(&str, &[String]) -> Option<Fault>),
     Volumes(fn(&ClusterState, &Node, &Unit, &Facts) -> Option<Fault>),
     /// Gets the time in nanoseconds, and returns findings with their objects.
     Many(fn(&ClusterState, i64) -> Vec<(String, Finding)>),
@@ -67,6 +70,8 @@ pub struct Facts {
     pub disks: BTreeMap<String, Disks>,
     /// The certificates that the gateway uses, keyed by the names that they cover.
     pub certificates: BTreeMap<String, Certificate>,
+    /// The errors in the gateway's routes, keyed by the name of their service.
+    pub route_errors: BTreeMap<String, Vec<String>>,
 }
 
 /// A node's disks, each keyed by the path of a folder on that disk.
@@ -121,6 +126,10 @@ pub fn find(state: &ClusterState, facts: &Facts) -> Vec<Fault> {
             Rule::Certificate(rule) => {
                 let certificates = facts.certificates.iter();
                 found.extend(certificates.filter_map(|(names, one)| rule(names, one, facts)));
+            }
+            Rule::Routes(rule) => {
+                let services = facts.route_errors.iter();
+                found.extend(services.filter_map(|(name, errors)| rule(name, errors)));
             }
             Rule::Volumes(rule) => {
                 for node in members(state).filter(|_| state.backup_target.is_some()) {
@@ -241,6 +250,25 @@ fn run_failed(state: &ClusterState, counted: &Counted) -> Option<Fault> {
     };
     let remedy = format!("skep cron history {name}");
     Some(Fault::new(name, Finding::warning("cron", text, remedy)))
+}
+
+fn labels_have_no_effect(state: &ClusterState) -> Vec<(String, Finding)> {
+    let findings = labels::stored_warnings(state)
+        .into_iter()
+        .map(|(object, warning)| {
+            let finding =
+                Finding::warning("label", format!("{object}: {warning}"), "fix or remove the label");
+            (object, finding)
+        });
+    findings.collect()
+}
+
+fn routes_are_broken(service: &str, errors: &[String]) -> Option<Fault> {
+    let text = format!("service {service}: {}", errors.first()?);
+    Some(Fault::new(
+        service,
+        Finding::warning("gateway-route", text, "skep gateway ls"),
+    ))
 }
 
 fn is_down(node: &Node) -> bool {

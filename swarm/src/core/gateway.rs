@@ -4,6 +4,7 @@
 //!
 //! The gateway's tasks join networks while they run, so a new route restarts no task.
 
+pub(super) mod bindings;
 mod hosts;
 mod on_host;
 
@@ -103,7 +104,8 @@ fn is_enabled(labels: &Labels) -> Option<bool> {
     label(labels, "traefik.enable").map(|value| matches!(value, "1" | "t" | "T" | "true" | "TRUE" | "True"))
 }
 
-fn begins(key: &str, prefix: &str) -> bool {
+/// Compares the start of a label's key, ignoring case.
+pub(super) fn begins(key: &str, prefix: &str) -> bool {
     key.get(..prefix.len())
         .is_some_and(|start| start.eq_ignore_ascii_case(prefix))
 }
@@ -144,10 +146,11 @@ pub fn routed(state: &ClusterState) -> BTreeSet<&str> {
     let is_strict = is_strict(state);
     let mut networks = of_routes(state, is_strict);
     let directory = directory(state, networks.clone());
-    for spec in state.services.values().map(|service| &service.spec) {
+    for service in state.services.values() {
+        let spec = &service.spec;
         let hosts = match is_gateway(spec) {
             true => directory.of_gateway(spec),
-            false if lends_middlewares(&spec.labels, is_strict) => directory.of_service(spec),
+            false if lends_middlewares(&spec.labels, is_strict) => directory.of_service(service),
             false => continue,
         };
         let theirs = hosts
@@ -221,7 +224,9 @@ pub fn routes(state: &ClusterState) -> Items {
             labels,
             network_id: network.map(|network| network.id.clone()).unwrap_or_default(),
             stack: stack_of(spec).to_string(),
-            hosts: directory.of_service(spec),
+            hosts: directory.of_service(service),
+            bound_middlewares: bound_names(service, RouteNameKind::Middleware),
+            bound_load_balancers: bound_names(service, RouteNameKind::LoadBalancer),
             on_host: obstacle.map(|obstacle| OnHost {
                 tasks: serving(state, &service.id)
                     .filter_map(|task| on_host::task(state, task))
@@ -231,6 +236,11 @@ pub fn routes(state: &ClusterState) -> Items {
         });
     }
     items
+}
+
+fn bound_names(service: &Service, kind: RouteNameKind) -> Vec<String> {
+    let names = service.bound_names.iter().filter(|name| name.kind() == kind);
+    names.map(|name| name.name.clone()).collect()
 }
 
 /// Builds the data for a node that runs a gateway task: routes, certificates, and answers to ACME challenges.

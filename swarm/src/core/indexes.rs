@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use super::gateway::bindings;
 use super::state::{has_ended, is_wanted, networks_of};
 use super::table::{By, Indexed};
 use super::volumes::is_live;
@@ -55,6 +56,16 @@ impl Indexed for Service {
         );
         keys.extend(self.vips.iter().map(|vip| key(By::Network, &vip.network_id)));
         keys.extend(mark(By::Gateway, gateway::is_gateway(&self.spec)));
+        keys.extend(
+            bindings::defined_keys(&self.spec)
+                .into_iter()
+                .map(|name| (By::Defines, name.into())),
+        );
+        keys.extend(
+            bindings::referenced_keys(&self.spec)
+                .into_iter()
+                .map(|name| (By::RefersTo, name.into())),
+        );
         let is_global = matches!(
             self.spec.mode,
             Some(ServiceMode::Global(_) | ServiceMode::GlobalJob(_))

@@ -1,7 +1,7 @@
-//! Reads and checks the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`. Decides
+//! Reads the labels `skep.placement.strategy` (spread or binpack), `skep.rebalance` and `skep.volume.affinity`. Decides
 //! which services these labels apply to, and which volumes keep their data on a single node.
 
-use super::folders;
+use super::{folders, labels};
 use crate::model::*;
 
 /// The value `binpack` fills one node after another, based on the tasks' reservations. The default is `spread`, as in Swarm.
@@ -17,47 +17,22 @@ pub const UNPIN_LABEL: &str = "skep.volume.unpin";
 
 /// Whether the service's tasks fill up one node after another.
 pub fn is_packed(spec: &ServiceSpec) -> bool {
-    label(spec, STRATEGY_LABEL) == "binpack"
+    spec.labels
+        .get(STRATEGY_LABEL)
+        .is_some_and(|value| value == "binpack")
 }
 
 /// Whether running tasks may be moved to spread them evenly. False for `binpack` services, which are uneven on purpose. Also false for
 /// services whose tasks must stay with their data.
 pub fn is_rebalanced(service: &Service) -> bool {
     let spec = &service.spec;
-    label(spec, REBALANCE_LABEL) == "true" && !is_packed(spec) && !stays_with_data(service)
+    labels::flag(&spec.labels, REBALANCE_LABEL) == Some(true) && !is_packed(spec) && !stays_with_data(service)
 }
 
 /// Whether the service's tasks must stay on the nodes that hold their local volumes.
 pub fn stays_with_data(service: &Service) -> bool {
-    let is_asked = match label(&service.spec, AFFINITY_LABEL) {
-        "" => service.has_volume_affinity,
-        value => value == "true",
-    };
+    let is_asked = labels::flag(&service.spec.labels, AFFINITY_LABEL).unwrap_or(service.has_volume_affinity);
     is_asked && (has_local_data(&service.spec.task) || folders::named(&service.spec.labels).next().is_some())
-}
-
-/// Checks the placement labels. The error is a message for the user.
-pub fn check_labels(spec: &ServiceSpec) -> Result<(), String> {
-    let known: [(&str, [&str; 2]); 4] = [
-        (STRATEGY_LABEL, ["spread", "binpack"]),
-        (REBALANCE_LABEL, ["true", "false"]),
-        (AFFINITY_LABEL, ["true", "false"]),
-        (UNPIN_LABEL, ["true", "false"]),
-    ];
-    for (name, values) in known {
-        let Some(value) = spec.labels.get(name) else {
-            continue;
-        };
-        if !values.contains(&value.as_str()) {
-            let [first, second] = values;
-            return Err(format!("label {name}: {value:?} is neither {first} nor {second}"));
-        }
-    }
-    folders::check_label(spec)
-}
-
-fn label<'a>(spec: &'a ServiceSpec, name: &str) -> &'a str {
-    spec.labels.get(name).map_or("", String::as_str)
 }
 
 /// Whether the task mounts a named volume of the local driver. That volume's data exists on only one node. A volume with driver
@@ -79,20 +54,6 @@ pub fn is_local_volume(mount: &Mount) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn labels_are_checked() {
-        let mut spec = ServiceSpec::default();
-        assert_eq!(check_labels(&spec), Ok(()));
-        spec.labels.insert(STRATEGY_LABEL.into(), "binpack".into());
-        assert_eq!(check_labels(&spec), Ok(()));
-        assert!(is_packed(&spec));
-        spec.labels.insert(REBALANCE_LABEL.into(), "yes".into());
-        assert_eq!(
-            check_labels(&spec),
-            Err("label skep.rebalance: \"yes\" is neither true nor false".to_string())
-        );
-    }
 
     #[test]
     fn local_data_is_in_named_volumes_of_the_local_driver() {

@@ -1,7 +1,7 @@
 //! Labels and defaults for the updates that `core/plan/update.rs` runs. `skep.update.deadline` limits how long a new task may take to
 //! start. `skep.drain` limits how long a stopping task may keep its open connections.
 
-use super::duration;
+use super::labels;
 use crate::model::*;
 
 /// This label limits how long a new task may take to start running. After that time, the update is stopped. `0` means no limit.
@@ -11,8 +11,6 @@ const DEFAULT_DEADLINE: Nanos = 600 * SECOND;
 /// This label limits how long the stop signal waits for a task's open connections. The wait begins once the task gets no new traffic.
 pub const DRAIN_LABEL: &str = "skep.drain";
 const DEFAULT_DRAIN: Nanos = 5 * SECOND;
-/// The highest allowed value of `skep.drain`. It limits how long open connections can delay a node drain or a task's replacement.
-const MAX_DRAIN: Nanos = 3600 * SECOND;
 
 /// The default of `--update-monitor` (swarmkit api/defaults/service.go).
 const DEFAULT_MONITOR: Nanos = 5 * SECOND;
@@ -43,7 +41,7 @@ pub fn monitor(config: &UpdateConfig) -> Nanos {
 /// service's health check extends that default.
 pub fn deadline(service: &Service) -> Nanos {
     let health = service.spec.task.container.healthcheck.as_ref();
-    match label(&service.spec, DEADLINE_LABEL).ok().flatten() {
+    match labels::duration(&service.spec.labels, DEADLINE_LABEL) {
         Some(0) => Nanos::MAX,
         Some(deadline) => deadline,
         None => DEFAULT_DEADLINE.saturating_add(health.map_or(0, |h| h.start_period)),
@@ -52,12 +50,12 @@ pub fn deadline(service: &Service) -> Nanos {
 
 /// The longest time that the stop signal waits for a task's open connections.
 pub fn drain(spec: &ServiceSpec) -> Nanos {
-    label(spec, DRAIN_LABEL).ok().flatten().unwrap_or(DEFAULT_DRAIN)
+    labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(DEFAULT_DRAIN)
 }
 
 /// Like [`drain`], for a task that stops because its volumes move. The default is shorter, because no other task serves new clients meanwhile.
 pub fn drain_for_move(spec: &ServiceSpec) -> Nanos {
-    label(spec, DRAIN_LABEL).ok().flatten().unwrap_or(SECOND)
+    labels::duration(&spec.labels, DRAIN_LABEL).unwrap_or(SECOND)
 }
 
 /// Whether the service's tasks count as running only once they listen on a port. Two conditions must hold. The service has no health
@@ -68,22 +66,4 @@ pub fn runs_when_listening(spec: &ServiceSpec) -> bool {
     let mut published = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
     let is_asked = published.any(|port| port.protocol() == Protocol::Tcp);
     (start_first || is_asked) && spec.task.container.healthcheck.is_none()
-}
-
-/// Validates `skep.update.deadline` and `skep.drain`. The error text is meant for the user.
-pub fn check_labels(spec: &ServiceSpec) -> Result<(), String> {
-    label(spec, DEADLINE_LABEL)?;
-    match label(spec, DRAIN_LABEL)? {
-        Some(drain) if drain > MAX_DRAIN => Err(format!("label {DRAIN_LABEL}: one hour at most")),
-        _ => Ok(()),
-    }
-}
-
-fn label(spec: &ServiceSpec, name: &str) -> Result<Option<Nanos>, String> {
-    let Some(text) = spec.labels.get(name) else {
-        return Ok(None);
-    };
-    let time = duration::parse(text);
-    time.map(Some)
-        .ok_or_else(|| format!("label {name}: {text:?} is no duration such as 30s or 1m30s"))
 }

@@ -28,6 +28,10 @@ pub enum By {
     Payload,
     /// The VNI of a network, in decimal.
     Vni,
+    /// A host name, middleware or load balancer that a service defines, in lower case.
+    Defines,
+    /// A name of that kind that a service's route labels refer to.
+    RefersTo,
     /// Marks a wanted task that has no addresses or no node yet.
     Waiting,
     /// Marks the ingress network.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::refusal::{invalid, refuse};
-use super::{constraint, cron, payload, rollout, template};
+use super::{constraint, cron, labels, payload, template};
 use crate::model::*;
 
 mod container;
@@ -43,10 +43,11 @@ pub fn service(spec: &ServiceSpec) -> Result<(), Refused> {
     task(&spec.task)?;
     let container = template::spec::on_some_node(spec).map_err(|error| invalid(error.to_string()))?;
     container::check(&container)?;
-    rollout::check_labels(spec).map_err(invalid)?;
+    labels::of_service(spec)
+        .try_for_each(labels::Entry::check_value)
+        .map_err(invalid)?;
     mode(spec)?;
-    super::placement::check_labels(spec).map_err(invalid)?;
-    super::volume_backups::labels::check(spec).map_err(invalid)?;
+    super::folders::check_label(spec).map_err(invalid)?;
     super::volume_copies::labels::check(spec).map_err(invalid)?;
     if let Some(e) = &spec.endpoint {
         endpoint(e)?;
@@ -173,7 +174,12 @@ pub fn warnings(spec: &ServiceSpec) -> Vec<String> {
     let servers = spec.task.container.dns.iter().flat_map(|dns| &dns.nameservers);
     let wrong = servers.filter(|server| server.parse::<IpAddr>().is_err());
     let servers = wrong.map(|server| format!("name server {server:?} has no effect: it is no IP address"));
-    preferences.chain(servers).chain(cron::warnings(spec)).collect()
+    preferences
+        .chain(servers)
+        .chain(cron::warnings(spec))
+        .chain(labels::warnings(labels::of_service(spec)))
+        .chain(labels::traefik_warning(spec))
+        .collect()
 }
 
 /// Follows swarmkit manager/controlapi/service.go `validateUpdate`. The errors say "update" even for rollback settings.

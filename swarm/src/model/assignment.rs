@@ -418,6 +418,12 @@ pub struct ExposedItem {
     /// Present if the service is on the network `host`.
     #[prost(message, optional, tag = "7")]
     pub on_host: Option<OnHost>,
+    /// The middlewares in the labels that must not resolve to another stack.
+    #[prost(string, repeated, tag = "8")]
+    pub bound_middlewares: Vec<String>,
+    /// The load balancers in the labels that must not resolve to another stack.
+    #[prost(string, repeated, tag = "9")]
+    pub bound_load_balancers: Vec<String>,
 }
 
 /// What a host name in a label means.

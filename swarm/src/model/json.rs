@@ -41,16 +41,6 @@ pub trait Word: Copy + Default + PartialEq + Into<i32> + TryFrom<i32> + 'static 
         found.map(|(value, _)| *value)
     }
 
-    /// All words, for an error's text: `a, b or c`.
-    fn choices() -> String {
-        let words: Vec<&str> = Self::WORDS.iter().map(|(_, word)| *word).collect();
-        match words.split_last() {
-            Some((last, [])) => (*last).to_string(),
-            Some((last, others)) => format!("{} or {last}", others.join(", ")),
-            None => String::new(),
-        }
-    }
-
     /// Swarm's text for an unknown word.
     fn refusal(text: &str) -> String {
         format!("invalid {}: {text:?}", Self::NAME)

@@ -94,6 +94,9 @@ pub struct Cluster {
     /// A node that knows the probe keys has left or was removed, so a new key is due.
     #[prost(bool, tag = "23")]
     pub is_probe_key_exposed: bool,
+    /// The spec of the gateway's service while the gateway is off. `skep gateway on` starts from it.
+    #[prost(message, optional, boxed, tag = "24")]
+    pub saved_gateway: Option<Box<ServiceSpec>>,
 }
 
 /// When a swarm was restored (`--force-new-cluster`), and how old the data was.
@@ -308,6 +311,27 @@ pub struct Service {
     /// level 4), and for all services that were created at level 5 or later.
     #[prost(bool, tag = "14")]
     pub has_volume_affinity: bool,
+    /// The names in the service's route labels that have resolved inside its stack. See `core/gateway/bindings.rs`.
+    #[prost(message, repeated, tag = "15")]
+    pub bound_names: Vec<RouteName>,
+}
+
+/// A name that a route label refers to.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub struct RouteName {
+    #[prost(enumeration = "RouteNameKind", tag = "1")]
+    pub kind: i32,
+    /// As written in the label, in lower case.
+    #[prost(string, tag = "2")]
+    pub name: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub enum RouteNameKind {
+    Host = 0,
+    Middleware = 1,
+    LoadBalancer = 2,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

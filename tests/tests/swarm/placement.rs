@@ -245,7 +245,7 @@ fn binpack_fills_a_node_up(stage: &Stage) -> Result<()> {
         "skep.placement.strategy=tight",
         "packed",
     ])?;
-    ensure!(error.contains("is neither spread nor binpack"), "{error}");
+    ensure!(error.contains("expected spread or binpack"), "{error}");
     stage.remove(&["packed"])
 }
 

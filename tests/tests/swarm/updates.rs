@@ -190,7 +190,7 @@ fn an_update_that_finds_no_node_is_stopped(stage: &Stage) -> Result<()> {
         "and is right again"
     );
     let text = stage.refused(&["service", "update", "--label-add", "skep.drain=soon", "web"])?;
-    ensure!(text.contains("is no duration"), "{text}");
+    ensure!(text.contains("expected a duration"), "{text}");
     stage.remove(&["web"])
 }
 

@@ -8,6 +8,7 @@ mod changes;
 mod live;
 mod networks;
 mod page;
+mod protection;
 mod routes;
 mod stacks;
 mod stage;
@@ -31,6 +32,7 @@ fn main() -> ExitCode {
         certificates::TESTS,
         changes::TESTS,
         live::TESTS,
+        protection::TESTS,
         stage::TESTS,
     ]
     .concat();

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_ingress::core::table::Table;
-use skep_ingress::feed::{Exposed, Feed};
+use skep_ingress::feed::{Exposed, Feed, Host, Hosts};
 use skep_swarm::core::gateway::routes;
 use skep_swarm::core::state::ClusterState;
+use skep_swarm::model::HostItem;
 
 use super::names::Names;
 
@@ -42,14 +43,27 @@ pub fn table(state: &ClusterState, former: Option<&Table>) -> Option<Table> {
         name: service.name,
         stack: service.stack,
         labels: service.labels,
+        hosts: hosts(service.hosts),
+        bound_middlewares: service.bound_middlewares,
+        bound_load_balancers: service.bound_load_balancers,
         ..Exposed::default()
     });
     let feed = Feed {
         settings: gateway.labels,
+        hosts: hosts(gateway.hosts),
         services: services.collect(),
         ..Feed::default()
     };
     Some(Table::new(&feed, former))
+}
+
+fn hosts(items: BTreeMap<String, HostItem>) -> Hosts {
+    let host = |item: HostItem| Host {
+        meant: item.meant,
+        obstacle: item.obstacle,
+        addresses: Vec::new(),
+    };
+    items.into_iter().map(|(name, item)| (name, host(item))).collect()
 }
 
 /// The certificates that the routers want. No name is in two wishes.

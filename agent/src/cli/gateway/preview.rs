@@ -110,6 +110,7 @@ mod tests {
         let page = |may_be_lenient| Page {
             is_on: true,
             may_be_lenient,
+            saved_spec: None,
             feed: Feed::default(),
         };
         let mut settings = Labels::from([(STRICT.to_string(), "false".to_string())]);

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use http::header::HOST;
 use http::{HeaderMap, HeaderValue, Method, Uri};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use skep_ingress::core::chain::Step;
 use skep_ingress::core::problem::Grade;
 use skep_ingress::core::report::Report;
@@ -59,16 +59,29 @@ pub struct Page {
     /// The swarm's level allows a gateway that is not strict.
     #[serde(default)]
     pub may_be_lenient: bool,
+    /// The spec that the gateway's service had when it was switched off.
+    pub saved_spec: Option<Value>,
     #[serde(flatten)]
     pub feed: Feed,
 }
 
-/// While the gateway is off, the page has the settings that a new gateway gets.
+impl Page {
+    /// Replaces the settings with those of a new gateway.
+    pub fn reset(&mut self) {
+        self.saved_spec = None;
+        self.feed.settings.clear();
+        if self.may_be_lenient {
+            self.feed.settings.insert(STRICT.to_string(), "false".to_string());
+        }
+    }
+}
+
+/// While the gateway is off, the page has the settings that `skep gateway on` would use.
 pub async fn page() -> anyhow::Result<Page> {
     let answer = ask("gateway").await?;
     let mut page: Page = serde_json::from_value(answer).context("read the agent's answer")?;
-    if !page.is_on && page.may_be_lenient {
-        page.feed.settings.insert(STRICT.to_string(), "false".to_string());
+    if !page.is_on && page.saved_spec.is_none() {
+        page.reset();
     }
     Ok(page)
 }
@@ -208,11 +221,11 @@ fn explain(router: &Router, request: &Request<'_>) {
 }
 
 pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
-    let service = known()
-        .await?
-        .context("the gateway is off: switch it on first, by 'skep gateway on'")?;
-    let labels = service["Spec"]["Labels"].clone();
-    let mut labels: BTreeMap<String, String> = serde_json::from_value(labels).unwrap_or_default();
+    let service = known().await?;
+    let mut labels: BTreeMap<String, String> = match &service {
+        Some(service) => serde_json::from_value(service["Spec"]["Labels"].clone()).unwrap_or_default(),
+        None => page().await?.feed.settings,
+    };
     let is_of = |key: &str, name: &str| {
         let rest = key.strip_prefix(SHARED).and_then(|rest| rest.strip_prefix(name));
         rest.is_some_and(|rest| rest.starts_with('.'))
@@ -247,6 +260,7 @@ pub async fn middleware(command: &MiddlewareCommand) -> anyhow::Result<()> {
             }
         }
     }
+    let service = service.context("the gateway is off: switch it on first, by 'skep gateway on'")?;
     let mut spec = service["Spec"].clone();
     spec["Labels"] = json!(labels);
     update(&service, &spec).await

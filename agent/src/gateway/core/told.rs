@@ -32,6 +32,8 @@ pub fn told(items: &Items, locals: &BTreeMap<String, Local>) -> Option<Feed> {
             stack: service.stack.clone(),
             labels: service.labels.clone(),
             hosts: reach.hosts(&service.hosts),
+            bound_middlewares: service.bound_middlewares.clone(),
+            bound_load_balancers: service.bound_load_balancers.clone(),
             tasks: if obstacle.is_empty() { tasks } else { Vec::new() },
             vip: reach.vip(id, network),
             obstacle,

@@ -25,6 +25,16 @@ pub struct RouterSpec {
     pub tls: Option<TlsSpec>,
     /// Why the router cannot do what its labels ask for.
     pub refused: Option<String>,
+    /// Set if a mistake in the labels leaves open which requests the router was meant to get.
+    pub estimate: Option<Estimate>,
+}
+
+/// An upper bound of the requests that a router with invalid labels was meant to get.
+#[derive(Debug)]
+pub struct Estimate {
+    pub rule: Rule,
+    pub priority: i64,
+    pub error: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +97,8 @@ fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>
         .text("rulesyntax")
         .is_some_and(|syntax| syntax.eq_ignore_ascii_case("v2"));
     let label = |field: &str| format!("{}.{field}", named.label);
-    let rule = match Rule::read(&text, if is_v2 { Syntax::V2 } else { Syntax::V3 }) {
+    let syntax = if is_v2 { Syntax::V2 } else { Syntax::V3 };
+    let rule = match Rule::read(&text, syntax) {
         Ok((rule, None)) => Ok(rule),
         Ok((rule, Some(modern))) => {
             let problem = Problem::new(Grade::Warning, label("rule"), "is in the syntax of Traefik v2");
@@ -99,15 +110,23 @@ fn router(service: &str, named: &Named, link: &Link, problems: &mut Vec<Problem>
             Err(error)
         }
     };
-    let priority = options.number::<i64>("priority").unwrap_or_else(|error| {
+    let written = options.number::<i64>("priority");
+    if let Err(error) = &written {
         problems.push(Problem::new(Grade::Error, label("priority"), error));
-        None
+    }
+    let explicit = written.clone().ok().flatten().filter(|priority| *priority != 0);
+    let priority = explicit.unwrap_or(text.len() as i64);
+    // An unknown label may be a misspelled `rule` or `priority`.
+    let unclear = named.refused.as_ref().or(written.as_ref().err());
+    let estimate = rule.as_ref().err().or(unclear).map(|error| Estimate {
+        rule: Rule::approximate(options.filled("rule").unwrap_or_default(), syntax),
+        priority: unclear.map_or(priority, |_| explicit.unwrap_or(i64::MAX)),
+        error: error.clone(),
     });
     RouterSpec {
         name: named.name.clone(),
-        priority: priority
-            .filter(|priority| *priority != 0)
-            .unwrap_or(text.len() as i64),
+        priority,
+        estimate,
         text,
         rule,
         entry_points: options.strings("entrypoints"),

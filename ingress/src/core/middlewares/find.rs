@@ -2,7 +2,8 @@
 //! stack. Last come all other services and the gateway. If several middlewares match, they must behave alike; otherwise the name is
 //! ambiguous.
 //!
-//! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware.
+//! `NAME@file` prefers the gateway's middleware, and `NAME@swarm` prefers a service's middleware. A name that the managers have
+//! bound to its stack is never looked up in other stacks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,7 +43,7 @@ impl<'a> Finder<'a> {
     pub fn new(shelf: &'a Shelf) -> Finder<'a> {
         let mut defined: HashMap<_, Vec<usize>> = HashMap::new();
         for (position, item) in shelf.items.iter().enumerate() {
-            let Owner { service, stack } = item.owner();
+            let Owner { service, stack, .. } = item.owner();
             let places = match service {
                 "" => vec![Among::Gateway, Among::All],
                 _ => vec![
@@ -112,7 +113,10 @@ impl<'a> Finder<'a> {
     fn one(&mut self, reference: &str, owner: Owner<'a>) -> Found {
         let (service, stack) = (Among::Service(owner.service), Among::Stack(owner.stack));
         let place = reference.split_once('@').map_or("", |(_, place)| place.trim());
+        let is_bound = owner.bound_middlewares.contains(&reference.to_lowercase());
         let order = match (place, owner.service) {
+            ("" | "swarm" | "docker", _) if is_bound => vec![service, stack],
+            _ if is_bound => vec![Among::Gateway, service, stack],
             ("swarm" | "docker", "") => vec![Among::Services, Among::Gateway],
             (_, "") => vec![Among::Gateway, Among::Services],
             ("", _) => vec![service, stack, Among::All],
@@ -121,7 +125,12 @@ impl<'a> Finder<'a> {
         };
         let mut keys = order.into_iter().map(|among| (plain(reference), among));
         let Some(key) = keys.find(|key| self.defined.contains_key(key)) else {
-            return Err(format!("there is no middleware `{reference}`"));
+            let why = if is_bound {
+                " any more, and no other stack may replace it"
+            } else {
+                ""
+            };
+            return Err(format!("there is no middleware `{reference}`{why}"));
         };
         if let Some(found) = self.found.get(&key) {
             return found.clone();

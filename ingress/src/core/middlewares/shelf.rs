@@ -24,6 +24,9 @@ pub struct Owner<'a> {
     pub service: &'a str,
     /// Empty: the service is in no stack.
     pub stack: &'a str,
+    /// See [`crate::feed::Exposed::bound_middlewares`].
+    pub bound_middlewares: &'a [String],
+    pub bound_load_balancers: &'a [String],
 }
 
 /// A middleware in the labels of one service.
@@ -38,6 +41,7 @@ pub struct Definition<'a> {
 pub struct Item {
     service: String,
     stack: String,
+    bound_middlewares: Vec<String>,
     pub spec: Arc<MiddlewareSpec>,
     /// The middleware as built from its labels alone. The next shelf reuses this value.
     built: Result<Kind, String>,
@@ -56,11 +60,11 @@ pub enum Kind {
 
 impl Shelf {
     /// Unchanged middlewares are taken from `former`, with all that they count and remember. `target` finds the key of a target by
-    /// its name and by the stack that names it.
+    /// its name and by the service that names it.
     pub fn new(
         definitions: &[Definition<'_>],
         settings: &Settings,
-        target: &dyn Fn(&str, &str) -> Result<String, String>,
+        target: &dyn Fn(&str, Owner<'_>) -> Result<String, String>,
         former: Option<&Shelf>,
     ) -> (Shelf, Vec<Problem>) {
         let mut shelf = Shelf::default();
@@ -74,6 +78,7 @@ impl Shelf {
             let mut item = Item {
                 service: owner.service.to_string(),
                 stack: owner.stack.to_string(),
+                bound_middlewares: owner.bound_middlewares.to_vec(),
                 spec: Arc::clone(spec),
                 kind: built.clone(),
                 built,
@@ -81,7 +86,7 @@ impl Shelf {
             };
             let warning = item.bind(&Scope {
                 hosts,
-                target: &|name| target(name, owner.stack),
+                target: &|name| target(name, owner),
             });
             let error = item.built.as_ref().err().map(|text| (Grade::Error, text.clone()));
             let found = error.or(warning.map(|text| (Grade::Warning, text)));
@@ -110,6 +115,9 @@ impl Item {
         Owner {
             service: &self.service,
             stack: &self.stack,
+            bound_middlewares: &self.bound_middlewares,
+            // An item has already resolved its load balancer.
+            bound_load_balancers: &[],
         }
     }
 

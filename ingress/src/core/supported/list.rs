@@ -44,6 +44,7 @@ pub const LABELS: &[Label] = &[
     label("swarm.lbswarm", Yes, "true", "Requests go to the service's virtual IP. Not needed: stopping tasks get no new requests in any case"),
     label("docker.lbswarm", Yes, "true", "As `traefik.swarm.lbswarm`"),
     label("skep.http.port", Yes, "80", "Port of the tasks. Alone, it is enough for a route with the service's name as its host"),
+    label("skep.http.network", Yes, "web", "The network on which the gateway reaches the tasks"),
     label("http.routers.*.rule", Yes, "Host(`shop.example.com`)", "Forms of Traefik v2 are translated, with a warning"),
     label("http.routers.*.rulesyntax", Yes, "v2", ""),
     label("http.routers.*.priority", Yes, "10", "Without it, the longest rule wins"),

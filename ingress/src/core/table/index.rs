@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use super::merge::Defined;
 use super::router::Router;
 use crate::core::labels::RouterSpec;
 use crate::core::rule::{Care, HostKey, Subject};
@@ -19,16 +20,24 @@ pub struct Index {
 }
 
 /// A router that takes requests.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Route {
     pub router: Arc<Router>,
     pub spec: Arc<RouterSpec>,
+    /// The services that define the router.
+    pub origins: Vec<Origin>,
     pub on_http: bool,
     pub on_https: bool,
     /// The router lets only some clients pass, or none.
     pub is_guarded: bool,
     /// The route's position among all routes. Of the matching routes, the lowest gets the request.
     pub order: u32,
+}
+
+#[derive(Clone, Debug)]
+pub struct Origin {
+    pub stack: String,
+    pub service: String,
 }
 
 /// Numbers of routes, ascending.
@@ -42,11 +51,16 @@ struct Hosts {
 }
 
 impl Route {
-    pub fn new(router: Router, spec: Arc<RouterSpec>, ports: &Ports) -> Route {
+    pub fn new(router: Router, defined: &Defined<'_>, ports: &Ports) -> Route {
+        let origins = defined.owners.iter().map(|owner| Origin {
+            stack: owner.stack.to_string(),
+            service: owner.service.to_string(),
+        });
         Route {
             is_guarded: router.chain.guards(),
             router: Arc::new(router),
-            spec,
+            spec: Arc::clone(defined.spec),
+            origins: origins.collect(),
             on_http: ports.http,
             on_https: ports.https,
             order: 0,

@@ -41,9 +41,6 @@ impl<'a> Linker<'a> {
             spec,
             conflict,
         } = defined;
-        if let Err(error) = &spec.rule {
-            return (None, State::NotServed(error.clone()));
-        }
         if !ports.http && !ports.https {
             let text = format!(
                 "the gateway does not serve the entry point `{}`",
@@ -55,6 +52,15 @@ impl<'a> Linker<'a> {
         let guards = middlewares
             .as_ref()
             .map_or(true, |all| all.iter().any(|middleware| middleware.guards()));
+        if let Err(error) = &spec.rule
+            && !guards
+        {
+            return (None, State::NotServed(error.clone()));
+        }
+        let middlewares = match &spec.estimate {
+            Some(estimate) if guards => Err(estimate.error.clone()),
+            _ => middlewares,
+        };
         // A redirect needs no service.
         let redirects = middlewares
             .as_ref()

@@ -159,7 +159,7 @@ impl Memory {
         let former = former
             .filter(|former| former.settings == self.settings)
             .map(|former| &former.shelf);
-        let target = |name: &str, stack: &str| targets.key(name, stack);
+        let target = |name: &str, owner: Owner<'_>| targets.key(name, owner);
         let (shelf, problems) = Shelf::new(&definitions, &self.settings, &target, former);
         self.problems.extend(problems);
         shelf

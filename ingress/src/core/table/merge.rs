@@ -24,6 +24,8 @@ impl<'a> Served<'a> {
         Owner {
             service: &self.service.name,
             stack: &self.service.stack,
+            bound_middlewares: &self.service.bound_middlewares,
+            bound_load_balancers: &self.service.bound_load_balancers,
         }
     }
 
@@ -95,11 +97,14 @@ impl<'a> Targets<'a> {
     }
 
     /// The target that a name means in a stack: the stack's own target, or else the only target with that name.
-    fn find(&self, name: &str, stack: &str) -> Result<&Group<'a>, String> {
+    fn find(&self, name: &str, owner: Owner<'_>) -> Result<&Group<'a>, String> {
         let missing = || format!("there is no service `{name}`");
         let stacks = self.0.get(&plain(name)).ok_or_else(missing)?;
-        match stacks.get(stack) {
+        match stacks.get(owner.stack) {
             Some(own) => Ok(own),
+            None if owner.bound_load_balancers.contains(&name.to_lowercase()) => Err(format!(
+                "the service `{name}` was defined in the same stack, and is gone"
+            )),
             None if stacks.len() == 1 => stacks.values().next().ok_or_else(missing),
             None => {
                 let services = some_names(stacks.values().map(|group| group.merged.target.service.as_str()));
@@ -112,8 +117,8 @@ impl<'a> Targets<'a> {
 
     /// # Errors
     /// The name is unknown or ambiguous.
-    pub fn key(&self, name: &str, stack: &str) -> Result<String, String> {
-        self.find(name, stack).map(|group| group.key.clone())
+    pub fn key(&self, name: &str, owner: Owner<'_>) -> Result<String, String> {
+        self.find(name, owner).map(|group| group.key.clone())
     }
 
     /// The tasks for a router that `owners` define.
@@ -123,7 +128,7 @@ impl<'a> Targets<'a> {
     pub fn of_router(&self, name: &str, owners: &[Owner<'_>]) -> Result<Merged, String> {
         let mut groups = BTreeMap::new();
         for owner in owners {
-            let group = self.find(name, owner.stack)?;
+            let group = self.find(name, *owner)?;
             groups.insert(&group.key, group);
         }
         let groups: Vec<&Group<'_>> = groups.into_values().collect();

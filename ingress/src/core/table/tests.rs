@@ -1,5 +1,6 @@
 //! Tests which router gets a request.
 
+mod invalid;
 mod merging;
 mod names;
 mod security;

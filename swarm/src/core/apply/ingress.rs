@@ -1,6 +1,6 @@
 //! Adds, removes and moves ingress addresses, and limits their number. A new address must not belong to a node or to a network's
-//! subnet. An address cannot be removed while a service uses it. This module also refuses invalid values of `skep.ingress.allow` and
-//! `skep.ingress.affinity`, and refuses `skep.ingress.mode=dsr` if the network drops DSR packets.
+//! subnet. An address cannot be removed while a service uses it. This module also refuses invalid values of `skep.ingress.allow`,
+//! and refuses `skep.ingress.mode=dsr` if the network drops DSR packets.
 //!
 //! The planner ranks the nodes for each address. A ranking is dropped if the address has changed since the plan was made.
 
@@ -13,7 +13,7 @@ use super::entry::{Answer, At};
 use crate::core::ingress::{self, ADDRESS_LABEL, Behind, MODE_LABEL, address_of, mode_of};
 use crate::core::refusal::{blocked, duplicate, invalid, not_found};
 use crate::core::state::{ClusterState, node_name};
-use crate::core::{address, affinity, allow};
+use crate::core::{address, allow};
 use crate::model::*;
 
 /// The limit exists because every node keeps a table of all ingress addresses, and must renew a lease for each address it holds.
@@ -157,7 +157,6 @@ pub fn check_labels(
     old: Option<&ServiceSpec>,
 ) -> Result<(), Refused> {
     allow::check_service(state, spec)?;
-    affinity::check(state, spec, old)?;
     let asked = address_of(spec).unwrap_or(None);
     if let Some(address) = asked
         && state.ingress_address(address).is_none()

@@ -10,6 +10,7 @@ use super::entry::{Answer, At, in_sequence};
 use super::{cron, ingress, retire};
 use crate::core::address::{self, AddressBook, Family};
 use crate::core::cron::{asked, swarm_labels};
+use crate::core::gateway::bindings;
 use crate::core::ingress::{address_of, scope_of};
 use crate::core::payload::check_references;
 use crate::core::ports::check_room;
@@ -65,11 +66,16 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
         }),
         cron: None,
         has_volume_affinity: state.level() >= placement::AFFINITY_LEVEL,
+        bound_names: Vec::new(),
     };
     cron::settle(state, at, None, &mut service);
     service.ports = ports(state, &service)?;
     service.vips = vips(state, at, &service)?;
     state.services.insert(c.id.clone(), Arc::new(service));
+    bindings::update(state, &c.id);
+    if gateway::is_gateway(&c.spec) {
+        save_gateway(state, None);
+    }
     Ok(Applied::default())
 }
 
@@ -118,6 +124,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     service.asked_version = at.index;
     rest_vips(state, at, &old, &service);
     state.services.insert(c.id.clone(), Arc::new(service));
+    bindings::update(state, &c.id);
     Ok(Applied::default())
 }
 
@@ -182,6 +189,9 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveService) -> Answer {
         .services
         .remove(&c.id)
         .ok_or_else(|| not_found("service", &c.id))?;
+    if gateway::is_gateway(&service.spec) {
+        save_gateway(state, Some(&service.spec));
+    }
     for vip in &service.vips {
         state.rest(&vip.network_id, vip.address, Rested::free(at.now));
     }
@@ -190,6 +200,13 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveService) -> Answer {
         retire::desire(state, at, &id, TaskState::Remove);
     }
     Ok(Applied::default())
+}
+
+/// The gateway's spec has its settings, middlewares and allow list. A gateway that came back without them would expose routes.
+fn save_gateway(state: &mut ClusterState, spec: Option<&ServiceSpec>) {
+    if let Some(cluster) = &mut state.cluster {
+        Arc::make_mut(cluster).saved_gateway = spec.cloned().map(Box::new);
+    }
 }
 
 fn check_networks(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::entry::{Answer, At};
 use super::{cron, moves, retire, service};
 use crate::core::address::AddressBook;
+use crate::core::gateway::bindings;
 use crate::core::gateway::is_gateway_task;
 use crate::core::placement;
 use crate::core::state::*;
@@ -388,6 +389,9 @@ fn set_update_status(state: &mut ClusterState, at: At, step: &SetUpdateStatus) {
         service = service::turned_back(state, at, &known, service);
     }
     state.services.insert(step.service_id.clone(), Arc::new(service));
+    if step.rollback {
+        bindings::update(state, &step.service_id);
+    }
 }
 
 /// Stores what a node reports about its tasks. A task's observed state only moves forward, so lost, repeated or reordered reports do

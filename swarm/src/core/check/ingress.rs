@@ -1,12 +1,11 @@
-//! Refuses ingress addresses with an invalid prefix, interface or constraint. Also refuses invalid values of the labels
-//! `skep.ingress.mode` and `skep.ingress.address`. `core/apply/ingress.rs` checks for conflicts with nodes and networks.
+//! Refuses ingress addresses with an invalid prefix, interface or constraint.
+//! `core/apply/ingress.rs` checks for conflicts with nodes and networks.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
 use crate::core::constraint;
-use crate::core::ingress::{ADDRESS_LABEL, MODE_LABEL, address_of, mode_of};
 use crate::core::refusal::{invalid, refuse};
 use crate::model::*;
 
@@ -20,20 +19,6 @@ pub fn spec(spec: &IngressAddressSpec) -> Result<(), Refused> {
         constraint::parse_known(text)
             .map_err(|reason| invalid(format!("invalid constraint '{text}': {reason}")))?;
     }
-    Ok(())
-}
-
-/// Refuses a service whose ingress labels cannot be parsed.
-pub fn labels(spec: &ServiceSpec) -> Result<(), Refused> {
-    mode_of(spec).map_err(|word| {
-        let expected = IngressMode::choices();
-        invalid(format!("invalid label {MODE_LABEL}={word}: expected {expected}"))
-    })?;
-    address_of(spec).map_err(|text| {
-        invalid(format!(
-            "invalid label {ADDRESS_LABEL}={text}: expected an address such as 192.168.50.100"
-        ))
-    })?;
     Ok(())
 }
 

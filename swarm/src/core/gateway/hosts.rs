@@ -3,7 +3,8 @@
 //!
 //! As in the swarm's DNS, a name can refer to a service, an alias or a container. The forms `tasks.NAME` and `NAME.NETWORK` also work.
 //! The lookup tries the service's own stack first, then full service names, then aliases in other stacks. A name with a dot never
-//! matches an alias in another stack, because the name may refer to a host outside of the swarm.
+//! matches an alias in another stack, because the name may refer to a host outside of the swarm. A name that `bindings.rs` has
+//! bound never leaves its stack.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,12 +62,14 @@ impl<'a> Directory<'a> {
     }
 
     /// Resolves the host names in a service's labels. Omits a name if external DNS must resolve it.
-    pub fn of_service(&self, spec: &'a ServiceSpec) -> BTreeMap<String, HostItem> {
+    pub fn of_service(&self, service: &'a Service) -> BTreeMap<String, HostItem> {
+        let spec = &service.spec;
         let hosts = named(&spec.labels).filter_map(|name| {
             let networks = networks_of(spec).iter().map(|network| network.target.as_str());
             let (networks, stack): (Vec<&str>, _) = (networks.collect(), stack_of(spec));
             let host = self
                 .find(&name, networks.clone(), Some(stack))
+                .or_else(|| self.bound(&name, &networks, service))
                 .or_else(|| self.in_full(&name, &networks, stack))
                 .or_else(|| self.by_alias(&name, networks))
                 .or_else(|| self.elsewhere(&name, &spec.name))?;
@@ -117,6 +120,25 @@ impl<'a> Directory<'a> {
                 obstacle: String::new(),
             })
         })
+    }
+
+    /// Resolves a name that is bound to the stack of `service` but is not on its networks. Returns `None` if the name is not bound.
+    fn bound(&self, name: &str, own: &[&str], service: &Service) -> Option<HostItem> {
+        let mut bound = service.bound_names.iter();
+        bound.find(|bound| bound.kind() == RouteNameKind::Host && bound.name == name)?;
+        let stack = stack_of(&service.spec);
+        let is_in_stack = |id: &String| {
+            self.state
+                .services
+                .get(id)
+                .is_some_and(|found| stack_of(&found.spec) == stack)
+        };
+        let found = self
+            .in_full(name, own, stack)
+            .filter(|host| host.ids.iter().all(is_in_stack));
+        Some(found.unwrap_or_else(|| unusable(format!(
+            "the name `{name}` meant a service of the same stack, which is gone. Deploy it again, or write the full name of another service"
+        ))))
     }
 
     /// Looks up a name as an alias in any stack. Names with a dot never match.
@@ -230,7 +252,7 @@ fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, 
 }
 
 /// Extracts the host names from these labels, in lower case. The gateway uses the same URL parser.
-fn named(labels: &Labels) -> impl Iterator<Item = String> {
+pub(super) fn named(labels: &Labels) -> impl Iterator<Item = String> {
     let addresses = labels.iter().filter(|(key, _)| {
         let end = key.get(key.len().saturating_sub(ADDRESS.len())..);
         end.is_some_and(|end| end.eq_ignore_ascii_case(ADDRESS))
@@ -239,7 +261,7 @@ fn named(labels: &Labels) -> impl Iterator<Item = String> {
 }
 
 /// Lists all ways to split a name, in the order of `dns/src/core/answer.rs`. The whole name is first, then each split from the right.
-fn readings(name: &str) -> Vec<Reading<'_>> {
+pub(super) fn readings(name: &str) -> Vec<Reading<'_>> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let split = name
         .rmatch_indices('.')

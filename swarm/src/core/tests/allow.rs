@@ -94,28 +94,16 @@ fn before_its_level_nobody_is_kept_out() {
     assert!(error.starts_with("this needs level 2 of the swarm"), "{error}");
     // A manager with an older version of Skep applies the change without checking the label.
     assert_eq!(world.apply(new).refused, None);
-    let odd = limited("odd", 81, mesh, Some("odd"));
-    assert_eq!(world.apply(create(odd.clone())).refused, None);
     assert_eq!((told(&world, "web"), own(&world.state).len()), (String::new(), 0));
     // The service can still be updated, as long as the label does not change.
-    let same = update(&world, odd.clone());
+    let same = update(&world, limited("web", 80, mesh, Some("10.0.0.0/8")));
     assert_eq!(ask(&mut world, same), Ok(()));
-    let other = update(&world, limited("odd", 81, mesh, Some("10.0.0.0/8")));
+    let other = update(&world, limited("web", 80, mesh, Some("10.0.0.0/9")));
     assert!(ask(&mut world, other).is_err());
-    // From level 2 on, the label takes effect. An invalid label is ignored until somebody updates the service.
     raise(&mut world, 2);
-    assert_eq!(
-        (told(&world, "web"), told(&world, "odd")),
-        ("10.0.0.0/8".into(), String::new())
-    );
-    let ignored: Vec<&str> = own(&world.state)
-        .iter()
-        .filter(|own| own.networks.is_err())
-        .map(|own| own.service)
-        .collect();
-    assert_eq!(ignored, ["odd"]);
-    let same = update(&world, odd);
-    let error = ask(&mut world, same).unwrap_err();
+    assert_eq!(told(&world, "web"), "10.0.0.0/8");
+    let odd = update(&world, limited("web", 80, mesh, Some("odd")));
+    let error = ask(&mut world, odd).unwrap_err();
     assert!(
         error.starts_with("invalid label skep.ingress.allow=odd: 'odd'"),
         "{error}"

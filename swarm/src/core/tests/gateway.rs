@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::core::gateway::{IMAGE, STRICT, routed, routes};
+use crate::core::gateway::{IMAGE, STRICT, bindings, routed, routes};
 use crate::core::state::ClusterState;
 use crate::core::table::Edit;
 use crate::model::*;
@@ -206,4 +206,68 @@ fn a_route_to_the_host_never_leads_into_the_mesh() {
         ..PortConfig::default()
     }];
     assert!(obstacle(state).contains("service gate publishes port 80"));
+}
+
+#[test]
+fn a_host_name_stays_bound_to_its_stack() {
+    for host in ["auth", "tasks.auth", "auth.public", "a_auth"] {
+        let state = &mut swarm(4);
+        add(state, "b_auth", &["public"], &[]);
+        let deploy = |state: &mut ClusterState, name: &str, host: &str| {
+            add(state, name, &["public"], &[ROUTER]);
+            ask(state, name, host);
+            bindings::update(state, name);
+            ask(state, name, host)
+        };
+        deploy(state, "a_web", host);
+        for _ in 0..2 {
+            add(state, "a_auth", &["public"], &[]);
+            bindings::update(state, "a_auth");
+            assert_eq!(ask(state, "a_web", host), "a_auth on public");
+            state.services.remove("a_auth");
+            assert!(ask(state, "a_web", host).contains("which is gone"), "{host}");
+        }
+        assert!(deploy(state, "a_new", host).contains("which is gone"), "{host}");
+        assert_eq!(deploy(state, "a_web", "b_auth"), "b_auth on public");
+        assert_eq!(deploy(state, "c_web", "auth"), "b_auth on public");
+    }
+}
+
+#[test]
+fn middlewares_and_load_balancers_are_bound_where_they_resolve_first() {
+    let state = &mut swarm(4);
+    let own = [
+        ROUTER,
+        ("traefik.http.middlewares.own.compress", "true"),
+        ("traefik.http.services.api.loadbalancer.server.port", "80"),
+    ];
+    add(state, "a_api", &["public"], &own);
+    add(
+        state,
+        "b_sso",
+        &["public"],
+        &[("skep.http.middlewares.sso.compress", "true")],
+    );
+    let user = [
+        (
+            "traefik.http.routers.web.middlewares",
+            "Own, sso, office@file, sso@file",
+        ),
+        ("traefik.http.routers.web.service", "api"),
+    ];
+    add(state, "a_web", &["public"], &user);
+    bindings::update(state, "a_web");
+    state.services.remove("a_api");
+    let office = "skep.http.middlewares.office.compress";
+    state
+        .services
+        .edit("gate")
+        .unwrap()
+        .spec
+        .labels
+        .insert(office.into(), "true".into());
+    bindings::update(state, "gate");
+    let item = &routes(state).exposed["a_web"];
+    assert_eq!(item.bound_middlewares, ["office@file", "own"]);
+    assert_eq!(item.bound_load_balancers, ["api"]);
 }

@@ -1,7 +1,6 @@
-//! Reads and checks the labels that steer backups of volumes. Knows the images of clusters that copy their own data.
+//! Reads the labels that steer backups of volumes. Knows the images of clusters that copy their own data.
 
-use crate::core::cron::schedule::Schedule;
-use crate::core::duration;
+use crate::core::labels;
 use crate::model::*;
 
 /// The value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
@@ -14,7 +13,6 @@ pub const PAUSE: &str = "skep.volume.pause";
 pub const FILL: &str = "skep.volume.fill";
 /// The value of a schedule that is never due.
 pub const OFF: &str = "off";
-const LONGEST_PAUSE: Nanos = 600 * SECOND;
 
 /// The last parts of the names of images whose members copy data among themselves.
 const CLUSTERS: [&str; 13] = [
@@ -53,7 +51,7 @@ pub fn schedule(spec: &ServiceSpec) -> Option<&str> {
 
 /// 0 if the service has no such label.
 pub fn pause(spec: &ServiceSpec) -> Nanos {
-    duration::parse(get(spec, PAUSE)).unwrap_or(0)
+    labels::duration(&spec.labels, PAUSE).unwrap_or(0)
 }
 
 /// Whether [`is_cluster`] keeps the service from having backups. The label [`BACKUP`] overrules that.
@@ -75,24 +73,6 @@ pub fn is_cluster(spec: &ServiceSpec) -> bool {
     CLUSTERS.contains(&name)
         || CLUSTER_WORDS.iter().any(|word| name.contains(word))
         || words.any(|word| CLUSTER_OPTIONS.iter().any(|option| word.contains(option)))
-}
-
-/// # Errors
-/// A label is invalid. The message names the label and the reason.
-pub fn check(spec: &ServiceSpec) -> Result<(), String> {
-    if let Some(text) = schedule(spec) {
-        Schedule::parse(text, "").map_err(|error| format!("label {BACKUP}={text}: {error}"))?;
-    }
-    if spec.labels.contains_key(PAUSE) && !(1..=LONGEST_PAUSE).contains(&pause(spec)) {
-        let text = get(spec, PAUSE);
-        return Err(format!(
-            "label {PAUSE}={text}: a duration such as 30s is expected, of at most 10m"
-        ));
-    }
-    match get(spec, FILL) {
-        "" | "true" | "false" => Ok(()),
-        text => Err(format!("label {FILL}: {text:?} is neither true nor false")),
-    }
 }
 
 #[cfg(test)]
@@ -127,25 +107,5 @@ mod tests {
             assert!(!is_cluster(image, "", ""), "{image}");
         }
         assert!(is_cluster("mongo", "--replSet=rs0", ""));
-    }
-
-    #[test]
-    fn labels_are_checked() {
-        let is_valid = |name: &str, value: &str| {
-            let mut spec = ServiceSpec::default();
-            spec.labels.insert(name.to_string(), value.to_string());
-            check(&spec).is_ok()
-        };
-        for (name, value) in [
-            (BACKUP, "off"),
-            (BACKUP, "@hourly"),
-            (PAUSE, "30s"),
-            (FILL, "false"),
-        ] {
-            assert!(is_valid(name, value), "{name}={value}");
-        }
-        for (name, value) in [(BACKUP, "false"), (PAUSE, "0"), (PAUSE, "1h"), (FILL, "no")] {
-            assert!(!is_valid(name, value), "{name}={value}");
-        }
     }
 }

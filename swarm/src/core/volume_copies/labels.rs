@@ -1,8 +1,6 @@
 //! Reads and checks the labels that steer copies of volumes and their fail-over.
 
-use std::ops::RangeInclusive;
-
-use crate::core::duration;
+use crate::core::labels;
 use crate::core::volume_backups::labels::{OFF, get};
 use crate::model::*;
 
@@ -15,33 +13,25 @@ pub const FAILOVER: &str = "skep.volume.failover";
 
 pub const DEFAULT_INTERVAL: Nanos = 60 * SECOND;
 pub const DEFAULT_PAUSE: Nanos = SECOND;
-const INTERVALS: RangeInclusive<Nanos> = SECOND..=24 * 3600 * SECOND;
-const PAUSES: RangeInclusive<Nanos> = SECOND / 1000..=600 * SECOND;
-/// The tasks freeze 10 s before a fail-over, and an agent must be able to restart in the time that is left.
-const WAITS: RangeInclusive<Nanos> = 20 * SECOND..=24 * 3600 * SECOND;
-
-/// Like Go's durations, and `min` may stand for `m`.
-fn within(text: &str, range: RangeInclusive<Nanos>) -> Option<Nanos> {
-    duration::parse(&text.replace("min", "m")).filter(|time| range.contains(time))
-}
 
 /// # Errors
 /// The text is no time between two copies.
 pub fn parse_interval(text: &str) -> Result<Nanos, String> {
-    within(text, INTERVALS).ok_or_else(|| "a duration such as 1m is expected, from 1s to 24h".to_string())
+    labels::parse_duration(COPY, text)
+        .ok_or_else(|| "a duration such as 1m is expected, from 1s to 24h".to_string())
 }
 
 /// The service's own time between two copies.
 pub fn interval(spec: &ServiceSpec) -> Option<Nanos> {
-    within(get(spec, COPY), INTERVALS)
+    labels::duration(&spec.labels, COPY)
 }
 
 pub fn pause(spec: &ServiceSpec) -> Option<Nanos> {
-    within(get(spec, PAUSE), PAUSES)
+    labels::duration(&spec.labels, PAUSE)
 }
 
 pub fn failover(spec: &ServiceSpec) -> Option<Nanos> {
-    within(get(spec, FAILOVER), WAITS)
+    labels::duration(&spec.labels, FAILOVER)
 }
 
 /// Whether the label [`COPY`] asks for copies.
@@ -50,37 +40,15 @@ pub fn is_on(spec: &ServiceSpec) -> bool {
 }
 
 /// # Errors
-/// A label is invalid. The message names the label and the reason.
+/// The labels contradict each other.
 pub fn check(spec: &ServiceSpec) -> Result<(), String> {
-    let rules = [
-        (
-            COPY,
-            get(spec, COPY) == OFF || is_on(spec),
-            "on, off, or a duration from 1s to 24h is expected",
-        ),
-        (
-            PAUSE,
-            pause(spec).is_some(),
-            "a duration such as 2s is expected, of at most 10m",
-        ),
-        (
-            FAILOVER,
-            get(spec, FAILOVER) == "never" || failover(spec).is_some(),
-            "never, or a duration from 20s to 24h is expected",
-        ),
-        (
-            FAILOVER,
-            failover(spec).is_none() || get(spec, COPY) != OFF,
-            "a fail-over needs a copy, and the label skep.volume.copy is off",
-        ),
-    ];
-    match rules
-        .iter()
-        .find(|(name, is_met, _)| spec.labels.contains_key(*name) && !is_met)
-    {
-        Some((name, _, reason)) => Err(format!("label {name}={}: {reason}", get(spec, name))),
-        None => Ok(()),
+    if failover(spec).is_some() && get(spec, COPY) == OFF {
+        let text = get(spec, FAILOVER);
+        return Err(format!(
+            "label {FAILOVER}={text}: a fail-over needs a copy, and the label {COPY} is off"
+        ));
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -88,37 +56,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_checked() {
-        let is_valid = |labels: &[(&str, &str)]| {
-            let labels = labels
-                .iter()
-                .map(|(name, value)| (name.to_string(), value.to_string()));
-            check(&ServiceSpec {
-                labels: labels.collect(),
-                ..ServiceSpec::default()
-            })
-            .is_ok()
-        };
-        for label in [
-            (COPY, "off"),
-            (COPY, "on"),
-            (COPY, "1min"),
-            (PAUSE, "2s"),
-            (FAILOVER, "5m"),
-            (FAILOVER, "never"),
-        ] {
-            assert!(is_valid(&[label]), "{label:?}");
-        }
-        for label in [
-            (COPY, "true"),
-            (COPY, "0"),
-            (COPY, ""),
-            (PAUSE, "1h"),
-            (FAILOVER, "5s"),
-            (FAILOVER, "true"),
-        ] {
-            assert!(!is_valid(&[label]), "{label:?}");
-        }
-        assert!(!is_valid(&[(COPY, OFF), (FAILOVER, "5m")]));
+    fn a_failover_needs_a_copy() {
+        let mut spec = ServiceSpec::default();
+        spec.labels.insert(FAILOVER.into(), "5m".into());
+        assert!(check(&spec).is_ok());
+        spec.labels.insert(COPY.into(), OFF.into());
+        assert!(check(&spec).is_err());
     }
 }

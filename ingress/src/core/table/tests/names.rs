@@ -179,3 +179,31 @@ fn a_retry_finds_the_new_tasks_of_its_own_target() {
     assert_eq!(renewed(&without_a, "http://web.a"), None);
     assert_eq!(renewed(&without_a, "http://web.b").as_deref(), Some("b3"));
 }
+
+#[test]
+fn a_bound_name_does_not_resolve_to_another_stack() {
+    let state_of = |service: &Exposed| {
+        state(
+            &table(&[], vec![service.clone(), of("b", "api", "", &[AUTH])]),
+            "a-web",
+        )
+    };
+    for (reference, bound) in [("Auth", "auth"), ("auth@file", "auth@file"), ("both", "auth")] {
+        let mut service = of(
+            "a",
+            "web",
+            reference,
+            &["middlewares.both.chain.middlewares=auth"],
+        );
+        assert_eq!(state_of(&service), "serves");
+        service.bound_middlewares.push(bound.into());
+        assert!(
+            state_of(&service).starts_with("closed: there is no middleware"),
+            "{reference}"
+        );
+    }
+    let mut service = of("a", "web", "", &["routers.a-web.service=api"]);
+    assert_eq!(state_of(&service), "serves");
+    service.bound_load_balancers.push("api".into());
+    assert!(state_of(&service).ends_with("is gone"));
+}

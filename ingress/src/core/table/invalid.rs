@@ -1,0 +1,50 @@
+//! Keeps the requests of an invalid router with access control away from the other routers of its stack.
+//!
+//! Such a router answers 503 to every request that it may have been meant to get. It never takes a request from another stack,
+//! because one typo could then close every site of the swarm.
+
+use std::collections::HashMap;
+
+use super::index::{Origin, Route};
+use crate::core::rule::{Care, Subject};
+
+/// The invalid routers with access control, by stack.
+#[derive(Debug, Default)]
+pub struct InvalidRoutes(HashMap<String, Vec<Route>>);
+
+impl InvalidRoutes {
+    pub fn new(routes: &[Route]) -> InvalidRoutes {
+        let mut stacks: HashMap<String, Vec<Route>> = HashMap::new();
+        for route in routes
+            .iter()
+            .filter(|route| route.is_guarded && route.spec.estimate.is_some())
+        {
+            for origin in &route.origins {
+                stacks
+                    .entry(origin.stack.clone())
+                    .or_default()
+                    .push(route.clone());
+            }
+        }
+        InvalidRoutes(stacks)
+    }
+
+    /// Returns the invalid route that may have been meant to get the request instead of `found`, or else `found`.
+    pub fn intercept<'a>(&'a self, found: &'a Route, subject: &Subject<'_>) -> &'a Route {
+        let invalid = found.origins.iter().find_map(|origin| {
+            let mut routes = self.0.get(&origin.stack)?.iter();
+            routes.find(|invalid| overrides(invalid, origin, found.spec.priority, subject))
+        });
+        invalid.unwrap_or(found)
+    }
+}
+
+fn overrides(invalid: &Route, origin: &Origin, priority: i64, subject: &Subject<'_>) -> bool {
+    invalid.spec.estimate.as_ref().is_some_and(|estimate| {
+        // Two services without a stack are related only if they share a host.
+        let is_related = !origin.stack.is_empty()
+            || estimate.rule.hosts().is_some()
+            || invalid.origins.iter().any(|own| own.service == origin.service);
+        is_related && estimate.priority >= priority && estimate.rule.matches(subject, Care::Guarded)
+    })
+}
