@@ -28,6 +28,7 @@ pub mod card;
 pub mod causes;
 pub mod condition;
 pub mod desired;
+pub mod hosts;
 pub mod leftover;
 pub mod listing;
 pub mod local_networks;

@@ -23,6 +23,7 @@ mod description;
 mod network;
 mod role;
 mod search;
+mod stopped;
 #[cfg(test)]
 mod tests;
 
@@ -128,6 +129,7 @@ impl Member {
         self.spawn(local_networks::run(view.clone()));
         self.spawn(description::run(engine.clone(), view.description.clone()));
         self.spawn(attachments::run(engine.clone(), view.clone()));
+        self.spawn(stopped::run(common.driver.clone(), view.clone()));
         self.spawn(autostart::run(engine.clone(), view.clone()));
         let door = moves::door::Door::new(view.clone());
         self.spawn(moves::run(common.clone(), view.clone(), door.clone()));

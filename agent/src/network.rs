@@ -16,6 +16,7 @@
 //! - [`lookout`]: the task that notices when others change the firewall;
 //! - [`reach`]: the task that tests the network to other nodes;
 //! - [`tunnel`]: the task that maintains the WireGuard devices of encrypted networks;
+//! - [`resolvers`]: the DNS listeners inside containers;
 //! - `zones`: the DNS server for clients outside the swarm, which runs if the swarm has DNS zones;
 //! - [`twins`]: the Engine's local networks, one for each of the swarm's networks that is used here;
 //! - [`watching`]: reports this node's connections while `skep flows` runs;
@@ -33,6 +34,7 @@ mod keeper;
 mod lookout;
 pub mod reach;
 mod remove;
+pub mod resolvers;
 mod start;
 pub mod tunnel;
 mod twins;
@@ -40,7 +42,7 @@ mod watching;
 mod zones;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,7 +68,6 @@ use crate::ingress::LocalIngress;
 use crate::ingress::io::caretaker::Caretaker;
 use crate::ingress::io::foreign::Finding;
 use crate::io::docker::Engine;
-use crate::network::core::fixed::RESOLVER;
 use crate::network::core::problems::Problem;
 use crate::network::io::driver_socket;
 use crate::network::io::key_file::KeyFile;
@@ -260,9 +261,8 @@ impl Network {
         Arc::clone(&self.dns_counts)
     }
 
-    /// The address of the DNS server that containers on overlay networks use.
-    pub fn resolver(&self) -> Ipv4Addr {
-        RESOLVER
+    pub fn driver(&self) -> Driver {
+        self.driver.clone()
     }
 
     /// Stops the network, with its probes and DNS. With `remove`, the node leaves its swarm, and all of Skep's objects in the kernel

@@ -35,6 +35,7 @@ use crate::io::docker::{ContainerEvent, Engine, EngineError};
 use crate::io::task_files::TaskFiles;
 use crate::moves::store::Store;
 
+mod etc_files;
 mod events;
 mod inspections;
 #[cfg(test)]

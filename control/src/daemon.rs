@@ -172,6 +172,7 @@ pub trait NodeDaemon: Send + Sync + 'static {
         &self,
         network: &str,
         names: Vec<String>,
+        links: BTreeMap<String, String>,
         wished: &Addresses,
     ) -> Result<GrantedAttachment, ApiError>;
     /// Tells which container the reservation became.

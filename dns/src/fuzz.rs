@@ -89,6 +89,7 @@ fn table() -> Table {
             (format!("tasks.{service}"), many_addresses()),
         ]),
         reverse: BTreeMap::from([(address, service.to_string())]),
+        ..Default::default()
     };
     let client = |network: &str, internal_only| Client {
         networks: vec![network.to_string()],

@@ -10,7 +10,7 @@
 //! - [`zones`] and [`outside`]: the data and the server for clients outside the swarm.
 //!
 //! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both
-//! read the table from a watch channel.
+//! read the table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the loopback of each container.
 //!
 //! This crate uses hickory only for the message format. Hickory's server starts one task per datagram, accepts unlimited connections
 //! and logs each query. Hickory's resolver keeps only the records of an upstream answer. Skep's own server and forwarder are short,
@@ -30,5 +30,5 @@ pub mod zones;
 pub use counts::{Counts, Outcome};
 pub use io::socket::INSIDE_MARK;
 pub use outside::{Outside, Standing};
-pub use server::{Server, ServerError};
-pub use table::{Client, Inside, Table, Zone};
+pub use server::{Handle, Server, ServerError, Sockets};
+pub use table::{Client, Inside, StartingTask, Table, Zone};

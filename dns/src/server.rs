@@ -2,10 +2,11 @@
 //! queries when it stops.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_share::Places;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::counts::Counts;
 use crate::io::upstream::Upstream;
 use crate::io::{send_buffer, tcp, udp};
-use crate::service::Service;
+use crate::service::{Origin, Service};
 use crate::table::Table;
 
 /// What is under way gets this long when the server stops.
@@ -35,8 +36,7 @@ pub enum ServerError {
 #[derive(Debug)]
 pub struct Server {
     local_addr: SocketAddr,
-    counts: Arc<Counts>,
-    stop: CancellationToken,
+    handle: Handle,
     tasks: JoinSet<()>,
 }
 
@@ -54,29 +54,24 @@ impl Server {
         table: watch::Receiver<Arc<Table>>,
         upstreams: watch::Receiver<Vec<SocketAddr>>,
     ) -> Result<Self, ServerError> {
-        let socket = bind_udp(bind).map_err(|source| ServerError::Bind {
-            address: bind,
-            transport: "UDP",
-            source,
-        })?;
-        let local_addr = socket.local_addr().unwrap_or(bind);
-        let listener = bind_tcp(local_addr).map_err(|source| ServerError::Bind {
-            address: local_addr,
-            transport: "TCP",
-            source,
-        })?;
-        let service = Arc::new(Service::new(table, Upstream::new(upstreams, local_addr)));
-        let counts = Arc::clone(&service.counts);
-        let stop = CancellationToken::new();
+        let sockets = Sockets::bind(bind)?;
+        let local_addr = sockets.local_addr;
+        let handle = Handle {
+            service: Arc::new(Service::new(table, Upstream::new(upstreams, local_addr))),
+            connections: Places::new(tcp::CONNECTIONS),
+            stop: CancellationToken::new(),
+        };
         let mut tasks = JoinSet::new();
-        tasks.spawn(udp::serve(socket, Arc::clone(&service), stop.clone()));
-        tasks.spawn(tcp::serve(listener, service, stop.clone()));
+        tasks.spawn(handle.clone().serve(sockets, Origin::Source));
         Ok(Self {
             local_addr,
-            counts,
-            stop,
+            handle,
             tasks,
         })
+    }
+
+    pub fn handle(&self) -> Handle {
+        self.handle.clone()
     }
 
     /// The address it listens on, with the port the system chose if it was asked to.
@@ -86,17 +81,80 @@ impl Server {
 
     /// What became of the queries so far.
     pub fn counts(&self) -> Arc<Counts> {
-        Arc::clone(&self.counts)
+        Arc::clone(&self.handle.service.counts)
     }
 
     /// Takes no more queries, gives those under way a second, and ends.
     pub async fn stop(mut self) {
-        self.stop.cancel();
+        self.handle.stop.cancel();
         // Running out of time is no failure: dropping the tasks ends what is left.
         let finished = timeout(GRACE, async { while self.tasks.join_next().await.is_some() {} }).await;
         if finished.is_err() {
             self.tasks.abort_all();
         }
+    }
+}
+
+/// Serves more sockets with the table, the cache and the limits of a [`Server`].
+#[derive(Clone, Debug)]
+pub struct Handle {
+    service: Arc<Service>,
+    connections: Places,
+    stop: CancellationToken,
+}
+
+impl Handle {
+    /// Serves sockets that only one container reaches, until [`Server::stop`]. `client` is that container's key in the table.
+    pub async fn serve_container(self, sockets: Sockets, client: watch::Receiver<IpAddr>) {
+        self.serve(sockets, Origin::Container(client)).await;
+    }
+
+    async fn serve(self, sockets: Sockets, origin: Origin) {
+        // The listeners are separate tasks, so that a flood over UDP does not starve TCP.
+        let mut listeners = JoinSet::new();
+        listeners.spawn(udp::serve(
+            sockets.udp,
+            Arc::clone(&self.service),
+            origin.clone(),
+            self.stop.clone(),
+        ));
+        listeners.spawn(tcp::serve(
+            sockets.tcp,
+            self.service,
+            self.connections,
+            origin,
+            self.stop,
+        ));
+        while listeners.join_next().await.is_some() {}
+    }
+}
+
+/// A UDP socket and a TCP listener on the same address and port.
+#[derive(Debug)]
+pub struct Sockets {
+    udp: UdpSocket,
+    tcp: TcpListener,
+    local_addr: SocketAddr,
+}
+
+impl Sockets {
+    /// Binds in the network namespace of the calling thread. Call it within a tokio runtime.
+    ///
+    /// # Errors
+    /// When the address does not exist or the port is taken.
+    pub fn bind(address: SocketAddr) -> Result<Self, ServerError> {
+        let udp = bind_udp(address).map_err(|source| ServerError::Bind {
+            address,
+            transport: "UDP",
+            source,
+        })?;
+        let local_addr = udp.local_addr().unwrap_or(address);
+        let tcp = bind_tcp(local_addr).map_err(|source| ServerError::Bind {
+            address: local_addr,
+            transport: "TCP",
+            source,
+        })?;
+        Ok(Self { udp, tcp, local_addr })
     }
 }
 

@@ -16,7 +16,25 @@ use crate::counts::{Counts, Outcome};
 use crate::io::upstream::{Upstream, ask_inside};
 use crate::table::{Inside, Table};
 
-/// What both listeners share.
+/// How a listener identifies its clients.
+#[derive(Clone, Debug)]
+pub enum Origin {
+    /// By the source address of each query.
+    Source,
+    /// The listener is inside one container, which has this address in the table.
+    Container(watch::Receiver<IpAddr>),
+}
+
+impl Origin {
+    pub fn client(&self, source: IpAddr) -> IpAddr {
+        match self {
+            Self::Source => source,
+            Self::Container(address) => *address.borrow(),
+        }
+    }
+}
+
+/// What all listeners share.
 #[derive(Debug)]
 pub struct Service {
     table: watch::Receiver<Arc<Table>>,

@@ -20,12 +20,16 @@ pub struct Table {
 /// One local endpoint that asks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Client {
-    /// Ids of its networks in search order: the user's overlays, ingress last.
+    /// Ids of its networks in search order.
     pub networks: Vec<String>,
     /// It has internal networks only: its questions never leave the node (CVE-2024-29018).
     pub internal_only: bool,
     /// Asked for what is not in the table, in place of the node's servers.
     pub own: Option<Inside>,
+    /// The id of the client's service; empty for a standalone container.
+    pub service_id: String,
+    /// The aliases of `--link`, by network id. Each maps to a name on that network. Aliases and names are in lower case.
+    pub links: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// A name server that is asked from inside a container's network namespace: it sees the container ask, and may be one
@@ -46,4 +50,14 @@ pub struct Zone {
     pub names: BTreeMap<String, Vec<IpAddr>>,
     /// Name by address, without the network's name.
     pub reverse: BTreeMap<IpAddr, String>,
+    /// More addresses for keys of `names`: those of tasks that may not listen yet. Tasks of the same service always get them, to
+    /// find their peers. Other clients get them only if the name has no other address, so that a rolling update loses no request.
+    pub starting: BTreeMap<String, Vec<StartingTask>>,
+}
+
+/// One address of a task that is starting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StartingTask {
+    pub service_id: String,
+    pub address: IpAddr,
 }

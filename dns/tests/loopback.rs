@@ -38,7 +38,7 @@ fn zone(name: &str, names: &[(&str, u8)]) -> Zone {
     Zone {
         name: name.into(),
         names,
-        reverse: BTreeMap::new(),
+        ..Zone::default()
     }
 }
 
@@ -47,7 +47,7 @@ fn table() -> Table {
     let client = |network: &str, internal_only| Client {
         networks: vec![network.into()],
         internal_only,
-        own: None,
+        ..Client::default()
     };
     Table {
         clients: (ON_APP.map(|last| (loopback(last), client("a", false))))

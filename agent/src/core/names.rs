@@ -2,7 +2,8 @@
 //! outside the swarm. Some containers also use Docker's own resolver. `dns/src/core/answer.rs` answers the queries.
 //!
 //! The names are the same as in Swarm (moby daemon/libnetwork `addServiceBinding`). A service's name and aliases resolve to its VIP,
-//! or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks, and each container has its own names. The ingress
+//! or to its tasks if it has no VIP (dnsrr). `tasks.NAME` resolves to the tasks, and each container has its own names, which
+//! include its host name. A task without a health check has its names from its start, before it listens. The ingress
 //! network has no names, because services do not reach each other through it.
 //!
 //! If none of the container's networks knows a name, the query goes to Docker's resolver inside the container. That resolver also
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use skep_dns::{Client, Inside, Table, Zone};
+use skep_dns::{Client, Inside, StartingTask, Table, Zone};
 use skep_swarm::model::{
     Address, EndpointItem, Items, NetworkAttachment, NetworkItem, ServiceItem, TaskItem, TaskState,
 };
@@ -23,7 +24,7 @@ const DNS_PORT: u16 = 53;
 
 /// The table for a node with these items. `namespaces` are the network namespaces of local containers, by address.
 pub fn table(items: &Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Table {
-    let known = Known::new(items);
+    let known = Known::new(items, namespaces);
     let mut table = Table::default();
     for network in items.networks.values().filter(|network| !network.ingress) {
         table
@@ -50,10 +51,15 @@ struct Container<'a> {
     attachments: Vec<&'a NetworkAttachment>,
     /// Docker's resolver in the container may know more than the node's servers.
     asks_docker: bool,
+    /// The container may run a VPN. Queries that the node forwarded would bypass its tunnel and its firewall.
+    has_net_admin: bool,
+    service_id: &'a str,
+    /// See [`Client::links`].
+    links: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl<'a> Known<'a> {
-    fn new(items: &'a Items) -> Self {
+    fn new(items: &'a Items, namespaces: &BTreeMap<IpAddr, PathBuf>) -> Self {
         let mut containers: BTreeMap<String, Container> = BTreeMap::new();
         // Task items tell who may ask: a task asks from its start to its end, but has an endpoint only while it runs. Ended tasks
         // are left out, because their addresses may belong to others now.
@@ -62,26 +68,43 @@ impl<'a> Known<'a> {
             let container = Container {
                 attachments: task.networks.iter().collect(),
                 asks_docker: has_servers(task) || task.has_node_local_network(),
+                has_net_admin: task.has_net_admin(),
+                service_id: &task.service_id,
+                links: BTreeMap::new(),
             };
             containers.insert(format!("task/{}", task.id), container);
         }
         for attachment in items.attachments.values() {
-            // A plain container has one attachment for each network. Until an attachment names its container, it counts as a separate
-            // container.
-            let container = match attachment.container_id.as_str() {
-                "" => format!("attachment/{}", attachment.id),
-                id => format!("container/{id}"),
+            // A plain container has one attachment for each network. During `docker network connect`, the new attachment has a
+            // namespace before it has a container id.
+            let mut addresses = attachment.network.addresses.iter();
+            let namespace = addresses.find_map(|address| namespaces.get(&address.ip()));
+            let container = match (namespace, attachment.container_id.as_str()) {
+                (Some(path), _) => format!("namespace/{}", path.display()),
+                (None, "") => format!("attachment/{}", attachment.id),
+                (None, id) => format!("container/{id}"),
             };
             let container = containers.entry(container).or_default();
             container.attachments.push(&attachment.network);
             container.asks_docker = true;
+            let links = attachment
+                .links
+                .iter()
+                .map(|(alias, name)| (key(alias), key(name)));
+            container
+                .links
+                .insert(attachment.network.network_id.clone(), links.collect());
         }
         let mut services: BTreeMap<&str, Vec<_>> = BTreeMap::new();
         for service in items.services.values() {
             services.entry(&service.network_id).or_default().push(service);
         }
         let mut endpoints: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-        for endpoint in items.endpoints.values().filter(|endpoint| !endpoint.draining) {
+        for endpoint in items
+            .endpoints
+            .values()
+            .filter(|endpoint| !endpoint.draining || endpoint.resolves_early)
+        {
             endpoints.entry(&endpoint.network_id).or_default().push(endpoint);
         }
         Self {
@@ -95,17 +118,13 @@ impl<'a> Known<'a> {
     fn zone(&self, network: &NetworkItem) -> Zone {
         let mut zone = Zone {
             name: network.name.clone(),
-            names: BTreeMap::new(),
-            reverse: BTreeMap::new(),
+            ..Zone::default()
         };
         let id = network.network_id.as_str();
         let endpoints = self.endpoints.get(id).map_or(&[][..], Vec::as_slice);
-        let mut tasks: BTreeMap<&str, Vec<IpAddr>> = BTreeMap::new();
+        let mut tasks: BTreeMap<&str, Vec<&EndpointItem>> = BTreeMap::new();
         for endpoint in endpoints {
-            tasks
-                .entry(&endpoint.service_id)
-                .or_default()
-                .extend(ips(&endpoint.addresses));
+            tasks.entry(&endpoint.service_id).or_default().push(endpoint);
         }
         for service in self.services.get(id).into_iter().flatten() {
             let own = tasks.remove(service.service_id.as_str()).unwrap_or_default();
@@ -114,7 +133,7 @@ impl<'a> Known<'a> {
         for endpoint in endpoints {
             let addresses = ips(&endpoint.addresses);
             for name in &endpoint.names {
-                add_all(&mut zone, name, &addresses);
+                add_endpoints(&mut zone, name, &[endpoint]);
             }
             if let Some(name) = endpoint.names.first() {
                 let known = addresses.into_iter().map(|address| (address, name.clone()));
@@ -133,41 +152,72 @@ impl<'a> Known<'a> {
                 all.map(|address| address.ip())
             };
             let namespace = addresses().find_map(|address| namespaces.get(&address));
-            let networks = || {
-                attachments
-                    .iter()
-                    .filter_map(|attached| self.items.networks.get(&attached.network_id))
-            };
+            let mut networks: Vec<&NetworkItem> = attachments
+                .iter()
+                .filter_map(|attached| self.items.networks.get(&attached.network_id))
+                .collect();
+            // Docker searches a container's networks in this order (moby libnetwork `Endpoint.Less`).
+            networks.sort_by_key(|network| (network.internal, &network.name));
+            // Also true while none of the container's networks is known, so that no query leaks in case of doubt.
+            let internal_only = networks.iter().all(|network| network.internal);
             let client = Client {
-                networks: networks()
+                networks: networks
+                    .iter()
                     .filter(|network| !network.ingress && !network.is_node_local())
                     .map(|network| network.network_id.clone())
                     .collect(),
-                // Also true while none of the container's networks is known, so that no query leaks in case of doubt.
-                internal_only: networks().all(|network| network.internal),
+                internal_only,
+                service_id: container.service_id.to_string(),
+                links: container.links.clone(),
                 own: namespace
-                    .filter(|_| container.asks_docker)
+                    .filter(|_| container.asks_docker || (container.has_net_admin && !internal_only))
                     .map(|namespace| Inside {
                         namespace: namespace.clone(),
                         address: SocketAddr::new(DOCKER_RESOLVER.into(), DNS_PORT),
                     }),
             };
-            // The question leaves by whichever network has the default route, ingress included.
+            // A query may come from any of the container's addresses, ingress included.
             clients.extend(addresses().map(|address| (address, client.clone())));
         }
         clients
     }
 }
 
-fn add_service(zone: &mut Zone, service: &ServiceItem, tasks: &[IpAddr]) {
+fn add_service(zone: &mut Zone, service: &ServiceItem, tasks: &[&EndpointItem]) {
     let vips = ips(&service.vips);
-    let itself = if vips.is_empty() { tasks } else { &vips };
     for name in std::iter::once(&service.name).chain(&service.aliases) {
-        add_all(zone, name, itself);
-        add_all(zone, &format!("tasks.{name}"), tasks);
+        if vips.is_empty() {
+            add_endpoints(zone, name, tasks);
+        } else {
+            add_all(zone, name, &vips);
+        }
+        add_endpoints(zone, &format!("tasks.{name}"), tasks);
     }
     zone.reverse
         .extend(vips.into_iter().map(|vip| (vip, service.name.clone())));
+}
+
+fn add_endpoints(zone: &mut Zone, name: &str, endpoints: &[&EndpointItem]) {
+    let mut running = Vec::new();
+    for endpoint in endpoints {
+        if !endpoint.resolves_early {
+            running.extend(ips(&endpoint.addresses));
+            continue;
+        }
+        let starting = zone.starting.entry(key(name)).or_default();
+        for address in ips(&endpoint.addresses) {
+            if starting.iter().all(|task| task.address != address) {
+                let service_id = endpoint.service_id.clone();
+                starting.push(StartingTask { service_id, address });
+            }
+        }
+    }
+    add_all(zone, name, &running);
+}
+
+/// The form in which the table stores a name.
+fn key(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
 }
 
 fn has_servers(task: &TaskItem) -> bool {
@@ -181,7 +231,7 @@ fn add_all(zone: &mut Zone, name: &str, addresses: &[IpAddr]) {
     if name.is_empty() {
         return;
     }
-    let known = zone.names.entry(name.to_ascii_lowercase()).or_default();
+    let known = zone.names.entry(key(name)).or_default();
     for address in addresses {
         if !known.contains(address) {
             known.push(*address);

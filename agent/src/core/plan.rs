@@ -349,6 +349,8 @@ pub fn status(
         err,
         container: container.map(container_status),
         is_data_elsewhere: container.is_some_and(|container| container.is_data_elsewhere),
+        resolves_early: state == TaskState::Starting
+            && container.is_some_and(|container| container.health == Health::Unchecked),
         ..TaskStatus::default()
     }
 }

@@ -143,9 +143,10 @@ impl NodeDaemon for Daemon {
         &self,
         network: &str,
         names: Vec<String>,
+        links: BTreeMap<String, String>,
         wished: &Addresses,
     ) -> Result<GrantedAttachment, ApiError> {
-        attach::attach(&self.member_view()?, network, names, wished).await
+        attach::attach(&self.member_view()?, network, names, links, wished).await
     }
 
     async fn attached(&self, attachment_id: &str, container_id: &str) -> Result<(), ApiError> {

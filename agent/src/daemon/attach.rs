@@ -1,6 +1,7 @@
 //! Gets a container's address from the managers for `docker run --network` with an attachable overlay. Fails if the address or this
 //! node's network is not ready in time. `member/attachments.rs` releases the address.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ pub async fn attach(
     view: &View,
     network: &str,
     names: Vec<String>,
+    links: BTreeMap<String, String>,
     wished: &Addresses,
 ) -> Result<GrantedAttachment, ApiError> {
     let request = CreateAttachment {
@@ -31,6 +33,7 @@ pub async fn attach(
         node_id: view.node_id.clone(),
         network: network.to_string(),
         names,
+        links,
         address: wished.v4.clone(),
         address_v6: wished.v6.clone(),
     };
@@ -142,6 +145,7 @@ async fn update(view: &View, id: &str, container_id: Option<String>) -> Result<(
         node_id: view.node_id.clone(),
         remove: container_id.is_none(),
         container_id: container_id.clone(),
+        stopped: None,
     };
     match view.manager() {
         Some(manager) => manager

@@ -316,6 +316,15 @@ impl Engine {
         Ok(key.filter(|key| !key.is_empty()))
     }
 
+    /// The container's host name.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn hostname(&self, id: &str) -> Result<String, EngineError> {
+        let config = self.inspect(id).await?.config;
+        Ok(config.and_then(|config| config.hostname).unwrap_or_default())
+    }
+
     /// Creates a task's container on all its networks. Answers its id.
     ///
     /// # Errors

@@ -80,6 +80,7 @@ async fn give_back(view: &View, attachment: &AttachmentItem) {
         node_id: view.node_id.clone(),
         container_id: None,
         remove: true,
+        stopped: None,
     };
     match view.client.update_attachment(request).await {
         Ok(_) => tracing::info!(attachment = %attachment.id, "the address of a removed container is free"),

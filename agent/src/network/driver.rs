@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,9 +32,9 @@ use crate::network::io::host_ports::{HostPorts, PortError, PortRequest};
 use crate::network::io::links::{LinkError, Links};
 use crate::network::io::port_proxy::{Aliases, Proxy};
 use crate::network::io::records_file::RecordsFile;
-use crate::network::io::sandbox::{self, SandboxError};
+use crate::network::io::sandbox;
 use crate::network::io::sysctl;
-use crate::network::{Feed, tunnel};
+use crate::network::{Feed, resolvers, tunnel};
 use crate::publish::publish;
 
 /// How long a call from Docker waits for the data plane. The data plane normally starts from local files just after the driver.
@@ -66,8 +67,6 @@ pub enum DriverError {
     Link(#[from] LinkError),
     #[error(transparent)]
     File(#[from] FileError),
-    #[error(transparent)]
-    Sandbox(#[from] SandboxError),
 }
 
 /// What the driver needs from a running network.
@@ -79,6 +78,7 @@ pub struct Plane {
     /// MTU of containers' interfaces, in bytes.
     pub mtu: watch::Receiver<u32>,
     pub tunnel: watch::Receiver<tunnel::State>,
+    pub resolvers: watch::Receiver<resolvers::Statuses>,
 }
 
 /// A request to apply the current state. If that fails, the answer is an error text for the user.
@@ -386,18 +386,43 @@ impl Driver {
     async fn join(&self, request: &wire::Join) -> Result<Value, DriverError> {
         let plane = self.plane().await?;
         let plan = self.shared.state.lock().await.records.join(request, RESOLVER)?;
-        let plug = self.plug(&plane, &request.endpoint_id, &plan);
-        let lead = async {
-            if plan.is_first {
-                sandbox::lead_names(PathBuf::from(&request.sandbox_key)).await?;
+        let connect = async {
+            self.plug(&plane, &request.endpoint_id, &plan).await?;
+            // Older Engines create the namespace only after this call.
+            if !plan.is_first || !sandbox::is_there(Path::new(&request.sandbox_key)) {
+                return Ok(());
             }
-            Ok::<_, DriverError>(())
+            let ready = timeout(PLANE_DEADLINE, self.wait_for_resolver(plan.address)).await;
+            ready.map_err(|_| DriverError::NotApplied("its DNS did not start in time".to_string()))?
         };
-        if let Err(error) = tokio::try_join!(plug, lead) {
+        if let Err(error) = connect.await {
             self.unplug(&request.endpoint_id).await?;
             return Err(error);
         }
         Ok(to_value(&plan.answer))
+    }
+
+    /// Waits until the container with this address resolves the swarm's names at 127.0.0.11.
+    ///
+    /// # Errors
+    /// When the container's resolver fails, or the network stops.
+    pub async fn wait_for_resolver(&self, address: Ipv4Addr) -> Result<(), DriverError> {
+        let mut statuses = self.plane().await?.resolvers;
+        loop {
+            let locals = self.shared.locals.borrow().clone();
+            let local = locals.values().find(|local| local.address == address);
+            let status = local.and_then(|local| statuses.borrow().get(&local.container).cloned());
+            match status {
+                Some(resolvers::Status::Ready) => return Ok(()),
+                Some(resolvers::Status::Failed(error)) => return Err(DriverError::NotApplied(error)),
+                Some(resolvers::Status::Starting) | None => {}
+            }
+            if statuses.changed().await.is_err() {
+                return Err(DriverError::NotApplied(
+                    "the network of this node has stopped".to_string(),
+                ));
+            }
+        }
     }
 
     async fn plug(&self, plane: &Plane, endpoint_id: &str, plan: &JoinPlan) -> Result<(), DriverError> {

@@ -47,6 +47,7 @@ use crate::network::io::passing_file::PassingFile;
 use crate::network::io::{nft, resolv_conf, sysctl};
 use crate::network::lookout::Seen;
 use crate::network::remove::remove_host_objects;
+use crate::network::resolvers::Resolvers;
 use crate::network::tunnel::State;
 use crate::network::{Feed, NetworkConfig, NetworkError, flows, zones};
 use crate::publish::publish;
@@ -156,6 +157,7 @@ pub struct Keeper {
     pub sinks: Sinks,
     pub guards: Guards,
     pub zones: zones::Keeper,
+    pub resolvers: Resolvers,
     /// The script of the nftables table that is currently installed; empty if the table's state is unknown.
     pub firewall: String,
     /// An error if the last update found no interface with the data path address.
@@ -324,8 +326,10 @@ impl Keeper {
             self.not_attached(ifindex, reason, &locals, &snapshot, problems)
         });
         let visible = tables::visible(&inputs);
-        let dns = names::table(&visible, &namespaces(&locals));
-        self.sinks.dns.send_replace(Arc::new(dns));
+        let dns = Arc::new(names::table(&visible, &namespaces(&locals)));
+        self.sinks.dns.send_replace(dns.clone());
+        self.resolvers.sync(&locals, &dns);
+        problems.extend(self.resolvers.problems());
         let gateway = told(&visible, &locals).map(Arc::new);
         publish(&self.sinks.gateway, gateway);
         publish(&self.sinks.watched, watched(desired));

@@ -14,6 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::core::fixed::{MESH_ADDRESS, NAMESPACE, RESOLVER};
 use super::keeper::{Keeper, Sinks, Sources, datapath_config};
+use super::resolvers::Resolvers;
 use super::{
     DNS_PORT, Driver, Feed, Network, NetworkConfig, NetworkError, QUEUE, bridges, lookout, reach, tunnel,
     zones,
@@ -117,6 +118,8 @@ pub async fn start(
     let bridges = bridges::run(engine.clone(), driver.clone(), sinks.bridges.subscribe());
     let keys = KeyFile::new(&config.state_dir);
     let zones = zones::Keeper::new(config.identity.clone());
+    let resolvers = Resolvers::new(dns.handle());
+    let resolver_statuses = resolvers.statuses();
     let keeper = Keeper {
         namespace: namespace.clone(),
         config,
@@ -129,6 +132,7 @@ pub async fn start(
         sinks,
         guards: Guards::default(),
         zones,
+        resolvers,
         firewall: String::new(),
         underlay: Ok(()),
         has_stood: false,
@@ -137,6 +141,7 @@ pub async fn start(
     driver.set_plane(Some(Plane {
         desired: desired.clone(),
         apply,
+        resolvers: resolver_statuses,
         mtu: told.mtu.clone(),
         tunnel: tunnel.state.clone(),
     }));

@@ -3,10 +3,8 @@
 //! `--stop-grace-period`.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use skep_plumbing::or_empty;
 use skep_swarm::core::ports::is_dynamic;
 use skep_swarm::core::sockets::Sockets;
 use skep_swarm::model::{NetworkAttachment, Protocol, TaskItem, TaskState, predefined_name};
@@ -14,6 +12,7 @@ use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::etc_files::{self, HostsError};
 use super::turns::Turns;
 use crate::backups::fill::{Filler, swap_in_the_way};
 use crate::common::View;
@@ -23,10 +22,8 @@ use crate::core::condition::Part;
 use crate::core::desired::Desired;
 use crate::core::payloads::{self, PayloadError};
 use crate::core::plan::{Action, LISTEN_DEADLINE_MS, Millis};
-use crate::core::remap::Remap;
-use crate::core::resolv::{resolv_conf, search_of};
 use crate::gateway::GatewayFiles;
-use crate::io::blocking::blocking;
+use crate::io::blocking::{blocking, in_place};
 use crate::io::docker::create::{self, NodeContext, creation, values};
 use crate::io::docker::pulls::Pulls;
 use crate::io::docker::{Engine, EngineError, image, own_image};
@@ -278,15 +275,9 @@ impl Worker {
             // The node's DNS is reached through overlays.
             return Ok(context);
         }
-        let file = write_resolv_conf(
-            self.files.directory(&task.id),
-            task,
-            &network,
-            self.engine.remap(),
-        )
-        .await;
-        context.resolv_conf =
-            Some(file.map_err(|e| rejected(format!("write resolv.conf of the task: {e}")))?);
+        let directory = self.files.directory(&task.id);
+        let files = in_place(|| etc_files::create(&directory, task, &desired.items, self.engine.remap()));
+        context.etc_files = files.map_err(|error| rejected(chain(&error)))?;
         Ok(context)
     }
 
@@ -366,6 +357,9 @@ impl Worker {
             Ok(call) => call,
             Err(outcome) => return outcome,
         };
+        if let Err(outcome) = self.finish_etc_files(task_id, &container_id).await {
+            return outcome;
+        }
         let started = self.engine.start(&container_id).await;
         drop((turn, call));
         match started {
@@ -409,6 +403,26 @@ impl Worker {
                 .run_until_cancelled(network.applied().wait_for(|&at| at >= desired.index))
                 .await;
         }
+    }
+
+    async fn finish_etc_files(&self, task_id: &str, container_id: &str) -> Result<(), Outcome> {
+        let desired = self.view.desired.borrow().clone();
+        let Some(task) = desired.task(task_id).filter(|_| self.view.has_data_plane) else {
+            return Ok(());
+        };
+        let directory = self.files.directory(task_id);
+        if let Some(network) = self.view.network() {
+            etc_files::use_loopback_when_ready(&network, &directory, task);
+        }
+        let filled =
+            etc_files::fill_hosts(&self.engine, &directory, task, &desired.items, container_id).await;
+        filled.map_err(|error| match error {
+            HostsError::Engine(error) if error.status() == Some(404) => {
+                Outcome::Look(container_id.to_string())
+            }
+            HostsError::Engine(error) => again(&error),
+            error => rejected(chain(&error)),
+        })
     }
 
     async fn is_gone(&self, container_id: &str) -> bool {
@@ -610,12 +624,7 @@ fn shares_sockets(task: &TaskItem) -> bool {
 /// Whether nothing in the container can need the kernel to follow its connections: it is on overlays alone, and may have no
 /// firewall of its own.
 fn is_untracked(task: &TaskItem) -> bool {
-    let is_firewall = |name: &String| {
-        let name = name.to_ascii_uppercase();
-        ["ALL", "NET_ADMIN"].contains(&name.trim_start_matches("CAP_"))
-    };
-    let capabilities = &task.spec.container.capability_add;
-    !task.networks.is_empty() && !task.has_node_local_network() && !capabilities.iter().any(is_firewall)
+    !task.networks.is_empty() && !task.has_node_local_network() && !task.has_net_admin()
 }
 
 fn rejected(err: String) -> Outcome {
@@ -645,25 +654,4 @@ async fn follow_tables(network: &Network, index: u64) {
     if tokio::time::timeout(TABLES_DEADLINE, followed).await.is_err() {
         tracing::warn!(index, "the data plane has not followed yet");
     }
-}
-
-async fn write_resolv_conf(
-    directory: PathBuf,
-    task: &TaskItem,
-    network: &Network,
-    remap: Remap,
-) -> std::io::Result<PathBuf> {
-    let host = or_empty(tokio::fs::read_to_string("/etc/resolv.conf").await)?;
-    let text = resolv_conf(
-        network.resolver(),
-        &search_of(&host),
-        task.spec.container.dns.as_ref(),
-    );
-    tokio::fs::create_dir_all(&directory).await?;
-    let file = directory.join("resolv.conf");
-    tokio::fs::write(&file, text).await?;
-    // Root in a container may edit the file.
-    let (uid, gid) = remap.on_host(0, 0).unzip();
-    std::os::unix::fs::chown(&file, uid, gid)?;
-    Ok(file)
 }

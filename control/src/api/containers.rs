@@ -96,10 +96,7 @@ async fn create(api: &Api, mut call: Call, query: &Query) -> Answer {
             "the container gets another socket than it asked for; label skep.docker-socket=engine is for the Engine's"
         );
     }
-    let names = match query.get("name") {
-        "" => Vec::new(),
-        name => vec![name.to_string()],
-    };
+    let names = container::names(query.get("name"), &body);
     let mut attachments = Vec::new();
     for wish in container::wishes(&body) {
         let Some(network) = overlay_of(api, &wish.network).await? else {
@@ -268,7 +265,11 @@ pub async fn attach(api: &Api, wish: Wish, names: &[String]) -> Result<Option<Ne
             .filter(|alias| !names.contains(alias))
             .cloned(),
     );
-    match api.daemon.attach(&wish.network, all, &wish.addresses).await {
+    match api
+        .daemon
+        .attach(&wish.network, all, wish.links.clone(), &wish.addresses)
+        .await
+    {
         Ok(grant) => Ok(Some(NewAttachment {
             wish,
             id: grant.attachment_id,

@@ -2,7 +2,8 @@
 //! other servers. `agent/src/core/names.rs` decides which names exist and which containers may ask other servers.
 //!
 //! The look-up follows moby's resolver (daemon/libnetwork: `Sandbox.ResolveName`). It first tries the whole name in each of the
-//! client's networks, in order. It then splits the name into `name.network` at each dot, starting from the right.
+//! client's networks, in order. It then splits the name into `name.network` at each dot, starting from the right. The aliases of
+//! `--link` come before other names.
 
 use std::net::IpAddr;
 
@@ -19,7 +20,9 @@ pub enum Kind {
     Aaaa,
     /// Every address, of either family.
     Any,
-    /// A type the table never holds: a known name has no data of it.
+    /// As in Swarm, a known name has no MX record. Mail for that name then goes to the container.
+    Mx,
+    /// A type that the table never holds, such as TXT or SOA. It is forwarded even for a known name, which may also be a public one.
     Other,
 }
 
@@ -53,15 +56,19 @@ pub fn answer(table: &Table, client: IpAddr, question: &Question, turn: u64) -> 
     let Some(client) = table.clients.get(&client.to_canonical()) else {
         return Answer::Refused;
     };
+    // A container's own server is asked from where the container is, so it reaches no more than that does.
+    let may_forward = !client.internal_only || client.own.is_some();
     let found = match question {
+        Question::Name {
+            kind: Kind::Other, ..
+        } if may_forward => None,
         Question::Name { name, kind } => find_name(table, client, name, *kind, turn),
         Question::Reverse(address) => find_address(table, client, *address),
     };
     match found {
         Some(answer) => answer,
-        // A container's own server is asked from where the container is, so it reaches no more than that does.
-        None if client.internal_only && client.own.is_none() => Answer::NxDomain,
-        None => Answer::Forward,
+        None if may_forward => Answer::Forward,
+        None => Answer::NxDomain,
     }
 }
 
@@ -77,17 +84,19 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: Kind, turn: u64) 
         .map(|(at, _)| (&name[..at], Some(&name[at + 1..])));
     let mut known = false;
     for (name, network) in whole.chain(split) {
-        for zone in zones(table, client) {
+        let linked = client.networks.iter().filter_map(|id| {
+            let target = client.links.get(id)?.get(name)?;
+            Some((table.networks.get(id)?, target.as_str()))
+        });
+        for (zone, name) in linked.chain(zones(table, client).map(|zone| (zone, name))) {
             if network.is_some_and(|network| !zone.name.eq_ignore_ascii_case(network)) {
                 continue;
             }
-            let Some(all) = zone.names.get(name) else { continue };
+            let Some(mut addresses) = addresses_of(zone, client, name) else {
+                continue;
+            };
             known = true;
-            let mut addresses: Vec<IpAddr> = all
-                .iter()
-                .copied()
-                .filter(|address| fits(kind, address))
-                .collect();
+            addresses.retain(|address| fits(kind, address));
             if !addresses.is_empty() {
                 shuffle(&mut addresses, turn);
                 return Some(Answer::Addresses(addresses));
@@ -100,12 +109,25 @@ fn find_name(table: &Table, client: &Client, name: &str, kind: Kind, turn: u64) 
     None
 }
 
+/// `None` if the zone does not have the name.
+fn addresses_of(zone: &Zone, client: &Client, name: &str) -> Option<Vec<IpAddr>> {
+    let running = zone.names.get(name)?;
+    let starting = zone
+        .starting
+        .get(name)
+        .into_iter()
+        .flatten()
+        .filter(|task| running.is_empty() || task.service_id == client.service_id)
+        .map(|task| task.address);
+    Some(running.iter().copied().chain(starting).collect())
+}
+
 fn fits(kind: Kind, address: &IpAddr) -> bool {
     match kind {
         Kind::A => address.is_ipv4(),
         Kind::Aaaa => address.is_ipv6(),
         Kind::Any => true,
-        Kind::Other => false,
+        Kind::Mx | Kind::Other => false,
     }
 }
 

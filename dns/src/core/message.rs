@@ -139,6 +139,7 @@ fn question(query: &Query) -> Question {
         RecordType::A => Kind::A,
         RecordType::AAAA => Kind::Aaaa,
         RecordType::ANY => Kind::Any,
+        RecordType::MX => Kind::Mx,
         _ => Kind::Other,
     };
     // Escapes odd bytes (a dot within a label among them), so that nothing but the name itself matches.

@@ -4,12 +4,12 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use crate::table::Table;
 
-/// Replies that are kept; one more, and all are forgotten.
-const MAX_REPLIES: usize = 4096;
+/// Replies that one listener keeps; one more, and all are forgotten.
+const MAX_REPLIES: usize = 256;
 /// Bytes of a query whose reply is kept. A name's question is shorter.
 const MAX_QUERY: usize = 128;
 const ID: usize = 2;
@@ -17,15 +17,20 @@ const ID: usize = 2;
 /// By client, and by query without its id.
 #[derive(Debug, Default)]
 pub struct Replies {
-    table: Arc<Table>,
+    /// Weak, because each idle listener would otherwise keep an old table in memory.
+    table: Weak<Table>,
     count: usize,
     kept: HashMap<IpAddr, HashMap<Vec<u8>, Vec<u8>>>,
 }
 
 impl Replies {
+    fn is_for(&self, table: &Arc<Table>) -> bool {
+        std::ptr::eq(self.table.as_ptr(), Arc::as_ptr(table))
+    }
+
     /// What this table's answer was.
     pub fn get(&self, table: &Arc<Table>, client: IpAddr, query: &[u8]) -> Option<Vec<u8>> {
-        if !Arc::ptr_eq(&self.table, table) {
+        if !self.is_for(table) {
             return None;
         }
         let (id, question) = query.split_at_checked(ID)?;
@@ -39,9 +44,9 @@ impl Replies {
         if query.len() > MAX_QUERY || !is_lasting(reply) {
             return;
         }
-        if !Arc::ptr_eq(&self.table, table) || self.count >= MAX_REPLIES {
+        if !self.is_for(table) || self.count >= MAX_REPLIES {
             *self = Self {
-                table: Arc::clone(table),
+                table: Arc::downgrade(table),
                 ..Self::default()
             };
         }

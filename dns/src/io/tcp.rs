@@ -16,19 +16,25 @@ use tracing::debug;
 
 use super::frames::{read_query, write_reply};
 use crate::core::message::Transport;
-use crate::service::{First, Service};
+use crate::service::{First, Origin, Service};
 
-const CONNECTIONS: Limits = Limits {
+pub const CONNECTIONS: Limits = Limits {
     in_all: 256,
     of_one: 32,
     grace: Duration::ZERO,
 };
 
 /// Serves until `stop` is cancelled; open connections finish their current query.
-pub async fn serve(listener: TcpListener, service: Arc<Service>, stop: CancellationToken) {
-    let places = Places::new(CONNECTIONS);
+pub async fn serve(
+    listener: TcpListener,
+    service: Arc<Service>,
+    places: Places,
+    origin: Origin,
+    stop: CancellationToken,
+) {
     let mut open = JoinSet::new();
-    let talk = |stream, client| {
+    let talk = |stream, source| {
+        let client = origin.client(source);
         let (place, service, stop) = (places.take(client), Arc::clone(&service), stop.clone());
         async move {
             let answering = answer(stream, client, &place, &service, &stop);

@@ -15,7 +15,7 @@ use tracing::{debug, error, warn};
 use super::upstream::PENDING;
 use crate::core::message::{MAX_QUERY, Transport};
 use crate::core::replies::Replies;
-use crate::service::{First, Service};
+use crate::service::{First, Origin, Service};
 
 /// Before the socket is read again after an error, so that a lasting one does not spin.
 pub const ERROR_PAUSE: Duration = Duration::from_millis(50);
@@ -25,7 +25,7 @@ pub const BATCH: usize = 64;
 
 /// Serves until `stop` is cancelled, then finishes what is being asked upstream.
 /// Only such questions get a task of their own, and their number is bounded by admission.
-pub async fn serve(socket: UdpSocket, service: Arc<Service>, stop: CancellationToken) {
+pub async fn serve(socket: UdpSocket, service: Arc<Service>, origin: Origin, stop: CancellationToken) {
     let socket = Arc::new(socket);
     let mut pending = JoinSet::new();
     let mut buffer = vec![0; MAX_QUERY];
@@ -40,12 +40,21 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, stop: CancellationT
             // Tasks that have lost their place must end before a flood starts more.
             ready = socket.readable(), if pending.len() < 2 * PENDING.in_all => ready,
         };
-        if let Err(error) =
-            ready.and_then(|()| batch(&socket, &service, &mut replies, &mut buffer, &mut pending))
-        {
+        if let Err(error) = ready.and_then(|()| {
+            batch(
+                &socket,
+                &service,
+                &origin,
+                &mut replies,
+                &mut buffer,
+                &mut pending,
+            )
+        }) {
             warn!(error = %chain(&error), "receive a DNS query over UDP");
             tokio::time::sleep(ERROR_PAUSE).await;
         }
+        // Waiting for readiness never yields while queries keep coming. Without this, each flooding container would occupy a thread.
+        tokio::task::coop::consume_budget().await;
     }
     while let Some(done) = pending.join_next().await {
         report(done);
@@ -56,6 +65,7 @@ pub async fn serve(socket: UdpSocket, service: Arc<Service>, stop: CancellationT
 fn batch(
     socket: &Arc<UdpSocket>,
     service: &Service,
+    origin: &Origin,
     replies: &mut Replies,
     buffer: &mut [u8],
     pending: &mut JoinSet<()>,
@@ -66,16 +76,17 @@ fn batch(
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             received => received?,
         };
+        let address = origin.client(client.ip());
         let query = &buffer[..length];
-        if let Some(reply) = replies.get(&table, client.ip(), query) {
+        if let Some(reply) = replies.get(&table, address, query) {
             send(socket, client, &reply);
             continue;
         }
-        match service.begin(client.ip(), query, Transport::Udp) {
+        match service.begin(address, query, Transport::Udp) {
             First::Nothing => {}
             First::Reply(reply) => {
                 send(socket, client, &reply);
-                replies.put(&table, client.ip(), query, &reply);
+                replies.put(&table, address, query, &reply);
             }
             First::Pending(question) => {
                 let socket = Arc::clone(socket);

@@ -8,6 +8,7 @@
 //! both ways share.
 
 pub mod catalog;
+mod names;
 mod peers;
 mod stale;
 pub mod view;
@@ -121,6 +122,8 @@ fn needs(state: &ClusterState, node_id: &str) -> Items {
             id: attachment.id.clone(),
             network: attachment.network.clone(),
             container_id: attachment.container_id.clone(),
+            links: attachment.links.clone(),
+            stopped: attachment.stopped,
         });
     }
     items
@@ -212,7 +215,7 @@ fn peer(node: &Node) -> PeerItem {
     }
 }
 
-/// Whether the task is starting. Such a task is not yet in DNS or behind a VIP. Other nodes must still know its address, or they would
+/// Whether the task is starting. Such a task is not yet behind a VIP. Other nodes must still know its address, or they would
 /// drop its first packets as forged.
 fn starts(state: &ClusterState, task: &Task) -> bool {
     let on_its_way = (TaskState::Assigned as i32..TaskState::Running as i32).contains(&task.status.state);
@@ -316,22 +319,16 @@ fn endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointItem> {
     let Some(draining) = in_tables(state, task).or_else(|| starts(state, task).then_some(true)) else {
         return Vec::new();
     };
-    let short_id = task
-        .status
-        .container
-        .as_ref()
-        .and_then(|c| c.container_id.get(..12));
+    let names = names::of_task(state, task);
     let item = |network: &NetworkAttachment| EndpointItem {
         id: task.id.clone(),
         network_id: network.network_id.clone(),
         service_id: task.service_id.clone(),
         addresses: network.addresses.clone(),
         node_index: node_index(state, &task.node_id),
-        names: [task_name(task)]
-            .into_iter()
-            .chain(short_id.map(str::to_string))
-            .collect(),
+        names: names.clone(),
         draining,
+        resolves_early: task.status.resolves_early && starts(state, task),
     };
     task.networks
         .iter()
@@ -350,7 +347,8 @@ fn endpoint(state: &ClusterState, attachment: &Attachment) -> Option<EndpointIte
         addresses: network.addresses.clone(),
         node_index: node_index(state, &attachment.node_id),
         names: attachment.names.iter().cloned().chain(short_id).collect(),
-        draining: false,
+        draining: attachment.stopped,
+        resolves_early: false,
     })
 }
 

@@ -249,7 +249,7 @@ pub fn holds_addresses(task: &Task) -> bool {
 
 /// Whether the task is in the tables for DNS, virtual IPs and published ports. Returns `None` if it is absent, `Some(true)` if it is
 /// draining, and `Some(false)` otherwise. The tables hold only running tasks on nodes that are not down. A task that was told to stop
-/// before it ran is never added.
+/// before it ran is never added. DNS also has some starting tasks: see [`TaskStatus::resolves_early`].
 pub fn in_tables(state: &ClusterState, task: &Task) -> Option<bool> {
     let runs = observed(task) == TaskState::Running as i32 && state.may_run(&task.node_id);
     let draining = !is_wanted(task) || is_evicted(task);

@@ -322,12 +322,15 @@ pub struct EndpointItem {
     pub addresses: Vec<Address>,
     #[prost(uint32, tag = "5")]
     pub node_index: u32,
-    /// Names of the container itself (container name, short id, an attachment's aliases).
+    /// Names of the container itself (container name, short id, host name, an attachment's aliases).
     #[prost(string, repeated, tag = "6")]
     pub names: Vec<String>,
     /// The endpoint stays reachable at its address, but no virtual IP and no name leads to it.
     #[prost(bool, tag = "7")]
     pub draining: bool,
+    /// The task is starting and may not listen yet. Its names resolve although `draining` is set.
+    #[prost(bool, tag = "8")]
+    pub resolves_early: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -382,6 +385,12 @@ pub struct AttachmentItem {
     pub network: NetworkAttachment,
     #[prost(string, tag = "3")]
     pub container_id: String,
+    /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
+    #[prost(btree_map = "string, string", tag = "4")]
+    pub links: BTreeMap<String, String>,
+    /// See [`Attachment::stopped`].
+    #[prost(bool, tag = "5")]
+    pub stopped: bool,
 }
 
 /// The gateway's own service, whose labels are the gateway's settings.
@@ -536,6 +545,14 @@ impl TaskItem {
     /// Whether the task is on a network where the node's Engine gives out the address.
     pub fn has_node_local_network(&self) -> bool {
         self.networks.iter().any(|network| network.addresses.is_empty())
+    }
+
+    /// Whether the task may change its own firewall and routes.
+    pub fn has_net_admin(&self) -> bool {
+        self.spec.container.capability_add.iter().any(|name| {
+            let name = name.to_ascii_uppercase();
+            ["ALL", "NET_ADMIN"].contains(&name.trim_start_matches("CAP_"))
+        })
     }
 
     pub fn network_ids(&self) -> BTreeSet<String> {

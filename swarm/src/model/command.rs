@@ -3,6 +3,8 @@
 //!
 //! Each change carries its own ids, times and random seeds, because `apply` may read neither a clock nor a random number.
 
+use std::collections::BTreeMap;
+
 use prost::{Enumeration, Message, Oneof};
 
 use super::address::Address;
@@ -508,6 +510,9 @@ pub struct CreateAttachment {
     /// The requested IPv6 address (`docker run --ip6`), or empty.
     #[prost(string, tag = "6")]
     pub address_v6: String,
+    /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub links: BTreeMap<String, String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -520,6 +525,9 @@ pub struct UpdateAttachment {
     pub container_id: Option<String>,
     #[prost(bool, tag = "4")]
     pub remove: bool,
+    /// See `Attachment::stopped`.
+    #[prost(bool, optional, tag = "5")]
+    pub stopped: Option<bool>,
 }
 
 /// The answer of apply.

@@ -1,6 +1,8 @@
 //! The data that managers store about the swarm, nodes, services, tasks, networks and plain containers. Examples are the states of
 //! nodes and tasks, allocated ports, and each node's report about itself. The options that users set are in `model/spec.rs`.
 
+use std::collections::BTreeMap;
+
 use prost::{Enumeration, Message};
 
 use super::address::Address;
@@ -518,6 +520,9 @@ pub struct TaskStatus {
     /// Only in a node's report: see [`Task::is_data_elsewhere`].
     #[prost(bool, tag = "8")]
     pub is_data_elsewhere: bool,
+    /// The task is STARTING and has no health check, so its names already resolve. Only the node knows whether the image has a check.
+    #[prost(bool, tag = "9")]
+    pub resolves_early: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -570,7 +575,13 @@ pub struct Attachment {
     /// Engine's container id once created; empty between reservation and create.
     #[prost(string, tag = "5")]
     pub container_id: String,
-    /// The container's name and the user's aliases, which resolve on the network.
+    /// The container's name, host name and aliases, which resolve on the network.
     #[prost(string, repeated, tag = "6")]
     pub names: Vec<String>,
+    /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
+    #[prost(btree_map = "string, string", tag = "7")]
+    pub links: BTreeMap<String, String>,
+    /// The container has stopped. It keeps its address, but its names do not resolve.
+    #[prost(bool, tag = "8")]
+    pub stopped: bool,
 }

@@ -81,7 +81,13 @@ impl NodeDaemon for OnlyManager {
         Arc::default()
     }
 
-    async fn attach(&self, _: &str, _: Vec<String>, _: &Addresses) -> Result<GrantedAttachment, ApiError> {
+    async fn attach(
+        &self,
+        _: &str,
+        _: Vec<String>,
+        _: BTreeMap<String, String>,
+        _: &Addresses,
+    ) -> Result<GrantedAttachment, ApiError> {
         refused()
     }
 

@@ -122,7 +122,7 @@ pub fn firewalld_lets_containers_out(stage: &Stage) -> Result<()> {
                 "/bin/true",
             ];
             machine.docker_ok(&connect)?;
-            machine.docker_ok(&["exec", "walled", "nslookup", "walled"])?;
+            machine.docker_ok(&["exec", "walled", "nslookup", "walled", "169.254.1.53"])?;
             Ok(Some(()))
         })
     };

@@ -233,6 +233,7 @@ fn item(words: &[&str]) -> Result<Items> {
                 aliases: Vec::new(),
             },
             container_id: String::new(),
+            ..Default::default()
         }),
         ["service", id, network, vip] => Items::of(ServiceItem {
             service_id: text(id),
@@ -249,6 +250,7 @@ fn item(words: &[&str]) -> Result<Items> {
             node_index: node.parse()?,
             names: vec![text(id)],
             draining: *draining == "draining",
+            ..Default::default()
         }),
         ["published", service, port, target, tasks @ ..] => Items::of(PublishedItem {
             service_id: text(service),

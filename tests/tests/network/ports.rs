@@ -44,7 +44,7 @@ pub fn the_resolver_has_only_dns(fixture: &Fixture) -> Result<()> {
     let is_closed = || {
         let answer = get("169.254.1.53")?;
         ensure!(answer.contains("\"refused\""), "{answer}");
-        let name = inside(node, "second", "nslookup task20")?.ok()?;
+        let name = inside(node, "second", "nslookup task20 && nslookup task20 169.254.1.53")?.ok()?;
         ensure!(name.contains("10.0.2.20"), "{name}");
         anyhow::Ok(())
     };

@@ -73,9 +73,24 @@ fn containers_find_all_names(stage: &Stage) -> Result<()> {
         .and_then(|()| finds(stage, &api[0].id, &[("host.example", "192.0.2.2")], false));
     set_name_server(stage, network::OUTSIDE_ADDRESS)?;
     found?;
+    daemon_json_names_the_servers(stage, &api[0].id)?;
     stage.remove(&["api", "asker"])?;
     stage.docker(&["network", "rm", "corp"])?;
     Ok(())
+}
+
+fn daemon_json_names_the_servers(stage: &Stage, task: &str) -> Result<()> {
+    let edit = |script: &str| {
+        stage
+            .node(NODE)
+            .exec(&["sed", "-i", script, "/etc/docker/daemon.json"])?
+            .ok()
+    };
+    finds(stage, task, &[("host.example", "192.0.2.1")], false)?;
+    edit(&format!(r#"1a "dns": ["{}"],"#, network::CLIENT_ADDRESS))?;
+    let found = finds(stage, task, &[("host.example", "192.0.2.2")], false);
+    edit("2d")?;
+    found
 }
 
 /// The company's server is a container on the overlay, so only containers reach it.

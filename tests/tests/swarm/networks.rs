@@ -404,7 +404,9 @@ fn a_task_is_in_the_lan_and_on_an_overlay(stage: &Stage) -> Result<()> {
 
 /// Connections that the kernel follows in a container's namespace, after one to `server`.
 fn tracked(stage: &Stage, container: &TaskContainer, server: &str) -> Result<u32> {
-    reaches(stage, container, &[server.to_string()])?;
+    // A DNS query would count, because the loopback is always tracked.
+    let address = swarm::virtual_ip(stage.node(1), server, "quick")?;
+    reaches(stage, container, &[address.to_string()])?;
     let count = [
         "exec",
         &container.id,

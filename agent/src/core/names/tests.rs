@@ -63,6 +63,7 @@ fn attachment(id: &str, container: &str, network: NetworkAttachment) -> Items {
         id: id.into(),
         network,
         container_id: container.into(),
+        ..Default::default()
     })
 }
 
@@ -112,6 +113,39 @@ fn app() -> Items {
         service("gone", "app", "", &[]),
         task("me", TaskState::Starting, vec![attached("app", "10.0.1.9/24")]),
     ])
+}
+
+#[test]
+fn other_services_get_a_starting_task_only_while_none_runs() {
+    let starting = |id, service, address| {
+        Items::of(EndpointItem {
+            draining: true,
+            resolves_early: true,
+            ..endpoint(id, "app", service, address)
+        })
+    };
+    let peer = Items::of(TaskItem {
+        id: "d3".into(),
+        service_id: "db".into(),
+        networks: vec![attached("app", "10.0.1.8/24")],
+        ..Default::default()
+    });
+    let items = Items::from_iter([
+        app(),
+        peer,
+        starting("d3", "db", "10.0.1.8"),
+        starting("g1", "gone", "10.0.1.10"),
+    ]);
+    let table = table(&items, &BTreeMap::new());
+    for name in ["shop_db", "tasks.shop_db"] {
+        assert_eq!(found(&table, "10.0.1.9", name), set(&["10.0.1.6", "10.0.1.7"]));
+        assert_eq!(
+            found(&table, "10.0.1.8", name),
+            set(&["10.0.1.6", "10.0.1.7", "10.0.1.8"])
+        );
+    }
+    assert_eq!(found(&table, "10.0.1.9", "shortd3"), set(&["10.0.1.8"]));
+    assert_eq!(found(&table, "10.0.1.9", "shop_gone"), set(&["10.0.1.10"]));
 }
 
 #[test]
@@ -282,11 +316,11 @@ fn docker_s_resolver_is_asked_where_it_may_know_more() {
         attachment("a1", "c1", attached("app", "10.0.1.6/24")),
         attachment("a2", "c1", attached("internal", "10.0.3.6/24")),
     ];
-    // One endpoint of a container is enough.
     let namespaces = [
         ("10.0.1.5", "/n/plain"),
         ("10.0.3.5", "/n/chosen"),
         ("10.0.1.6", "/n/c1"),
+        ("10.0.3.6", "/n/c1"),
     ];
     let namespaces = namespaces.map(|(address, path)| (ip(address), PathBuf::from(path)));
     let table = table(&Items::from_iter(kinds), &namespaces.into());

@@ -70,6 +70,22 @@ impl Engine {
         within("list", "networks", READ, docker.list_networks(options)).await
     }
 
+    /// The node's IPv4 address on Docker's default bridge; `None` if there is no such bridge.
+    ///
+    /// # Errors
+    /// [`EngineError`].
+    pub async fn bridge_gateway(&self) -> Result<Option<String>, EngineError> {
+        let mut networks = self.networks(None).await?.into_iter();
+        let bridge = networks.find(|network| network.name.as_deref() == Some("bridge"));
+        let subnets = bridge.and_then(|bridge| bridge.ipam?.config).unwrap_or_default();
+        Ok(subnets.into_iter().find_map(|config| {
+            let subnet: ipnet::Ipv4Net = config.subnet?.parse().ok()?;
+            // After its first start, the Engine shows no gateway. The bridge then has the first address.
+            let gateway = config.gateway.filter(|gateway| !gateway.is_empty());
+            gateway.or_else(|| Some(subnet.hosts().next()?.to_string()))
+        }))
+    }
+
     async fn create_network(&self, request: NetworkCreateRequest) -> Result<String, EngineError> {
         let name = request.name.clone();
         let docker = self.client("make network", &name)?;

@@ -10,7 +10,13 @@ use crate::core::plan::{Container, Health, Phase};
 
 /// `None` for a container that belongs to no task.
 pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
-    let mut labels = answer.config?.labels?;
+    let config = answer.config?;
+    let test = config
+        .healthcheck
+        .and_then(|check| check.test)
+        .unwrap_or_default();
+    let has_check = test.first().is_some_and(|kind| kind != "NONE");
+    let mut labels = config.labels?;
     let task_id = labels.remove(label::TASK_ID)?;
     let state = answer.state.unwrap_or_default();
     use ContainerStateStatusEnum as Status;
@@ -31,6 +37,8 @@ pub fn inspected(answer: ContainerInspectResponse) -> Option<Container> {
         .last()
         .and_then(|check| check.output.as_deref());
     let health = match checks.status {
+        // The Engine reports no health before the container's start.
+        None if has_check && phase == Phase::Created => Health::Starting,
         None | Some(HealthStatusEnum::EMPTY | HealthStatusEnum::NONE) => Health::Unchecked,
         Some(HealthStatusEnum::STARTING) => Health::Starting,
         Some(HealthStatusEnum::HEALTHY) => Health::Healthy,

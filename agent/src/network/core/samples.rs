@@ -12,7 +12,6 @@ use skep_swarm::model::{Items, PortConfig, PublishMode, TaskItem};
 
 use crate::core::address::Interface;
 use crate::network::core::firewall::{Dedicated, FirewallInputs, script};
-use crate::network::core::fixed::RESOLVER;
 use crate::network::core::host_ports::PortRecord;
 use crate::network::core::passing::host::HostTable;
 use crate::network::core::passing::rules;
@@ -34,8 +33,8 @@ pub fn scripts() -> [String; 5] {
     [
         host(),
         questions::script(&BTreeSet::from(outside)),
-        sandbox::names_table(RESOLVER),
-        sandbox::untracked(RESOLVER),
+        sandbox::names_table(),
+        sandbox::UNTRACKED.to_string(),
         passing(),
     ]
 }

@@ -141,7 +141,12 @@ pub fn visible(inputs: &Inputs<'_>) -> Items {
     let mut items = inputs.items.clone();
     let is_chosen = inputs.chooser();
     for endpoint in items.endpoints.values_mut() {
+        // This node knows before the managers whether its own standalone containers run.
+        if inputs.items.attachments.contains_key(&endpoint.id) {
+            endpoint.draining = false;
+        }
         endpoint.draining = !is_chosen(endpoint);
+        endpoint.resolves_early = endpoint.resolves_early && inputs.is_reachable(endpoint);
     }
     for on_host in items
         .exposed

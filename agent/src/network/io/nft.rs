@@ -11,9 +11,8 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::network::core::firewall::TABLE;
-use crate::network::core::fixed::RESOLVER;
 use crate::network::core::refusal::reason;
-use crate::network::core::sandbox::untracked;
+use crate::network::core::sandbox::UNTRACKED;
 use crate::network::core::{passing, questions, samples};
 use crate::network::io::tool::ToolError;
 
@@ -88,8 +87,7 @@ pub async fn remove() -> Result<(), ToolError> {
 /// # Errors
 /// When the namespace is gone, nft is missing, or nft refuses the script.
 pub async fn untrack(namespace: &str) -> Result<(), ToolError> {
-    let script = untracked(RESOLVER);
-    apply_inside(Path::new(namespace), "leave a container untracked", &script).await
+    apply_inside(Path::new(namespace), "leave a container untracked", UNTRACKED).await
 }
 
 /// Checks that nft and the kernel accept all kinds of rules that Skep writes. Nothing is changed.

@@ -1,11 +1,16 @@
-//! Finds the upstream name servers for names outside the swarm. They come from `/etc/resolv.conf` or from systemd-resolved.
-//! `core/resolv.rs` handles the resolv.conf of containers.
+//! Finds the upstream name servers for names outside the swarm. They come from Docker's `daemon.json`, `/etc/resolv.conf` or
+//! systemd-resolved. `core/resolv.rs` handles the resolv.conf of containers.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use skep_plumbing::{FileContext, FileError, if_found};
+use skep_swarm::model::DnsConfig;
 
+use crate::core::resolv;
+
+const DAEMON_JSON: &str = "/etc/docker/daemon.json";
+const DNS_PORT: u16 = 53;
 const PATH: &str = "/etc/resolv.conf";
 /// The address of systemd-resolved's stub. If [`PATH`] lists only this server, Skep reads [`SYSTEMD_PATH`] instead, as Docker does.
 const STUB: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
@@ -16,6 +21,14 @@ const SYSTEMD_PATH: &str = "/run/systemd/resolve/resolv.conf";
 /// # Errors
 /// When a file is there and cannot be read.
 pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
+    let configured: Vec<SocketAddr> = defaults()?
+        .nameservers
+        .iter()
+        .filter_map(|server| Some(SocketAddr::new(server.parse().ok()?, DNS_PORT)))
+        .collect();
+    if !configured.is_empty() {
+        return Ok(configured);
+    }
     let servers = read(PATH)?;
     if matches!(servers[..], [only] if only.ip() == STUB) {
         let behind = read(SYSTEMD_PATH)?;
@@ -26,7 +39,27 @@ pub fn upstreams() -> Result<Vec<SocketAddr>, FileError> {
     Ok(servers)
 }
 
+/// See [`resolv::defaults`].
+///
+/// # Errors
+/// When a file is there and cannot be read.
+pub fn defaults() -> Result<DnsConfig, FileError> {
+    Ok(resolv::defaults(&text(PATH)?, &daemon_json()?))
+}
+
+/// The text of Docker's settings. Empty if there is no file.
+///
+/// # Errors
+/// When the file is there and cannot be read.
+pub fn daemon_json() -> Result<String, FileError> {
+    text(DAEMON_JSON)
+}
+
 fn read(path: &'static str) -> Result<Vec<SocketAddr>, FileError> {
+    Ok(skep_dns::core::upstreams::upstreams(&text(path)?))
+}
+
+fn text(path: &'static str) -> Result<String, FileError> {
     let text = if_found(fs::read_to_string(path)).on_file("read", path)?;
-    Ok(text.map_or_else(Vec::new, |text| skep_dns::core::upstreams::upstreams(&text)))
+    Ok(text.unwrap_or_default())
 }

@@ -2,6 +2,8 @@
 //! addresses (`--ip`), and inserts the address that the swarm chose. Also replaces a mount of `/var/run/docker.sock` with Skep's
 //! socket (label `skep.docker-socket`).
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value};
 use skep_swarm::core::sockets::{self, Sockets};
 
@@ -13,6 +15,8 @@ pub struct Wish {
     /// As the client wrote it.
     pub network: String,
     pub aliases: Vec<String>,
+    /// Maps each alias of `--link NAME:ALIAS` to its name.
+    pub links: BTreeMap<String, String>,
     /// Those that the client fixed.
     pub addresses: Addresses,
 }
@@ -37,7 +41,10 @@ pub fn is_predefined(network: &str) -> bool {
 
 /// Gives the members that are read here their names in Docker's API reference. Go accepts them in upper and lower case.
 pub fn spell_create(body: &mut Value) {
-    spell(Some(body), &["HostConfig", "Labels", "NetworkingConfig"]);
+    spell(
+        Some(body),
+        &["HostConfig", "Hostname", "Labels", "NetworkingConfig"],
+    );
     spell(body.get_mut("HostConfig"), &["Binds", "Mounts", "NetworkMode"]);
     spell(body.get_mut("NetworkingConfig"), &["EndpointsConfig"]);
     let endpoints = body.pointer_mut("/NetworkingConfig/EndpointsConfig");
@@ -55,7 +62,7 @@ pub fn spell_connect(body: &mut Value) {
 }
 
 fn spell_endpoint(endpoint: &mut Value) {
-    spell(Some(endpoint), &["Aliases", "IPAMConfig"]);
+    spell(Some(endpoint), &["Aliases", "IPAMConfig", "Links"]);
     spell(endpoint.get_mut("IPAMConfig"), &["IPv4Address", "IPv6Address"]);
 }
 
@@ -134,11 +141,31 @@ pub fn wish(network: &str, endpoint: &Value) -> Wish {
     Wish {
         network: network.to_string(),
         aliases: aliases.filter_map(Value::as_str).map(str::to_string).collect(),
+        links: links(&endpoint["Links"]),
         addresses: Addresses {
             v4: fixed("IPv4Address"),
             v6: fixed("IPv6Address"),
         },
     }
+}
+
+/// Parses `NAME:ALIAS`, and `/NAME:/CONTAINER/ALIAS`, which tools copy from `docker inspect`. A link without an alias adds no name.
+fn links(list: &Value) -> BTreeMap<String, String> {
+    let parse = |link: &Value| {
+        let (name, alias) = link.as_str()?.split_once(':')?;
+        let alias = alias.rsplit('/').next()?;
+        Some((alias.to_string(), name.trim_start_matches('/').to_string()))
+    };
+    list.as_array().into_iter().flatten().filter_map(parse).collect()
+}
+
+/// The names that a container has on all its networks. `config` is a create body, or `Config` of an inspected container.
+pub fn names(name: &str, config: &Value) -> Vec<String> {
+    let hostname = config["Hostname"].as_str().unwrap_or("");
+    let mut names = vec![name.to_string(), hostname.to_string()];
+    names.retain(|name| !name.is_empty());
+    names.dedup();
+    names
 }
 
 /// Writes the attachments into a create body: the Engine's ids and names of the twin networks, and fixed addresses.

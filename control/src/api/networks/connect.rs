@@ -50,7 +50,7 @@ pub async fn connect(api: &Api, reference: &str, call: Call) -> Answer {
         default_route::omit_gateway(&mut body["EndpointConfig"]);
     }
     // The new attachment comes first: without any, the node would remove the twin that the container's `NetworkMode` names.
-    let names = [own];
+    let names = container::names(&own, &container["Config"]);
     let mut granted = containers::attach(api, wish.clone(), &names).await;
     if is_attached {
         leave(api, &target, &container_id).await?;

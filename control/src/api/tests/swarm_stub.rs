@@ -427,6 +427,7 @@ impl NodeDaemon for DaemonStub {
                 id: attachment.id.clone(),
                 network: attachment.network.clone(),
                 container_id: attachment.container_id.clone(),
+                ..Default::default()
             })
         });
         Arc::new(attachments.collect())
@@ -445,6 +446,7 @@ impl NodeDaemon for DaemonStub {
         &self,
         network: &str,
         names: Vec<String>,
+        links: BTreeMap<String, String>,
         wished: &Addresses,
     ) -> Result<GrantedAttachment, ApiError> {
         let id = format!("attachment{}", self.calls.lock().len());
@@ -459,6 +461,7 @@ impl NodeDaemon for DaemonStub {
             node_id: NODE.to_string(),
             network: network.to_string(),
             names,
+            links,
             address: wished.v4.clone(),
             address_v6: wished.v6.clone(),
         }));
@@ -491,6 +494,7 @@ impl NodeDaemon for DaemonStub {
             node_id: NODE.to_string(),
             container_id: Some(container_id.to_string()),
             remove: false,
+            ..Default::default()
         }));
         Ok(())
     }
@@ -502,6 +506,7 @@ impl NodeDaemon for DaemonStub {
             node_id: NODE.to_string(),
             container_id: None,
             remove: true,
+            ..Default::default()
         }));
         Ok(())
     }

@@ -22,6 +22,7 @@ fn zone(name: &str, names: &[(&str, &[&str])], reverse: &[(&str, &str)]) -> Zone
             .iter()
             .map(|(address, name)| (ip(address), (*name).into()))
             .collect(),
+        ..Default::default()
     }
 }
 
@@ -29,7 +30,7 @@ fn client(networks: &[&str], internal_only: bool) -> Client {
     Client {
         networks: networks.iter().map(|id| (*id).into()).collect(),
         internal_only,
-        own: None,
+        ..Client::default()
     }
 }
 
@@ -95,7 +96,13 @@ fn a_known_name_without_the_family_is_no_data() {
     assert_eq!(ask("10.0.1.3", "web", Kind::Aaaa), Answer::NoData);
     assert_eq!(ask("10.0.1.3", "both", Kind::Aaaa), addresses(&["fd00::9"]));
     assert_eq!(ask("10.0.1.3", "idle", Kind::A), Answer::NoData);
-    assert_eq!(ask("10.0.1.3", "web", Kind::Other), Answer::NoData);
+    assert_eq!(ask("10.0.1.3", "web", Kind::Mx), Answer::NoData);
+}
+
+#[test]
+fn other_record_types_of_a_known_name_are_forwarded_except_on_internal_networks() {
+    assert_eq!(ask("10.0.1.3", "web", Kind::Other), Answer::Forward);
+    assert_eq!(ask("10.0.2.7", "web", Kind::Other), Answer::NoData);
 }
 
 #[test]
@@ -156,13 +163,18 @@ fn any_table() -> impl Strategy<Value = Table> {
         0..5,
     );
     let reverse = proptest::collection::btree_map(address.clone(), "[ab]{1,2}", 0..3);
-    let zone = ("[n][ab]?", names, reverse).prop_map(|(name, names, reverse)| Zone { name, names, reverse });
+    let zone = ("[n][ab]?", names, reverse).prop_map(|(name, names, reverse)| Zone {
+        name,
+        names,
+        reverse,
+        ..Zone::default()
+    });
     let client =
         (proptest::collection::vec("[0-3]", 0..3), any::<bool>()).prop_map(|(networks, internal_only)| {
             Client {
                 networks,
                 internal_only,
-                own: None,
+                ..Client::default()
             }
         });
     (
@@ -177,6 +189,7 @@ fn any_kind() -> impl Strategy<Value = Kind> {
         Just(Kind::A),
         Just(Kind::Aaaa),
         Just(Kind::Any),
+        Just(Kind::Mx),
         Just(Kind::Other)
     ]
 }

@@ -18,6 +18,7 @@ fn table(addresses: u8) -> Table {
         name: "app".into(),
         names: BTreeMap::from([("web".into(), all)]),
         reverse: BTreeMap::from([(CLIENT, "me".into())]),
+        ..Default::default()
     };
     let client = Client {
         networks: vec!["n".into()],
@@ -65,7 +66,7 @@ fn an_address_comes_with_its_question_and_a_short_ttl() {
 
 #[test]
 fn other_types_of_a_known_name_are_empty_but_no_error() {
-    for kind in [RecordType::AAAA, RecordType::MX, RecordType::HTTPS] {
+    for kind in [RecordType::AAAA, RecordType::MX] {
         let message = ask(&table(1), &query("web.", kind, Some(4096)), Transport::Udp);
         assert_eq!(message.metadata.response_code, ResponseCode::NoError);
         assert!(message.answers.is_empty() && message.edns.is_some());

@@ -52,6 +52,8 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer 
         },
         container_id: String::new(),
         names: c.names.clone(),
+        links: c.links.clone(),
+        stopped: false,
     };
     state.attachments.insert(c.id.clone(), Arc::new(attachment));
     Ok(Applied {
@@ -76,7 +78,7 @@ fn wished(book: &mut AddressBook, network: &Network, family: Family, text: &str)
     })
 }
 
-/// Stores the id of the attachment's container, or removes the attachment. Removing twice is allowed, because nodes may retry.
+/// Stores the container's id and whether it has stopped, or removes the attachment. Removing twice is allowed, because nodes may retry.
 pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer {
     let Some(attachment) = state.attachments.get(&c.id).cloned() else {
         return if c.remove {
@@ -93,13 +95,14 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateAttachment) -> Answer 
         free(state, &attachment, &Rested::free(at.now));
         return Ok(Applied::default());
     }
-    if let Some(container_id) = &c.container_id
-        && *container_id != attachment.container_id
-    {
-        let mut attachment = Attachment::clone(&attachment);
-        attachment.container_id.clone_from(container_id);
-        at.touch(&mut attachment.meta);
-        state.attachments.insert(c.id.clone(), Arc::new(attachment));
+    let mut updated = Attachment::clone(&attachment);
+    if let Some(container_id) = &c.container_id {
+        updated.container_id.clone_from(container_id);
+    }
+    updated.stopped = c.stopped.unwrap_or(attachment.stopped);
+    if updated != *attachment {
+        at.touch(&mut updated.meta);
+        state.attachments.insert(c.id.clone(), Arc::new(updated));
     }
     Ok(Applied::default())
 }

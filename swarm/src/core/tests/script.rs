@@ -105,6 +105,7 @@ fn answer(world: &mut World, line: &str) -> String {
                 names: vec![format!("container-{id}")],
                 address: rest.first().unwrap_or(&"").to_string(),
                 address_v6: rest.get(1).unwrap_or(&"").to_string(),
+                ..Default::default()
             };
             said(world, Change::CreateAttachment(change))
         }
@@ -114,6 +115,7 @@ fn answer(world: &mut World, line: &str) -> String {
                 node_id: node.to_string(),
                 container_id: None,
                 remove: true,
+                ..Default::default()
             };
             said(world, Change::UpdateAttachment(change))
         }

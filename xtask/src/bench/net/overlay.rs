@@ -221,7 +221,15 @@ impl Overlay {
     pub fn echo(&self) -> Result<Way> {
         let address = self.resolver()?;
         let node = self.cluster.node(1).space()?;
-        serve(&node, None, &self.testbox, &address, ALIKE)?;
+        let (_, container) = self.task("client")?;
+        let inspect = [
+            "inspect",
+            "--format",
+            "{{.NetworkSettings.SandboxKey}}",
+            &container,
+        ];
+        let netns = self.cluster.node(1).engine(&inspect)?.ok()?;
+        serve(&node, Some(&netns), &self.testbox, &address, ALIKE)?;
         self.way(format!("{address}:{PORT}"))
     }
 

@@ -1,7 +1,5 @@
 //! The node-specific inputs for creating a task's container, and the reasons why a node may be unable to create it.
 
-use std::path::PathBuf;
-
 use skep_swarm::core::sockets::Sockets;
 use skep_swarm::core::template::spec::ExpandError;
 use skep_swarm::model::NetworkAttachment;
@@ -17,8 +15,8 @@ pub struct NodeContext {
     /// The Engine speaks version 1.x of its API.
     pub api_minor: usize,
     pub sockets: Sockets,
-    /// Generated file to mount over /etc/resolv.conf.
-    pub resolv_conf: Option<PathBuf>,
+    /// Generated files to mount over /etc/resolv.conf and /etc/hosts.
+    pub etc_files: Vec<Placed>,
     /// The task's secrets and configs.
     pub files: Vec<Placed>,
     /// Engine network of each of the task's networks, in the task's order; none is the Engine's own bridge.

@@ -1,4 +1,4 @@
-//! Builds the mounts of a task's container. Adds resolv.conf, secrets and configs to the task's own mounts. Skep's API socket replaces
+//! Builds the mounts of a task's container. Adds resolv.conf, hosts, secrets and configs to its own mounts. Skep's API socket replaces
 //! a mounted Docker socket. Rejects invalid mounts, and options that need a newer Docker Engine.
 
 use std::collections::BTreeMap;
@@ -17,17 +17,19 @@ pub fn mounts(spec: &ContainerSpec, context: &NodeContext) -> Result<Vec<Mount>,
     for wanted in &spec.mounts {
         mounts.push(mount(wanted, spec, context)?);
     }
-    let taken = mounts
-        .iter()
-        .any(|m| m.target.as_deref() == Some("/etc/resolv.conf"));
-    if let Some(file) = context.resolv_conf.as_ref().filter(|_| !taken) {
-        mounts.push(file_mount(file, "/etc/resolv.conf"));
-    }
     let files = context.files.iter().map(|(path, target)| Mount {
         read_only: Some(true),
         ..file_mount(path, target)
     });
     mounts.extend(files);
+    for (path, target) in &context.etc_files {
+        if mounts.iter().all(|mount| mount.target.as_ref() != Some(target)) {
+            mounts.push(Mount {
+                read_only: spec.read_only.then_some(true),
+                ..file_mount(path, target)
+            });
+        }
+    }
     Ok(mounts)
 }
 

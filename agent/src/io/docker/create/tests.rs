@@ -60,7 +60,10 @@ fn context() -> NodeContext {
             skep: "/run/skep/docker.sock".into(),
             engine: "/var/run/docker.sock".into(),
         },
-        resolv_conf: Some("/var/lib/skep/tasks/t1/resolv.conf".into()),
+        etc_files: vec![(
+            "/var/lib/skep/tasks/t1/resolv.conf".into(),
+            "/etc/resolv.conf".into(),
+        )],
         networks: vec![
             ("engine-a".into(), Some(on("a", "10.0.1.3/24"))),
             ("engine-b".into(), Some(on("b", "10.0.2.3/24"))),
@@ -149,6 +152,7 @@ fn resolv_conf_is_mounted_unless_the_task_brings_its_own() {
 #[test]
 fn secrets_are_read_only_files() {
     let mut context = context();
+    context.etc_files.clear();
     context.files = vec![("/run/skep/tasks/t1/0".into(), "/run/secrets/key".into())];
     let made = creation(&task(), &context).unwrap();
     let mounts = made.body.host_config.unwrap().mounts.unwrap();

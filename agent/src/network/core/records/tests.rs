@@ -53,6 +53,7 @@ fn items() -> Items {
         id: "a1".to_string(),
         network: on("swarm-n1", "10.0.1.9/24"),
         container_id: String::new(),
+        ..Default::default()
     };
     Items::from_iter([Items::of(task), Items::of(attachment)])
 }

@@ -56,6 +56,7 @@ fn items() -> Items {
             node_index: 2,
             names: vec![name.to_string()],
             draining: false,
+            ..Default::default()
         });
     }
     items.put(PublishedItem {
