@@ -6,6 +6,7 @@
 mod compare;
 mod fuzz;
 mod http;
+mod inside;
 mod known;
 mod normal;
 mod random;
@@ -197,11 +198,22 @@ fn main() -> ExitCode {
         ("node_networks", |stage| stage.script("node_networks")),
         ("stack_commands", |stage| stage.script("stack")),
         ("stacks", stacks::all),
+        ("inside_containers", inside_containers),
         ("the_lists_are_up_to_date", lists),
         ("fuzz", fuzz::run),
         ("schemathesis", fuzz::schemathesis),
     ];
     suite::run_mended(Stage::build, |stage| stage.both(Side::clean).map(|_| ()), tests)
+}
+
+/// The only script that runs on two nodes.
+fn inside_containers(stage: &Stage) -> Result<()> {
+    let steps = script::parse("inside", &read("scripts/inside.txt")?)?;
+    let _servers = stage.both(|side| inside::set_up(&side.cluster))?;
+    let compared = stage.compare(&steps);
+    let removed = stage.both(|side| inside::tear_down(&side.cluster));
+    compared.and(removed)?;
+    stage.both(Side::clean).map(drop)
 }
 
 /// Every line of the list explained something, and no step got lost. Only after all scripts.

@@ -4,6 +4,11 @@
 //! - `api METHOD PATH [BODY]` sends a request. It uses API version 1.41 unless the path begins with `/v`.
 //! - `wait TEXT == ARGUMENTS` waits until `docker ARGUMENTS` prints TEXT. Output lines are joined with spaces.
 //! - `let NAME = ARGUMENTS` stores the output of `docker ARGUMENTS` in `${NAME}`. Each of the two clusters has its own value.
+//! - `in NAME COMMAND` runs a shell command in a container. NAME is a container's name, or `SERVICE.SLOT`. See `inside.rs`.
+//! - `netns NAME COMMAND` runs a shell command with the node's programs in the container's network namespace.
+//! - `inspect NAME FORMAT` inspects the container on its node.
+//!
+//! ARGUMENTS that begin with `@2` go to the second node.
 //!
 //! Both sides take an unknown name for the prefix of an id. So a step that looks up a missing object must use a name that no random id
 //! begins with: a long name, or a name with a hyphen.
@@ -20,6 +25,11 @@ pub struct Step {
 #[derive(Clone, Debug)]
 pub enum Action {
     Cli(String),
+    Probe {
+        kind: ProbeKind,
+        container: String,
+        argument: String,
+    },
     Api {
         method: String,
         path: String,
@@ -35,6 +45,13 @@ pub enum Action {
     },
 }
 
+#[derive(Clone, Copy, Debug)]
+pub enum ProbeKind {
+    Exec,
+    Netns,
+    Inspect,
+}
+
 impl Action {
     /// It may be done again without changing anything.
     pub fn only_reads(&self) -> bool {
@@ -43,6 +60,7 @@ impl Action {
                 let verb = arguments.split(' ').nth(1).unwrap_or_default();
                 ["ls", "ps", "inspect", "services", "logs"].contains(&verb)
             }
+            Self::Probe { .. } => true,
             Self::Api { method, .. } => method == "GET",
             Self::Wait { .. } | Self::Let { .. } => false,
         }
@@ -74,6 +92,9 @@ fn step(script: &str, line: &str) -> Result<Step> {
     let rest = rest.trim();
     let action = match kind {
         "cli" => Action::Cli(rest.to_string()),
+        "in" => probe(ProbeKind::Exec, rest)?,
+        "netns" => probe(ProbeKind::Netns, rest)?,
+        "inspect" => probe(ProbeKind::Inspect, rest)?,
         "api" => {
             let mut words = rest.splitn(3, ' ');
             Action::Api {
@@ -101,6 +122,15 @@ fn step(script: &str, line: &str) -> Result<Step> {
     Ok(Step {
         id: format!("{script}/{label}"),
         action,
+    })
+}
+
+fn probe(kind: ProbeKind, text: &str) -> Result<Action> {
+    let (container, argument) = text.split_once(' ').context("nothing after the container")?;
+    Ok(Action::Probe {
+        kind,
+        container: container.to_string(),
+        argument: argument.to_string(),
     })
 }
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use skep_tests::{Cluster, Output, command, swarm};
 
-use super::http;
 use super::normal::{self, Leaves, normal};
 use super::script::{Action, Step, words};
+use super::{http, inside};
 
 /// The version that dockerd here speaks, on both sides.
 pub const VERSION: &str = "1.41";
@@ -33,12 +33,19 @@ pub struct Side {
 pub type Variables = BTreeMap<String, String>;
 
 impl Side {
-    /// A cluster of one manager; with an agent it is Skep, without one dockerd's Swarm mode.
+    /// A swarm of one manager, and a second node that has not joined. With an agent it is Skep, without one dockerd's Swarm mode.
     pub fn build(label: &str, agent: bool) -> Result<Self> {
-        let builder = Cluster::builder(label);
+        let builder = Cluster::builder(label).nodes(2);
         let builder = if agent { builder } else { builder.without_agent() };
         let cluster = builder.build()?;
-        swarm::form(&cluster)?;
+        let manager = cluster.node(1);
+        manager.docker_ok(&[
+            "swarm",
+            "init",
+            "--advertise-addr",
+            &manager.address().to_string(),
+        ])?;
+        swarm::wait_for_nodes(manager, 1, PATIENCE)?;
         Ok(Self {
             cluster,
             oracle: !agent,
@@ -65,6 +72,19 @@ impl Side {
                 normal::leaves(".stdout", &ordered(&output.stdout), &mut seen);
                 seen.insert(".stderr".to_string(), normal(output.stderr.trim()));
             }
+            Action::Probe {
+                kind,
+                container,
+                argument,
+            } => {
+                let output = inside::probe(&self.cluster, *kind, container, argument)?;
+                // A command that fails on both sides would compare nothing.
+                if self.oracle && output.code != 0 {
+                    seen.insert(".failed-in-swarm".to_string(), output.stderr);
+                }
+                seen.insert(".exit".to_string(), output.code.to_string());
+                normal::leaves(".stdout", &ordered(&output.stdout), &mut seen);
+            }
             Action::Api { method, path, body } => {
                 let body = body.as_ref().map(|body| fill(body, variables));
                 let reply = self.request(method, &fill(path, variables), body.as_deref())?;
@@ -90,11 +110,12 @@ impl Side {
         Ok(seen)
     }
 
-    /// `docker LINE` on the cluster's node.
+    /// `docker LINE` on the manager, or on the second node if LINE begins with `@2`.
     pub fn docker(&self, line: &str) -> Result<Output> {
+        let (node, line) = line.strip_prefix("@2 ").map_or((1, line), |rest| (2, rest));
         let arguments = words(line)?;
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        let mut docker = self.cluster.node(1).docker_command(&arguments);
+        let mut docker = self.cluster.node(node).docker_command(&arguments);
         docker
             .env("DOCKER_API_VERSION", VERSION)
             .current_dir(super::DIRECTORY);
