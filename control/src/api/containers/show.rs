@@ -47,6 +47,11 @@ pub(super) async fn shown(api: &Api, call: Call) -> Answer {
     for container in containers {
         known.rewrite_container(container);
         host_ports::show(container, &ports);
+        host_ports::show_exposed(container, |id| {
+            known
+                .exact(id)
+                .is_some_and(|network| !network.is_node_local() && !network.internal)
+        });
         default_route::hide_option(container);
     }
     json_answer(StatusCode::OK, &value)

@@ -24,6 +24,30 @@ pub fn show(container: &mut Value, by_endpoint: &BTreeMap<String, Vec<HostPort>>
     }
 }
 
+/// Adds the exposed ports that have no mapping to an inspect response. Proxies such as Traefik find a container's port there.
+/// `is_external_overlay` gets a network id. Swarm shows no ports for containers that have only internal networks.
+pub fn show_exposed(container: &mut Value, is_external_overlay: impl Fn(&str) -> bool) {
+    let endpoints = container["NetworkSettings"]["Networks"]
+        .as_object()
+        .into_iter()
+        .flat_map(Map::values);
+    let is_on_overlay = endpoints
+        .filter_map(|endpoint| endpoint["NetworkID"].as_str())
+        .any(is_external_overlay);
+    if !is_on_overlay || container["State"]["Running"] != true {
+        return;
+    }
+    let exposed = container["Config"]["ExposedPorts"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    if let Some(Value::Object(ports)) = container.pointer_mut("/NetworkSettings/Ports") {
+        for (port, _) in exposed {
+            ports.entry(port).or_insert(Value::Null);
+        }
+    }
+}
+
 fn add_to_list(listed: &mut Value, ports: &[&HostPort]) {
     let is_mapped = |row: &Value| {
         ports
