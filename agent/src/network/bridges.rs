@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::core::causes::chain;
 use crate::io::docker::Engine;
-use crate::network::core::bridges::Bridges;
+use crate::network::core::records::Bridges;
 use crate::network::{Driver, NetworkError};
 
 /// Docker creates a bridge before it lists the network. Without this delay, a new bridge would look foreign.

@@ -20,12 +20,11 @@ use tokio::time::{sleep, timeout};
 
 use crate::core::autostart::{NOT_APPLIED, NOT_UP};
 use crate::core::causes::chain;
-use crate::network::core::bridges::Bridges;
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::host_ports::PortRecord;
 use crate::network::core::links::{Snapshot, network_mtu};
 use crate::network::core::ports::published_ports;
-use crate::network::core::records::{DriverRecords, JoinPlan, JoinRecord, Local, Refusal};
+use crate::network::core::records::{Bridges, DriverRecords, JoinPlan, JoinRecord, Local, Refusal};
 use crate::network::core::tables;
 use crate::network::core::wire;
 use crate::network::io::host_ports::{HostPorts, PortError, PortRequest};

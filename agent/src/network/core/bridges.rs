@@ -8,22 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
-use serde::{Deserialize, Serialize};
 use skep_ebpf_loader::{GwbridgeEntry, UplinkEntry};
 use skep_swarm::model::GWBRIDGE;
 
 use crate::network::core::links::Snapshot;
 use crate::network::core::problems::Problem;
-use crate::network::core::records::Local;
-
-/// What the Engine's list of networks says about the host's bridges.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bridges {
-    /// The interface of the Docker network `docker_gwbridge`, if that network is known to exist.
-    pub gwbridge: Option<String>,
-    /// Bridges that do not belong to Docker, such as libvirt's. A new bridge counts as Docker's until it is listed here.
-    pub foreign: BTreeSet<String>,
-}
+use crate::network::core::records::{Bridges, Local};
 
 impl Bridges {
     pub fn gwbridge_name(&self) -> &str {

@@ -13,7 +13,6 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skep_swarm::model::{Items, MTU_OPTION, NO_GATEWAY_OPTION, NetworkAttachment, v4};
 
-use crate::network::core::bridges::Bridges;
 use crate::network::core::host_ports::PortRecord;
 use crate::network::core::links::NAME_PREFIX;
 use crate::network::core::wire;
@@ -62,6 +61,15 @@ pub struct DriverRecords {
     pub last_container: u32,
     #[serde(default)]
     pub bridges: Bridges,
+}
+
+/// What the Engine's list of networks says about the host's bridges.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bridges {
+    /// The interface of the Docker network `docker_gwbridge`, if that network is known to exist.
+    pub gwbridge: Option<String>,
+    /// Bridges that do not belong to Docker, such as libvirt's. A new bridge counts as Docker's until it is listed here.
+    pub foreign: BTreeSet<String>,
 }
 
 /// The settings of a twin, which is the local Docker network that stands for an overlay on this node.
