@@ -112,6 +112,8 @@ pub struct ApiError {
 pub struct Addresses {
     pub v4: String,
     pub v6: String,
+    /// Only in a request: further source addresses, from the container's label `skep.network.sources`.
+    pub sources: Option<String>,
 }
 
 /// A port of this node that leads to a container on an overlay network.

@@ -51,6 +51,7 @@ pub mod shared_map;
 pub mod size;
 pub mod snapshot;
 pub mod sockets;
+pub mod sources;
 pub mod state;
 pub mod table;
 mod taken;

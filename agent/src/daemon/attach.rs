@@ -36,6 +36,7 @@ pub async fn attach(
         links,
         address: wished.v4.clone(),
         address_v6: wished.v6.clone(),
+        sources: wished.sources.clone(),
     };
     let id = request.id.clone();
     match view.manager() {
@@ -126,6 +127,7 @@ fn addresses(given: &[Address]) -> Addresses {
     Addresses {
         v4: v4(given).map_or_else(String::new, |address| address.to_string()),
         v6: v6(given).map_or_else(String::new, |address| address.to_string()),
+        sources: None,
     }
 }
 

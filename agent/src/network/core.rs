@@ -18,6 +18,7 @@
 //! - [`crowding`]: decides when the flow table is nearly full.
 //! - [`tunnel`]: the peers and keys of encrypted networks, and the replacement of keys.
 //! - [`reach`]: finds broken paths to other nodes.
+//! - [`routers`]: the containers that route for other networks.
 //! - [`tables`]: makes the data plane's tables from items, liveness and local endpoints.
 //! - [`talk`]: adds names to the connections that `skep flows` shows.
 //! - [`firewall`]: the text of the node's nftables table.
@@ -43,6 +44,7 @@ pub mod questions;
 pub mod reach;
 pub mod records;
 pub mod refusal;
+pub mod routers;
 pub mod samples;
 pub mod sandbox;
 pub mod source_ports;

@@ -21,8 +21,8 @@ use super::ports::fill_dynamic;
 use super::state::*;
 use super::volumes::is_live;
 use super::{
-    affinity, gateway, ingress, metrics, moves, payload, rollout, root, trust, volume_backups, volume_copies,
-    volumes, zones,
+    affinity, gateway, ingress, metrics, moves, payload, rollout, root, sources, trust, volume_backups,
+    volume_copies, volumes, zones,
 };
 use crate::model::*;
 
@@ -324,6 +324,7 @@ fn endpoints(state: &ClusterState, task: &Task) -> Vec<EndpointItem> {
         id: task.id.clone(),
         network_id: network.network_id.clone(),
         service_id: task.service_id.clone(),
+        sources: sources::of_task(state, task),
         addresses: network.addresses.clone(),
         node_index: node_index(state, &task.node_id),
         names: names.clone(),
@@ -344,6 +345,7 @@ fn endpoint(state: &ClusterState, attachment: &Attachment) -> Option<EndpointIte
         id: attachment.id.clone(),
         network_id: network.network_id.clone(),
         service_id: String::new(),
+        sources: attachment.sources.clone(),
         addresses: network.addresses.clone(),
         node_index: node_index(state, &attachment.node_id),
         names: attachment.names.iter().cloned().chain(short_id).collect(),

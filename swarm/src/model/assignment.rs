@@ -331,6 +331,9 @@ pub struct EndpointItem {
     /// The task is starting and may not listen yet. Its names resolve although `draining` is set.
     #[prost(bool, tag = "8")]
     pub resolves_early: bool,
+    /// The networks that the container routes for (`skep.network.sources`).
+    #[prost(message, repeated, tag = "9")]
+    pub sources: Vec<Address>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -513,6 +513,9 @@ pub struct CreateAttachment {
     /// Maps each alias of `--link NAME:ALIAS` to its name. Only this container resolves the aliases.
     #[prost(btree_map = "string, string", tag = "7")]
     pub links: BTreeMap<String, String>,
+    /// The container's label `skep.network.sources`.
+    #[prost(string, optional, tag = "8")]
+    pub sources: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -584,4 +584,7 @@ pub struct Attachment {
     /// The container has stopped. It keeps its address, but its names do not resolve.
     #[prost(bool, tag = "8")]
     pub stopped: bool,
+    /// The networks that the container routes for (`skep.network.sources`).
+    #[prost(message, repeated, tag = "9")]
+    pub sources: Vec<Address>,
 }

@@ -243,6 +243,7 @@ fn item(words: &[&str]) -> Result<Items> {
             ..Default::default()
         }),
         ["endpoint", id, network, service, address, node, draining] => Items::of(EndpointItem {
+            sources: Vec::new(),
             id: text(id),
             network_id: text(network),
             service_id: text(service).replace('-', ""),

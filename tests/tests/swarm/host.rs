@@ -1,6 +1,7 @@
 //! Tests how containers on overlays relate to their host: its servers, its bridge networks and its ports.
 
 mod ports;
+mod routers;
 
 use anyhow::{Context, Result, ensure};
 use skep_tests::client::{Seen, replies};
@@ -28,6 +29,9 @@ pub const TESTS: &[Test<Stage>] = &[
     }),
     ("host_bridge_keeps_the_default_route", |stage| {
         with_overlay(stage, ports::stay_on_the_bridge)
+    }),
+    ("a_container_routes_for_listed_networks", |stage| {
+        with_overlay(stage, routers::route_for_listed_networks)
     }),
 ];
 

@@ -21,11 +21,11 @@ use skep_swarm::model::{
 
 use crate::ingress::core::home::{self, Homes};
 use crate::network::core::fixed::RESOLVER;
-use crate::network::core::limits;
 use crate::network::core::links::network_mtu;
 use crate::network::core::ports::{Port, protocol_of};
 use crate::network::core::records::Local;
 use crate::network::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
+use crate::network::core::{limits, routers};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
@@ -117,6 +117,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
     built.tables.ingress = home::entries(inputs.homes);
     built.tables.nodes = node_entries(inputs);
     built.tables.endpoints = endpoint_entries(inputs, &networks);
+    built.tables.routers = routers::entries(inputs.items, &mut built.problems);
     built.tables.services = service_entries(inputs, &networks);
     for published in inputs.items.published.values() {
         publish(inputs, published, &mut built);

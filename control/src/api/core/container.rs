@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 use skep_swarm::core::sockets::{self, Sockets};
+use skep_swarm::core::sources;
 
 use crate::daemon::Addresses;
 
@@ -131,7 +132,15 @@ pub fn wishes(body: &Value) -> Vec<Wish> {
         None => wishes.insert(0, wish(mode, &Value::Null)),
     }
     wishes.retain(|wish| !is_predefined(&wish.network));
+    for wish in &mut wishes {
+        wish.addresses.sources = sources(body);
+    }
     wishes
+}
+
+/// The label `skep.network.sources` in a create body, or in `Config` of an inspected container.
+pub fn sources(config: &Value) -> Option<String> {
+    config["Labels"][sources::LABEL].as_str().map(str::to_string)
 }
 
 /// One endpoint's wish.
@@ -145,6 +154,7 @@ pub fn wish(network: &str, endpoint: &Value) -> Wish {
         addresses: Addresses {
             v4: fixed("IPv4Address"),
             v6: fixed("IPv6Address"),
+            sources: None,
         },
     }
 }

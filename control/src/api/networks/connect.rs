@@ -33,6 +33,7 @@ pub async fn connect(api: &Api, reference: &str, call: Call) -> Answer {
     }
     let container_id = container["Id"].as_str().unwrap_or("").to_string();
     let mut wish = container::wish(&target, &body["EndpointConfig"]);
+    wish.addresses.sources = container::sources(&container["Config"]);
     let own = container["Name"]
         .as_str()
         .unwrap_or("")

@@ -457,6 +457,7 @@ impl NodeDaemon for DaemonStub {
             wished.v4
         ));
         let applied = self.swarm.commit(Change::CreateAttachment(CreateAttachment {
+            sources: None,
             id: id.clone(),
             node_id: NODE.to_string(),
             network: network.to_string(),

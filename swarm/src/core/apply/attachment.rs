@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::entry::{Answer, At};
 use crate::core::address::{self, AddressBook, Family, Unavailable};
 use crate::core::refusal::{blocked, duplicate, invalid, not_found, refuse};
+use crate::core::sources;
 use crate::core::state::{ClusterState, Rested};
 use crate::model::*;
 
@@ -27,6 +28,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer 
         let message = format!("network {} not manually attachable", network.spec.name);
         return Err(refuse(Code::PermissionDenied, message));
     }
+    let sources = sources::check(state, c.sources.as_ref())?;
     let mut book = AddressBook::new(state, at.now);
     let mut addresses = Vec::new();
     let wishes = Family::ALL.into_iter().zip([&c.address, &c.address_v6]);
@@ -50,6 +52,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateAttachment) -> Answer 
             addresses,
             aliases: Vec::new(),
         },
+        sources,
         container_id: String::new(),
         names: c.names.clone(),
         links: c.links.clone(),

@@ -165,6 +165,7 @@ pub fn check_labels(
             "ingress address {address} (label {ADDRESS_LABEL}) is not known: add it with 'skep ingress address add {address}/PREFIX'"
         )));
     }
+    crate::core::sources::check_service(state, spec, old)?;
     let was_dsr = old.is_some_and(|old| mode_of(old) == Ok(IngressMode::Dsr));
     if mode_of(spec) == Ok(IngressMode::Dsr) && !was_dsr {
         check_dsr(state)?;

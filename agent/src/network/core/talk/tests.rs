@@ -49,6 +49,7 @@ fn items() -> Items {
         ("a1", "10.0.1.11/24", "tool", ""),
     ] {
         items.put(EndpointItem {
+            sources: Vec::new(),
             id: id.to_string(),
             network_id: "net".to_string(),
             service_id: service_id.to_string(),
