@@ -112,6 +112,13 @@ fn of_host(host: &HostRules) -> Vec<String> {
     let mut notes: Vec<String> = rules
         .map(|rule| format!("outgoing connections will come from interfaces skep+ and overlay addresses, and no longer match: {rule}"))
         .collect();
+    for flag in ["--dns", "--dns-search", "--dns-opt", "--host-gateway-ip"] {
+        if host.dockerd_flags.contains(flag) {
+            notes.push(format!(
+                "dockerd {flag} will not apply to tasks: move it to /etc/docker/daemon.json"
+            ));
+        }
+    }
     if !gwbridge_subnets(&host.v6.routes).is_empty() {
         notes.push(format!("{GATEWAY_BRIDGE} has IPv6, but containers on overlay networks will reach the outside only by IPv4"));
     }
@@ -175,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_for_outgoing_connections_are_named() {
+    fn host_settings_that_stop_working_are_named() {
         let mut host = HostRules::default();
         host.v4.routes = "172.18.0.0/16 dev docker_gwbridge proto kernel".into();
         host.v6.routes = "fe80::/64 dev docker_gwbridge proto kernel".into();
@@ -188,6 +195,7 @@ mod tests {
             .push("-A DOCKER-USER -d 169.254.169.254/32 -i docker_gwbridge -j DROP".into());
         host.nat = "-A POSTROUTING -s 172.18.0.0/16 -j SNAT --to-source 192.0.2.7".into();
         host.v6.routes += "\nfd00:1::/64 dev docker_gwbridge proto kernel";
-        assert_eq!(of_host(&host).len(), 3);
+        host.dockerd_flags = ["--dns", "--debug"].map(String::from).into();
+        assert_eq!(of_host(&host).len(), 4);
     }
 }

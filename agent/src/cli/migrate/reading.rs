@@ -98,7 +98,27 @@ pub async fn host_rules() -> anyhow::Result<HostRules> {
         v4: listings(saved().await?, "-4").await?,
         v6,
         nat: run("iptables-save", &["-t", "nat"]).await?.unwrap_or_default(),
+        dockerd_flags: dockerd_flags()
+            .context("read the command line of dockerd")?
+            .into_iter()
+            .collect(),
     })
+}
+
+/// Empty if dockerd does not run. The values are left out, because they may hold passwords.
+fn dockerd_flags() -> std::io::Result<Vec<String>> {
+    let read = |path: &str| skep_plumbing::or_empty(std::fs::read_to_string(path));
+    let Ok(pid) = read("/var/run/docker.pid")?.trim().parse::<u32>() else {
+        return Ok(Vec::new());
+    };
+    let command = read(&format!("/proc/{pid}/cmdline"))?;
+    let names = command
+        .split('\0')
+        .filter_map(|argument| argument.split('=').next());
+    Ok(names
+        .filter(|name| name.starts_with("--"))
+        .map(String::from)
+        .collect())
 }
 
 #[derive(Clone)]

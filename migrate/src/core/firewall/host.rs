@@ -26,6 +26,9 @@ pub struct HostRules {
     pub v6: Listings,
     /// The output of `iptables-save -t nat`.
     pub nat: String,
+    /// The names of the options on the command line of dockerd.
+    #[serde(default)]
+    pub dockerd_flags: BTreeSet<String>,
 }
 
 /// The listings of one address family.

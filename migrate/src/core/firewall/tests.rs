@@ -28,8 +28,8 @@ fn host(name: &str, rules: &str) -> HostRules {
             filters: vec![rules.lines().map(line).collect()],
             routes: ROUTES.to_string(),
         },
-        v6: Listings::default(),
         nat: NAT.to_string(),
+        ..HostRules::default()
     }
 }
 
