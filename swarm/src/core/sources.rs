@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
 
-use super::allow;
+use super::labels::parse_networks;
 use super::refusal::invalid;
 use super::state::{ClusterState, node_name};
 use crate::model::*;
@@ -27,7 +27,7 @@ pub fn overlaps(one: IpNet, other: IpNet) -> bool {
 }
 
 fn parse(text: &str) -> Result<Vec<Address>, String> {
-    let networks = allow::parse(text)?;
+    let networks = parse_networks(text)?;
     if !(1..=MAX_NETWORKS).contains(&networks.len()) {
         return Err(format!("expected 1 to {MAX_NETWORKS} networks"));
     }

@@ -9,7 +9,7 @@ use skep_ebpf_programs::packet::Packet;
 use skep_ebpf_programs::parse;
 
 use crate::maps::{ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, SOURCES, is_of_host, resolver_be};
-use crate::routed::arp_mac;
+use crate::routed::{arp_mac, arp_sender};
 use crate::send::{endpoint_key, into_peer, out_of};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, drop};
@@ -23,7 +23,7 @@ pub fn from_container(skb: &mut Skb, work: &mut Work<u32>) -> Code {
     };
     let key = SourceKey {
         container: work.container,
-        address: Address::v4(arp.sender_be),
+        address: Address::v4(arp_sender(work.network, arp.sender_mac, arp.sender_be)),
     };
     // SAFETY: plain numbers.
     let Some(source) = (unsafe { SOURCES.get(key) }) else {

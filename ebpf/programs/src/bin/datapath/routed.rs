@@ -37,6 +37,16 @@ pub fn arp_mac(network: u32, address_be: u32) -> [u8; 6] {
     }
 }
 
+/// The address that an ARP sender must own. A router may ask from its address in a routed network, such as that of its tunnel.
+#[inline(always)]
+pub fn arp_sender(network: u32, mac: [u8; 6], sender_be: u32) -> u32 {
+    if owns(network, tail(mac), sender_be) {
+        tail(mac)
+    } else {
+        sender_be
+    }
+}
+
 /// Whether the sender chose another next hop than the network's gateway.
 #[inline(always)]
 pub fn has_next_hop(skb: &Skb) -> bool {
