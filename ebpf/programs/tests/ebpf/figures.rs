@@ -42,6 +42,10 @@ const VIP_HERE: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 2);
 const VIP_FAR: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 3);
 const PORT_HERE: u16 = 80;
 const PORT_FAR: u16 = 81;
+/// A port with a table of rows, whose flows are established.
+const PORT_ESTABLISHED: u16 = 82;
+/// The port of the first of the other services.
+const PORT_OTHERS: u16 = 10_000;
 
 /// Packets of one kind.
 struct Packets {
@@ -187,7 +191,7 @@ impl Bench {
         all.beyond(&own)
     }
 
-    /// Every client port calls a VIP, whose task answers, and says something more.
+    /// Every client port calls a service, whose task answers, and says something more.
     fn establish(&mut self, call: &Packets, answer: &Packets) {
         let open = Packets {
             frame: Frame {
@@ -210,20 +214,7 @@ impl Bench {
 /// in which strangers would have to send their first packet twice.
 fn introduce(bench: &mut Bench, open: &Packets) {
     const PORT: u16 = PORTS.1 + 1;
-    let task = bench.lab.containers[1].endpoints[1]
-        .local
-        .expect("a local endpoint");
-    let answer = Packets {
-        name: "answer",
-        program: Program::Container,
-        ifindex: task.ifindex,
-        frame: Frame {
-            source_port: 80,
-            ..frame(ingress(10), CLIENT, 0, SYN | ACK)
-        },
-        walk: DESTINATION_PORT,
-        from_node: None,
-    };
+    let answer = accept(&bench.lab, 80);
     let finish = Packets {
         frame: Frame {
             flags: ACK,
@@ -233,6 +224,22 @@ fn introduce(bench: &mut Bench, open: &Packets) {
     };
     for packets in [open, &answer, &finish] {
         bench.sent(packets, (PORT, PORT), 1);
+    }
+}
+
+/// The SYN-ACK that the local task of the published ports sends from this port.
+fn accept(lab: &Lab, source_port: u16) -> Packets {
+    let task = lab.containers[1].endpoints[1].local.expect("a local endpoint");
+    Packets {
+        name: "answer",
+        program: Program::Container,
+        ifindex: task.ifindex,
+        frame: Frame {
+            source_port,
+            ..frame(ingress(10), CLIENT, 0, SYN | ACK)
+        },
+        walk: DESTINATION_PORT,
+        from_node: None,
     }
 }
 
@@ -250,7 +257,7 @@ fn programs_of(node: &Node) -> BTreeMap<&'static str, ProgramFd> {
     found
 }
 
-/// What the node knows: two services and two ports that are called, a second node, and so many other services, each with a
+/// What the node knows: two services and three ports that are called, a second node, and so many other services, each with a
 /// virtual address, a published port and tasks on that node.
 fn tables(lab: &Lab, services: u16) -> Tables {
     let mut tables = lab.tables_of(0);
@@ -275,7 +282,11 @@ fn tables(lab: &Lab, services: u16) -> Tables {
         .endpoints
         .extend([far(APP, FAR), far(APP, PLAIN_FAR), far(INGRESS, ingress(11))]);
     tables.services = vec![service(VIP_HERE, NEIGHBOUR), service(VIP_FAR, FAR)];
+    let mut established = published(PORT_ESTABLISHED, [(ingress(10), 1), (ingress(11), 2)]);
+    established.target_port = PORT_ESTABLISHED;
+    std::sync::Arc::make_mut(&mut established.tasks)[1].draining = true;
     tables.published = vec![
+        established,
         published(PORT_HERE, [(ingress(10), 1)]),
         published(PORT_FAR, [(ingress(11), 2)]),
     ];
@@ -299,7 +310,7 @@ fn tables(lab: &Lab, services: u16) -> Tables {
             .extend(inside.iter().map(|(task, _)| far(INGRESS, *task)));
         tables.published.push(PublishedEntry {
             rows_log2: 6,
-            ..published(10_000 + number, inside)
+            ..published(PORT_OTHERS + number, inside)
         });
     }
     tables
@@ -334,13 +345,13 @@ fn kinds(lab: &Lab) -> Vec<Packets> {
         walk: SOURCE_PORT,
         from_node: None,
     };
-    let from_uplink = |name, port| Packets {
+    let from_uplink = |name, port, flags| Packets {
         name,
         program: Program::Uplink,
         ifindex: lab.nodes[0].uplink,
         frame: Frame {
             destination_mac: uplink_mac(1),
-            ..frame(CLIENT, node_address(1), port, SYN)
+            ..frame(CLIENT, node_address(1), port, flags)
         },
         walk: SOURCE_PORT,
         from_node: None,
@@ -356,8 +367,10 @@ fn kinds(lab: &Lab) -> Vec<Packets> {
             from_node: Some(APP),
             ..from_container("another node to container", 2, PLAIN_FAR, PLAIN)
         },
-        from_uplink("new flow, task elsewhere", PORT_FAR),
-        from_uplink("new flow, task here", PORT_HERE),
+        from_uplink("new flow, task elsewhere", PORT_FAR, SYN),
+        from_uplink("new flow, task here", PORT_HERE, SYN),
+        from_uplink("established flow, task elsewhere", PORT_OTHERS, ACK),
+        from_uplink("established flow, task here", PORT_ESTABLISHED, ACK),
     ]
 }
 
@@ -391,6 +404,7 @@ fn what_a_packet_costs() {
         bench.establish(&kinds[2], &answers[0]);
         bench.establish(&kinds[3], &answers[1]);
         introduce(bench, &kinds[6]);
+        bench.establish(&kinds[8], &accept(&bench.lab, PORT_ESTABLISHED));
     }
     for round in 0..ROUNDS {
         for (bench, services) in benches.iter_mut().zip(SERVICES) {
