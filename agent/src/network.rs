@@ -27,6 +27,7 @@ mod bridges;
 pub mod core;
 pub mod driver;
 mod error;
+mod flow_routes;
 mod flows;
 mod inputs;
 pub mod io;

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::{
-    Datapath, DatapathConfig, DropReason, FlowTables, GwbridgeEntry, Tables, UplinkEntry, Watch, max_flows,
+    Datapath, DatapathConfig, DropReason, FlowRoutes, FlowTables, GwbridgeEntry, Tables, UplinkEntry, Watch,
+    max_flows,
 };
 use skep_probe::{DEFAULT_PORT, Lease, Peer, Watched};
 use skep_swarm::core::zones::Answering;
@@ -49,7 +50,7 @@ use crate::network::lookout::Seen;
 use crate::network::remove::remove_host_objects;
 use crate::network::resolvers::Resolvers;
 use crate::network::tunnel::State;
-use crate::network::{Feed, NetworkConfig, NetworkError, flows, zones};
+use crate::network::{Feed, NetworkConfig, NetworkError, flow_routes, flows, zones};
 use crate::publish::publish;
 
 /// How often the network is updated even if nothing is known to have changed. These updates retry what has failed, and find unreported
@@ -152,6 +153,11 @@ pub struct Keeper {
     pub flows: Arc<FlowTables>,
     /// The warning that the flow table is nearly full.
     pub crowding: watch::Sender<Option<Problem>>,
+    /// Each update makes the node announce its displaced flows.
+    pub routes: watch::Sender<Arc<FlowRoutes>>,
+    pub routes_problem: watch::Sender<Option<Problem>>,
+    /// The nodes' liveness at the last update.
+    pub alive: Arc<BTreeMap<u32, bool>>,
     pub links: NodeLinks,
     pub sources: Sources,
     pub sinks: Sinks,
@@ -172,6 +178,8 @@ impl Keeper {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut collector = std::pin::pin!(flows::collect(self.flows.clone(), self.crowding.clone()));
+        let announcer = flow_routes::maintain(self.routes.subscribe(), self.routes_problem.clone());
+        let mut announcer = std::pin::pin!(announcer);
         let (mut link_due, mut link_pause) = (None, LINK_PAUSE);
         let mut fed = true;
         // The ingress, firewall and tunnel tasks stop before the keeper task. Each flag says whether one of them still runs.
@@ -219,6 +227,7 @@ impl Keeper {
                 }
                 _ = tick.tick() => {}
                 never = &mut collector => match never {},
+                never = &mut announcer => match never {},
             }
             // All queued requests are collected, so that one update serves them all.
             while let Ok(request) = self.sources.applies.try_recv() {
@@ -242,6 +251,7 @@ impl Keeper {
         let desired = self.sources.desired.borrow_and_update().clone();
         let mut problems = Problems::default();
         problems.extend(self.crowding.borrow().clone());
+        problems.extend(self.routes_problem.borrow().clone());
         let result = self.apply(&desired, &mut problems).await;
         if let Err(error) = &result {
             tracing::warn!(error = %chain(error), index = desired.index, "network pass failed");
@@ -315,6 +325,10 @@ impl Keeper {
             Err(error) => problems.push(error.to_string()),
         }
         let report = block_in_place(|| self.datapath.sync(&built.tables))?;
+        // Flows that avoided a node are displaced when that node returns.
+        let liveness_changed = std::mem::replace(&mut self.alive, alive.clone()) != alive;
+        self.routes
+            .send_if_modified(|_| report.rows_changed || liveness_changed);
         problems.extend(
             by_cause(report.refused).map(|(port, reason)| {
                 format!("published port {port} is not up to date on this node: {reason}")
@@ -454,6 +468,7 @@ impl Keeper {
             let config = datapath_config(&self.config, links);
             let hook = self.config.hook;
             self.datapath = block_in_place(|| Datapath::open_at(config, hook))?;
+            self.routes.send_replace(Arc::new(self.datapath.flow_routes()?));
             self.links = links;
         }
         Ok(())

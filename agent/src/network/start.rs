@@ -73,6 +73,7 @@ pub async fn start(
     let datapath = block_in_place(|| Datapath::open_at(datapath_config(&config, links), config.hook))?;
     memory::trim();
     let flows = Arc::new(datapath.flow_tables()?);
+    let routes = watch::Sender::new(Arc::new(datapath.flow_routes()?));
 
     let upstreams = resolv_conf::upstreams()?;
     let (sinks, told) = Sinks::new(mtu, upstreams);
@@ -127,6 +128,9 @@ pub async fn start(
         datapath,
         flows: flows.clone(),
         crowding: watch::Sender::default(),
+        routes,
+        routes_problem: watch::Sender::default(),
+        alive: Arc::default(),
         links,
         sources,
         sinks,

@@ -60,6 +60,9 @@ drop_reasons! {
     SynFlood = 35, "first SYN of a connection during a SYN flood (clients send a second one, which is let in)";
     /// A packet of an open TCP connection is answered with a reset, everything else with silence.
     NotAllowed = 36, "client that may not connect to the published port (skep.ingress.allow, skep ingress allow)";
+    RouteTableFull = 37, "table of flow routes full (connections that are older than a scaling may end)";
+    /// The client retransmits the packet.
+    SearchLimit = 38, "too many packets of unknown flows just after a service changed";
     NoTunnel = 40, "encrypted network, and no key of the other node is known here";
     WrongWay = 41, "overlay packet of an encrypted network outside the tunnel, or the other way round";
     /// As `SpoofedArp` and `ArpUnknown`.

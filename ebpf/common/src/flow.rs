@@ -6,7 +6,7 @@
 //! service.
 //!
 //! A routing mesh flow is stored on the task's node. Its key is the translated tuple, because replies carry only that tuple. To find
-//! the flow for a packet from the client, the program tries each task in the client's row of the published port's table. A client may
+//! the flow for a packet from the client, the program tries the task that the flow's row or the flow's route names. A client may
 //! connect from one source port to several nodes at once, and all these connections may reach one task. The later flow then gets a
 //! substitute client port ([`crate::hash::stand_in_port`]). Look-ups for packets from the client try that port as well.
 
@@ -44,6 +44,8 @@ pub const WARY: u8 = 16;
 pub const DOUBTED: u8 = 32;
 /// `forward` bit: a FIN had an unexpected sequence number. It counts once the task closes, too.
 pub const DOUBTED_FIN: u8 = 64;
+/// `forward` bit: a UDP client sent again in a later second. A flow without responses, such as syslog, then counts as active.
+pub const SUSTAINED: u8 = 128;
 
 /// `FlowValue::origin`: the client came in by an uplink of the return node.
 pub const ORIGIN_UPLINK: u8 = 1;
@@ -54,8 +56,6 @@ pub const ORIGIN_HOST: u8 = 2;
 pub const FLOW_DSR: u8 = 1;
 /// `FlowValue::flags`: an ingress address was dialed; replies leave through whoever holds it.
 pub const FLOW_INGRESS: u8 = 2;
-/// `FlowValue::flags`: no flow of this node's task, which is only first in a table newer than the flow: another one has it.
-pub const FLOW_ELSEWHERE: u8 = 4;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[repr(C)]

@@ -67,13 +67,6 @@ pub const fn stand_in_port(client_port_be: u16, dialed_be: u32, dialed_port_be: 
     (port as u16).to_be()
 }
 
-/// Eight bits by which one packet tells nodes apart, never 0. Two nodes that one flow confuses another flow does not.
-#[inline(always)]
-pub const fn fingerprint(node: u32, flow: u32) -> u8 {
-    let mixed = (node ^ flow).wrapping_mul(0x9e37_79b1) >> 16;
-    1 + ((mixed * 255) >> 16) as u8
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,19 +113,6 @@ mod tests {
     const GOLDEN_CLIENT: u64 = 0xf7da_967d_7015_3bec;
     const GOLDEN_FLOW: u64 = 0xcdb6_1ad5_e3d3_79b9;
     const GOLDEN_WEIGHT: u64 = 0x250a_4a6c_e158_d587;
-
-    #[test]
-    fn fingerprints_are_never_nothing_and_seldom_the_same() {
-        let same = (0..10_000_u32).filter(|flow| {
-            let (a, b) = (
-                fingerprint(1, mix(u64::from(*flow)) as u32),
-                fingerprint(2, mix(u64::from(*flow)) as u32),
-            );
-            assert!(a != 0 && b != 0);
-            a == b
-        });
-        assert!(same.count() < 100);
-    }
 
     #[test]
     fn scale_stays_inside() {

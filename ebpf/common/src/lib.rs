@@ -8,7 +8,9 @@
 mod address;
 mod drop_reason;
 mod flow;
+mod flow_route;
 pub mod hash;
+mod mesh;
 pub mod ranking;
 mod routing;
 mod sample;
@@ -20,6 +22,8 @@ mod verdict;
 pub use address::*;
 pub use drop_reason::DropReason;
 pub use flow::*;
+pub use flow_route::*;
+pub use mesh::*;
 pub use routing::*;
 pub use sample::*;
 pub use sockets::*;
@@ -27,4 +31,4 @@ pub use tables::*;
 pub use verdict::*;
 
 /// Version of the layout of all maps; part of the pin directory's name.
-pub const LAYOUT: u32 = 7;
+pub const LAYOUT: u32 = 8;

@@ -1,11 +1,12 @@
-//! Ranks a service's tasks for one row of a published port's table. The loader fills tables with such rows. If a port has no table,
-//! the eBPF programs compute the row for each packet. All nodes of all versions must compute the same rows.
-//! `ebpf/loader/src/core/rows.rs` explains the columns.
+//! Ranks a service's tasks for one row of a published port's table, by rendezvous hashing. All nodes must compute the same rows.
+//!
+//! A row has the best task of each of the [`COLUMNS`] best nodes. Draining tasks rank below all other tasks. The loader fills tables
+//! with rows. The eBPF programs compute a row if the port has no table, or if they need the row of an earlier version.
 
 use crate::hash::weight;
-use crate::{COLUMNS, NO_TASK, RANKS, Row, TASK_DRAINING, TaskValue};
+use crate::{COLUMNS, NO_TASK, Row, TASK_DRAINING, TaskValue};
 
-/// What a row depends on of one task.
+/// The fields of a task that its rank depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Candidate {
     pub task_hash: u64,
@@ -24,109 +25,119 @@ impl From<&TaskValue> for Candidate {
     }
 }
 
-/// The best task so far for one column.
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(C)]
-struct Place {
-    weight: u64,
+struct Column {
+    /// 0 if the column is empty.
+    score: u64,
     node: u32,
     index: u16,
     pad: u16,
 }
 
-impl Place {
-    /// Tasks are offered by rising index, so the lower index wins among equal weights.
-    #[inline(always)]
-    fn yields_to(&self, other: &Place) -> bool {
-        self.index == NO_TASK || other.weight > self.weight
-    }
-}
-
-/// A row in the making. Call `begin`, then `offer` for each task, then `offer_elsewhere` for each task, then `row`.
+/// Computes one row. Call `begin`, then `offer` for each task, then `row`.
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(C)]
 pub struct Ranking {
     seed: u64,
     row: u32,
     pad: u32,
-    serving: [Place; RANKS],
-    draining: [Place; RANKS],
-    /// The best serving task on a node that none of the ranks is on.
-    elsewhere: Place,
+    /// Sorted by descending score.
+    columns: [Column; COLUMNS],
 }
 
-const _: () = assert!(RANKS == 3 && COLUMNS == 2 * RANKS);
-
 impl Ranking {
-    #[inline(always)]
-    pub fn begin(&mut self, seed: u64, row: u32) {
-        (self.seed, self.row) = (seed, row);
-        for rank in 0..RANKS {
-            self.serving[rank].index = NO_TASK;
-            self.draining[rank].index = NO_TASK;
+    /// Ranks all `candidates`. Their positions are their indexes.
+    #[cfg(feature = "user")]
+    pub fn of(seed: u64, row: u32, candidates: &[Candidate]) -> Self {
+        let mut ranking = Self::default();
+        ranking.begin(seed, row);
+        for (index, task) in (0..NO_TASK).zip(candidates) {
+            ranking.offer(index, *task);
         }
-        self.elsewhere.index = NO_TASK;
+        ranking
     }
 
     #[inline(always)]
-    fn place(&self, index: u16, task: Candidate) -> Place {
-        Place {
-            weight: weight(self.seed, self.row, task.task_hash),
-            node: task.node,
-            index,
-            pad: 0,
+    pub fn begin(&mut self, seed: u64, row: u32) {
+        self.seed = seed;
+        self.row = row;
+        for column in &mut self.columns {
+            column.score = 0;
+            column.node = 0;
+            column.index = NO_TASK;
         }
+    }
+
+    /// The task's weight, with the top bit set unless the task is draining. Never 0.
+    #[inline(always)]
+    fn score(&self, task: Candidate) -> u64 {
+        (u64::from(!task.draining) << 63) | (weight(self.seed, self.row, task.task_hash) >> 1) | 1
     }
 
     #[inline(always)]
     pub fn offer(&mut self, index: u16, task: Candidate) {
-        let new = self.place(index, task);
-        let [first, second, third] = if task.draining {
-            &mut self.draining
-        } else {
-            &mut self.serving
+        let mut carried = Column {
+            score: self.score(task),
+            node: task.node,
+            index,
+            pad: 0,
         };
-        if !third.yields_to(&new) {
+        if carried.score <= self.columns[COLUMNS - 1].score {
             return;
         }
-        if !second.yields_to(&new) {
-            *third = new;
-            return;
-        }
-        *third = *second;
-        if first.yields_to(&new) {
-            *second = *first;
-            *first = new;
-        } else {
-            *second = new;
-        }
-    }
-
-    /// Has no effect where all tasks have a rank, so callers may leave it out for up to [`RANKS`] tasks.
-    #[inline(always)]
-    pub fn offer_elsewhere(&mut self, index: u16, task: Candidate) {
-        let [first, second, third] = &self.serving;
-        let is_ranked = task.node == first.node || task.node == second.node || task.node == third.node;
-        if task.draining || third.index == NO_TASK || is_ranked {
-            return;
-        }
-        let new = self.place(index, task);
-        if self.elsewhere.yields_to(&new) {
-            self.elsewhere = new;
+        // An insertion sort that ends at the column of the task's node, so that the node's worse task drops out.
+        for column in &mut self.columns {
+            let previous = *column;
+            if carried.score > previous.score {
+                *column = carried;
+                carried = previous;
+            }
+            if previous.node == task.node {
+                return;
+            }
         }
     }
 
     #[inline(always)]
     pub fn row(&self) -> Row {
-        let ([a, b, c], [d, e, f]) = (&self.serving, &self.draining);
-        let mut tasks = [a.index, b.index, c.index, d.index, e.index, f.index];
-        let elsewhere = self.elsewhere.index;
-        if d.index == NO_TASK {
-            tasks[RANKS] = elsewhere;
-        } else if elsewhere != NO_TASK && a.node == b.node && a.node == c.node {
-            // All ranks are on one node, which may die, and the column behind them is taken: the third rank gives way.
-            tasks[RANKS - 1] = elsewhere;
+        let [a, b, c, d] = &self.columns;
+        Row {
+            tasks: [a.index, b.index, c.index, d.index],
         }
-        Row { tasks }
     }
+
+    /// The node in a column, or 0 if the column is empty.
+    #[inline(always)]
+    pub fn node(&self, column: usize) -> u32 {
+        column_of(&self.columns, column).map_or(0, |column| column.node)
+    }
+
+    /// The version, at most `version`, in which this record may have made a node leave the row; 0 if there is none. `self` must be
+    /// the complete ranking at `version`.
+    ///
+    /// A node leaves a row when its own task is retired, or when a new task pushes it out of a full row.
+    #[inline(always)]
+    pub fn eviction(&self, index: u16, task: &TaskValue, version: u32) -> u32 {
+        let min_score = self.columns[COLUMNS - 1].score;
+        for column in &self.columns {
+            if column.node == task.node {
+                let has_pushed = column.index == index && min_score != 0;
+                return if has_pushed { task.since } else { 0 };
+            }
+        }
+        if task.until <= version && self.score(task.into()) > min_score {
+            task.until
+        } else {
+            0
+        }
+    }
+}
+
+/// Like `columns.get(index)`. The compiler may check one copy of a narrow index and use another, and the verifier of Linux 6.1 does
+/// not link the two. The volatile read leaves only one copy.
+#[inline(always)]
+pub fn column_of<T>(columns: &[T; COLUMNS], index: usize) -> Option<&T> {
+    // SAFETY: a reference is valid for reads.
+    columns.get(unsafe { core::ptr::read_volatile(&raw const index) })
 }

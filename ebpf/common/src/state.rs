@@ -4,7 +4,7 @@
 //! Anybody can send a packet with an outside client's address. So an outside client's packet counts only if it has a sequence number
 //! that a forger cannot know. A task's packets always count, because the task's node has checked the sender.
 
-use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_ELSEWHERE, FLOW_VIP, FlowValue, NUMBERED, RST, SEEN, WARY};
+use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_VIP, FlowValue, NUMBERED, RST, SEEN, WARY};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -203,7 +203,7 @@ pub const fn lifetime_s(protocol: u8, value: &FlowValue) -> u32 {
         // A task does not answer a reset outside of its window, so the flow must outlive the two hours of TCP's keepalive.
         TCP if either & DOUBTED != 0 => 3 * 3600,
         TCP => 24 * 3600,
-        _ if value.reverse & SEEN != 0 || value.flags & FLOW_ELSEWHERE != 0 => 120,
+        _ if value.reverse & SEEN != 0 => 120,
         _ => 30,
     }
 }

@@ -36,7 +36,7 @@ pub const MARK_GONE: u32 = 1;
 pub const MARK_SILENT: u32 = 2;
 /// Connections that were opened while a node was marked, and went elsewhere, are told from its old ones for so many seconds after:
 /// as long as it remembers connections that are over. Larger values of `MARKS` are the second of CLOCK_MONOTONIC when this ends.
-pub const MARK_FADES_S: u32 = 60;
+pub const MARK_FADES_S: u32 = SETTLE_TIME_S;
 
 /// Written into the programs' read-only data when they are loaded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -250,21 +250,39 @@ pub struct PublishedValue {
     pub network: u32,
     pub algorithm: u32,
     pub target_port_be: u16,
-    pub pad: u16,
+    /// The number of retired records, which follow the current tasks in `TASKS`.
+    pub retired: u16,
     /// Bits of [`published`].
     pub flags: u32,
-    /// Second of CLOCK_MONOTONIC in which the rows last changed; 0: they are the first.
-    pub changed_s: u32,
+    /// The time of the last change of the tasks or the affinity, in units of 1/[`VERSIONS_PER_S`] s of CLOCK_MONOTONIC. Each change
+    /// gets a higher version. 0: the port has never changed. Versions of different nodes are not comparable.
+    pub version: u32,
     /// The set in `ALLOWED` that a client must be in; 0: everybody may connect.
     pub allowed: u32,
+}
+
+impl PublishedValue {
+    /// The length of the port's list in `TASKS`.
+    #[inline(always)]
+    pub const fn records(&self) -> u32 {
+        self.tasks + self.retired as u32
+    }
 }
 
 /// `PublishedValue::rows_base`: the port has no table, and the programs compute each packet's row from the tasks.
 pub const NO_ROWS: u32 = u32::MAX;
 
-/// How long after a change of rows a flow without handshake (UDP) may be older than they: as long as such a flow is
-/// remembered.
-pub const ROWS_ARE_NEW_S: u32 = 120;
+/// The resolution of [`PublishedValue::version`]. 32 bits last for 17 years of uptime.
+pub const VERSIONS_PER_S: u32 = 8;
+/// How long after a change a displaced flow may lack a route, in seconds. This covers several lost announcements, and the time until
+/// the managers give up on a node whose agent is down.
+pub const SETTLE_TIME_S: u32 = 60;
+
+/// Whether the change that created `version` is less than [`SETTLE_TIME_S`] old.
+#[inline(always)]
+pub const fn is_recent(version: u32, now_s: u32) -> bool {
+    version != 0 && now_s <= version / VERSIONS_PER_S + SETTLE_TIME_S
+}
 
 /// `PublishedValue::flags`.
 pub mod published {
@@ -274,8 +292,8 @@ pub mod published {
     pub const HOST: u32 = 2;
     /// The client's address alone chooses the row, so all connections of one client reach one task.
     pub const BY_CLIENT: u32 = 4;
-    /// Set by the loader where [`BY_CLIENT`] is or was set: open connections may have begun with the other choice of a row.
-    pub const BOTH_ROWS: u32 = 8;
+    /// Set by the loader after [`BY_CLIENT`] has changed: open connections may have begun in another row.
+    pub const AFFINITY_CHANGED: u32 = 8;
     /// The service still runs in Docker Swarm. Packets to the node's own addresses go to its firewall, which passes them on.
     pub const PASSED: u32 = 16;
     /// The port may have had [`PASSED`]. The TCP connections of that time still go to the firewall.
@@ -296,11 +314,8 @@ impl AllowedKey {
     pub const BITS: u32 = 8 * size_of::<Self>() as u32;
 }
 
-/// Ranks whose order is part of the row algorithm.
-pub const RANKS: usize = 3;
-/// Columns of a row: the ranks, then the tasks that drain. While none does, the first column behind the ranks has a task on another
-/// node than all of them, for the case that the nodes of all ranks are gone.
-pub const COLUMNS: usize = 6;
+/// The number of tasks in a row. Each is on a different node, so a row survives the loss of three nodes.
+pub const COLUMNS: usize = 4;
 /// An empty column.
 pub const NO_TASK: u16 = u16::MAX;
 
@@ -314,7 +329,8 @@ pub struct Row {
 /// `TaskValue::flags`: keeps its flows, gets no new ones.
 pub const TASK_DRAINING: u32 = 1;
 
-/// `TASKS`: one list for each service and address family, sorted by `task_hash`.
+/// `TASKS`: one list for each service and address family. The current tasks come first, sorted by `task_hash`. They are followed by
+/// *retired* records, which describe recent versions of the list.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(C)]
 pub struct TaskValue {
@@ -322,11 +338,24 @@ pub struct TaskValue {
     pub address: Address,
     pub node: u32,
     pub flags: u32,
+    /// The first version that has this record.
+    pub since: u32,
+    /// The first version that no longer has this record; [`TaskValue::CURRENT`] if it is not retired.
+    pub until: u32,
 }
 
-/// Rows of all tables together (8 MiB). Tables only save time: see [`NO_ROWS`].
+impl TaskValue {
+    pub const CURRENT: u32 = u32::MAX;
+
+    #[inline(always)]
+    pub const fn is_in(&self, version: u32) -> bool {
+        self.since <= version && version < self.until
+    }
+}
+
+/// Rows of all tables together (4 MiB). Tables only save time: see [`NO_ROWS`].
 pub const MAX_ROWS: u32 = 1 << 19;
-/// Tasks of all lists together (8 MiB): those of a full ingress network (/16) in both address families, and as many again, because a
+/// Tasks of all lists together (10 MiB): those of a full ingress network (/16) in both address families, and as many again, because a
 /// new list is written beside the old one.
 pub const MAX_TASKS: u32 = 1 << 18;
 /// Entries of `PUBLISHED`. The managers accept 40,000 ports (`swarm/src/core/ports.rs`), and each has up to two entries.
@@ -340,8 +369,8 @@ const _: () = assert!(size_of::<EndpointKey>() == 20);
 const _: () = assert!(size_of::<EndpointValue>() == 40);
 const _: () = assert!(size_of::<NetworkValue>() == 56);
 const _: () = assert!(size_of::<PublishedValue>() == 48);
-const _: () = assert!(size_of::<TaskValue>() == 32);
-const _: () = assert!(size_of::<Row>() == 12);
+const _: () = assert!(size_of::<TaskValue>() == 40);
+const _: () = assert!(size_of::<Row>() == 8);
 const _: () = assert!(size_of::<OwnAddressValue>() == 16);
 const _: () = assert!(size_of::<HolderValue>() == 16);
 const _: () = assert!(size_of::<PublishedKey>() == 20);

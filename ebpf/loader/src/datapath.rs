@@ -1,6 +1,7 @@
 //! The agent's interface to this node's data plane. The agent can open, update and remove the data plane, and read its counters.
 //! `places` attaches and upgrades the programs, `publish` writes published ports, and `flows` counts and expires flows. `liveness`
 //! records dead nodes and the holders of ingress addresses. `sockets` serves local processes, and `watch` reports who talks to whom.
+//! `routes` announces displaced flows.
 
 mod before;
 mod flows;
@@ -8,6 +9,7 @@ mod foreign;
 mod liveness;
 mod places;
 mod publish;
+mod routes;
 mod sockets;
 mod watch;
 
@@ -41,6 +43,7 @@ use crate::tables::{Counters, DatapathConfig, SyncReport, Tables};
 
 use before::Before;
 pub use flows::FlowTables;
+pub use routes::FlowRoutes;
 pub use watch::{Seen, Watch};
 
 /// What can go wrong between the agent and the kernel.
@@ -61,6 +64,8 @@ pub enum DatapathError {
     Attach(#[from] AttachError),
     #[error(transparent)]
     TestRun(#[from] TestRunError),
+    #[error("announce flows to other nodes: {0}")]
+    Announce(#[source] std::io::Error),
     #[error("read the monotonic clock: {0}")]
     Clock(#[source] std::io::Error),
     #[error("{} pins could not be removed, first: {first}", more + 1)]
@@ -148,7 +153,7 @@ impl Datapath {
         let is_new = before.is_none() && !pins.join(ESTABLISHED).exists();
         let constants = constants(&config)?;
         maps::check(&pins)?;
-        maps::share_dialed(&older, &pins)?;
+        maps::share(&older, &pins)?;
         let source = source(build, &pins, config.max_flows, before.as_ref());
         let loaded = object::load(&source, &constants).map_err(DatapathError::from);
         let mut object = match loaded {

@@ -13,6 +13,7 @@ mod link;
 pub mod maps;
 pub mod netns;
 pub mod object;
+pub mod packet_socket;
 pub mod place;
 pub mod raw_map;
 pub mod table;

@@ -11,7 +11,9 @@ mod tables;
 pub use crate::core::rows;
 pub use crate::core::sizes::{BYTES_PER_FLOW, max_flows};
 pub use crate::core::sockets::stand_ins;
-pub use datapath::{Build, Datapath, DatapathError, FlowTables, ForeignPackets, Liveness, Seen, Watch};
+pub use datapath::{
+    Build, Datapath, DatapathError, FlowRoutes, FlowTables, ForeignPackets, Liveness, Seen, Watch,
+};
 pub use io::cgroup::has_root as has_cgroup_root;
 pub use io::kernel::{check_kernel, hook as hook_of_kernel};
 pub use io::object::Program;

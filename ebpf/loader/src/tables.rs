@@ -229,6 +229,8 @@ pub struct SyncReport {
     pub written: usize,
     /// Map entries removed.
     pub removed: usize,
+    /// Whether the tasks or the affinity of a published port changed, which may have displaced flows.
+    pub rows_changed: bool,
     /// Interfaces a program was attached to.
     pub attached: Vec<u32>,
     /// Interfaces a program was detached from.

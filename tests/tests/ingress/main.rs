@@ -1,4 +1,4 @@
-//! Tests ingress addresses on swarms of five and of two nodes, mainly when nodes die. This file sets the order of the tests, and each
+//! Tests ingress addresses on swarms of five, two and seven nodes, mainly when nodes die. This file sets the order of the tests, and each
 //! topic has its own file.
 //!
 //! The tests share their swarm, so each test must leave all nodes running. The tests print timings, but fail only if a guarantee is
@@ -14,6 +14,7 @@ mod modes;
 mod outside;
 mod pair;
 mod planned;
+mod scaling;
 mod stage;
 mod zones;
 
@@ -44,8 +45,9 @@ fn main() -> ExitCode {
     let results = [
         suite::run_mended(|| Stage::build("ingress", 5, 3), Stage::mend, &five),
         suite::run_mended(|| Stage::build("pair", 2, 2), Stage::mend, pair::TESTS),
+        suite::run(|| Stage::build("scaling", 7, 1), scaling::TESTS),
     ];
-    if results == [ExitCode::SUCCESS; 2] {
+    if results == [ExitCode::SUCCESS; 3] {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

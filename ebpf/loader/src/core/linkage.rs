@@ -102,7 +102,13 @@ mod tests {
     fn only_functions_without_the_context_stay_global() {
         assert!(globals(OBJECT).contains(&"translate"));
         let adapted = without_global_contexts(OBJECT).unwrap();
-        assert_eq!(globals(&adapted), ["seek", "seek"]);
+        let mut names = globals(&adapted);
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(
+            names,
+            ["at_task", "last_eviction", "rank", "search", "store", "visit"]
+        );
         assert_eq!(without_global_contexts(&OBJECT[..100]), None);
     }
 }

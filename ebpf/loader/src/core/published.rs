@@ -44,8 +44,10 @@ pub struct Ranked {
 #[derive(Debug)]
 pub struct Group<'a> {
     pub ports: Vec<Keyed<'a>>,
-    /// Sorted as rows count them.
+    /// The list for `TASKS`. [`groups`] fills in only the current tasks.
     pub tasks: Vec<TaskValue>,
+    /// See `PublishedValue::version`.
+    pub version: u32,
     pub ranked: Ranked,
 }
 
@@ -77,6 +79,8 @@ fn group<'a>(ports: &[Keyed<'a>]) -> Option<Group<'a>> {
         address: address(task.address),
         node: task.node,
         flags: if task.draining { TASK_DRAINING } else { 0 },
+        since: 0,
+        until: TaskValue::CURRENT,
     });
     let mut tasks: Vec<TaskValue> = tasks.collect();
     tasks.sort_unstable();
@@ -89,6 +93,7 @@ fn group<'a>(ports: &[Keyed<'a>]) -> Option<Group<'a>> {
     Some(Group {
         ports: ports.to_vec(),
         tasks,
+        version: 0,
         ranked,
     })
 }

@@ -3,12 +3,7 @@
 //! row.
 //!
 //! Each row ranks the tasks by rendezvous hash. A new task changes only the rows that it wins, and a removed task changes only the
-//! rows that it was in. When a new task wins a row, the former winner moves to second place, so flows that are older than the table
-//! still find their task.
-//!
-//! The columns after the ranks list the best-ranked draining tasks. These tasks keep their flows but get no new ones. If no task is
-//! draining, the first of these columns holds a fallback task. The fallback is on a node that runs none of the ranked tasks. If all
-//! nodes of the ranked tasks die, the fallback serves the clients for the next few seconds.
+//! rows that it was in.
 
 pub use skep_ebpf_common::ranking::Candidate;
 use skep_ebpf_common::ranking::Ranking;
@@ -23,18 +18,15 @@ pub const MAX_TASKS: usize = NO_TASK as usize;
 
 /// Builds all rows. `candidates` must be sorted by `task_hash`; rows hold indexes into it.
 pub fn build(seed: u64, rows_log2: u8, candidates: &[Candidate]) -> Vec<Row> {
-    let mut ranking = Ranking::default();
-    let numbered = || (0_u16..NO_TASK).zip(candidates.iter().copied());
-    let row = |number| {
-        ranking.begin(seed, number);
-        numbered().for_each(|(index, task)| ranking.offer(index, task));
-        numbered().for_each(|(index, task)| ranking.offer_elsewhere(index, task));
-        ranking.row()
-    };
-    (0..1_u32 << rows_log2).map(row).collect()
+    (0..1_u32 << rows_log2)
+        .map(|number| row(seed, number, candidates))
+        .collect()
+}
+
+/// Builds one row, as [`build`] does.
+pub fn row(seed: u64, number: u32, candidates: &[Candidate]) -> Row {
+    Ranking::of(seed, number, candidates).row()
 }
 
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod walks;

@@ -22,6 +22,12 @@ pub fn half_open_flows(max_flows: u32) -> u32 {
     (max_flows / 8).max(1024)
 }
 
+/// Size of the table of flow routes. A displaced flow has up to five routes, but only a service that grew a lot displaces most of its
+/// flows, and then many nodes share the routes.
+pub fn max_routes(max_flows: u32) -> u32 {
+    max_flows.saturating_mul(2)
+}
+
 /// Memory for what the programs tell of packets between two reads (`skep flows`), in bytes. For each processor there is room for twice
 /// the first packets of a piece of time (`ebpf/programs/src/pace.rs`), and for those of some 100,000 others in a second.
 pub fn samples(processors: usize) -> u32 {

@@ -21,6 +21,16 @@ pub struct Written {
     tables: BTreeMap<Ranked, u32>,
 }
 
+impl Written {
+    /// The lists by their first slot and length.
+    pub fn lists(&self) -> BTreeMap<(u32, u32), &[TaskValue]> {
+        let lists = self.lists.iter();
+        lists
+            .map(|(list, base)| ((*base, list.len() as u32), list.as_slice()))
+            .collect()
+    }
+}
+
 /// The first slot of a list or table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Slot {
@@ -47,7 +57,10 @@ impl<'a> Slots<'a> {
         held: impl Iterator<Item = &'b PublishedValue> + Clone,
         groups: &'a [Group<'_>],
     ) -> Self {
-        let lists: BTreeSet<(u32, u32)> = held.clone().map(|port| (port.tasks_base, port.tasks)).collect();
+        let lists: BTreeSet<(u32, u32)> = held
+            .clone()
+            .map(|port| (port.tasks_base, port.records()))
+            .collect();
         let tables = held.filter(|port| port.rows_base != NO_ROWS);
         let tables: BTreeSet<(u32, u32)> = tables.map(|port| (port.rows_base, port.rows_mask + 1)).collect();
         let wanted: BTreeSet<&Vec<TaskValue>> = groups.iter().map(|group| &group.tasks).collect();

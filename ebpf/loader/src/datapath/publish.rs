@@ -5,12 +5,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_ebpf_common::{MAX_PUBLISHED, NO_ROWS, PublishedKey, PublishedValue, TASK_DRAINING, published};
+use skep_ebpf_common::{
+    MAX_PUBLISHED, NO_ROWS, PublishedKey, PublishedValue, TASK_DRAINING, is_recent, published,
+};
 
 use super::{Datapath, DatapathError};
 use crate::core::published::{Group, Keyed, Refused, groups, keyed};
-use crate::core::rows;
 use crate::core::slots::{Slot, Slots};
+use crate::core::{history, rows};
 use crate::tables::{SyncReport, Tables};
 
 /// Where the ports of a group lead.
@@ -19,12 +21,15 @@ struct Target {
     rows_base: u32,
     tasks_base: u32,
     tasks: u32,
+    retired: u16,
+    version: u32,
 }
 
 impl Datapath {
     /// A packet sees the old tasks of a port or the new ones.
     pub(super) fn publish(&mut self, tables: &Tables, report: &mut SyncReport) -> Result<(), DatapathError> {
-        let groups = groups(tables, &mut report.refused);
+        let mut groups = groups(tables, &mut report.refused);
+        self.add_history(&mut groups)?;
         // After an error nothing counts as written, and the next sync writes all anew.
         let written = std::mem::take(&mut self.written);
         let mut slots = Slots::new(written, self.maps.published.held.values(), &groups);
@@ -42,6 +47,39 @@ impl Datapath {
             }
         }
         self.written = slots.written;
+        Ok(())
+    }
+
+    /// Merges each group's tasks with the list that its ports have now. The kernel keeps that list while the agent restarts.
+    fn add_history(&self, groups: &mut [Group<'_>]) -> Result<(), DatapathError> {
+        let now = Self::now()?;
+        let lists = self.written.lists();
+        for group in groups {
+            let held = group
+                .ports
+                .iter()
+                .filter_map(|(key, _)| self.maps.published.held.get(key));
+            let Some(port) = held.max_by_key(|port| port.version) else {
+                if self.before.is_some() {
+                    // The port's history is in the maps of another layout, and may have a recent change.
+                    group.version = history::next_version(0, now);
+                }
+                continue;
+            };
+            let old = match lists.get(&(port.tasks_base, port.records())) {
+                Some(list) => list.to_vec(),
+                None => self.maps.read_tasks(port)?,
+            };
+            let next = history::next_version(port.version, now);
+            let new = history::update(&old, &group.tasks, next, now.as_secs() as u32);
+            let changes_affinity = |(key, entry): &Keyed| {
+                let held = self.maps.published.held.get(key);
+                held.is_some_and(|port| (port.flags ^ entry.flags) & published::BY_CLIENT != 0)
+            };
+            let is_changed = new.is_some() || group.ports.iter().any(changes_affinity);
+            group.version = if is_changed { next } else { port.version };
+            group.tasks = new.unwrap_or(old);
+        }
         Ok(())
     }
 
@@ -72,7 +110,9 @@ impl Datapath {
         Ok(Some(Target {
             rows_base,
             tasks_base,
-            tasks: group.tasks.len() as u32,
+            tasks: ranked.candidates.len() as u32,
+            retired: (group.tasks.len() - ranked.candidates.len()) as u16,
+            version: group.version,
         }))
     }
 
@@ -85,13 +125,13 @@ impl Datapath {
         report: &mut SyncReport,
     ) -> Result<Target, DatapathError> {
         let (tasks_base, length) = self.own_list(group).unwrap_or_default();
-        let mut tasks = group.tasks.clone();
+        let mut tasks = history::current(&group.tasks).to_vec();
         tasks.sort_by_key(|task| task.flags & TASK_DRAINING);
         tasks.truncate(length as usize);
         tasks.sort_unstable();
         slots.forget_list(tasks_base);
         self.maps.write_tasks(tasks_base, &tasks)?;
-        if tasks.len() < group.tasks.len() {
+        if tasks.len() < group.ranked.candidates.len() {
             let why = Refused::NoRoomForTasks(tasks.len()).to_string();
             let ports = group.ports.iter();
             let ports = ports.map(|(_, entry)| (entry.published_port, why.clone()));
@@ -101,6 +141,8 @@ impl Datapath {
             rows_base: NO_ROWS,
             tasks_base,
             tasks: tasks.len() as u32,
+            retired: 0,
+            version: group.version,
         })
     }
 
@@ -108,7 +150,7 @@ impl Datapath {
     fn own_list(&self, group: &Group<'_>) -> Option<(u32, u32)> {
         let held = &self.maps.published.held;
         let own: BTreeSet<&PublishedKey> = group.ports.iter().map(|(key, _)| key).collect();
-        let list = |port: &PublishedValue| (port.tasks_base, port.tasks);
+        let list = |port: &PublishedValue| (port.tasks_base, port.records());
         let found = own.iter().find_map(|key| held.get(*key)).map(list)?;
         let mut users = held.iter().filter(|(_, port)| list(port) == found);
         users.all(|(key, _)| own.contains(key)).then_some(found)
@@ -128,9 +170,6 @@ impl Datapath {
             report.refused.push((entry.published_port, why));
             return Ok(());
         }
-        let had_affinity = (entry.flags | old.map_or(0, |old| old.flags))
-            & (published::BY_CLIENT | published::BOTH_ROWS)
-            != 0;
         let mut value = PublishedValue {
             seed: entry.seed,
             rows_base: target.rows_base,
@@ -140,17 +179,22 @@ impl Datapath {
             network: entry.ingress_vni,
             algorithm: entry.algorithm,
             target_port_be: entry.target_port.to_be(),
-            pad: 0,
-            flags: entry.flags | if had_affinity { published::BOTH_ROWS } else { 0 },
-            changed_s: old.map_or(0, |old| old.changed_s),
+            retired: target.retired,
+            flags: entry.flags | old.map_or(0, |old| old.flags & published::AFFINITY_CHANGED),
+            version: target.version,
             allowed,
         };
         if old == Some(value) {
             return Ok(());
         }
-        if old.is_some() {
-            value.changed_s = Self::now()?.as_secs() as u32;
+        if let Some(old) = old {
+            if (old.flags ^ entry.flags) & published::BY_CLIENT != 0 {
+                value.flags |= published::AFFINITY_CHANGED;
+            } else if !is_recent(old.version, Self::now()?.as_secs() as u32) {
+                value.flags &= !published::AFFINITY_CHANGED;
+            }
         }
+        report.rows_changed |= old.map_or(0, |old| old.version) != value.version;
         self.maps.published.write(key, value)?;
         report.written += 1;
         Ok(())

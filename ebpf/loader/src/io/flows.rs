@@ -38,9 +38,7 @@ impl FlowTable {
     }
 
     fn get(&self, key: &FlowKey) -> Result<Option<FlowValue>, RawMapError> {
-        let mut value = [0; size_of::<FlowValue>()];
-        let is_there = self.map.get(bytes(key), &mut value)?;
-        Ok(is_there.then(|| from_bytes(&value)))
+        self.map.read(key)
     }
 
     /// Forgets a flow if it is still what `condition` asks for: it may have been opened anew since it was read.

@@ -31,6 +31,7 @@ const SIZES: &[(&str, usize, usize)] = &[
     size::<FlowKey, FlowValue>("HALF_OPEN_UDP"),
     size::<FlowKey, FlowValue>("HALF_OPEN_VIP"),
     size::<FlowKey, FlowValue>("HALF_OPEN_BUSY"),
+    size::<RouteKey, RouteValue>("ROUTES"),
     size::<u32, u32>("GATE"),
     size::<u32, u32>("PRESSURE"),
     size::<u32, u32>("OWN_PORTS"),
@@ -61,22 +62,22 @@ pub fn check(pins: &Path) -> Result<(), MapsError> {
     Ok(())
 }
 
-/// What sockets dialed is kept with them, in a map that one of the older directories may have: the same map, under another
-/// name, so that an open connection keeps the name of its peer. Of other sizes it stays where it is.
-pub fn share_dialed(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
-    const NAME: &str = "DIALED";
-    let own = pins.join(NAME);
-    let open = |source| MapsError::Open { map: NAME, source };
-    for path in older
-        .iter()
-        .map(|pins| pins.join(NAME))
-        .filter(|path| path.exists())
-    {
-        let info = MapInfo::from_pin(&path).map_err(open)?;
-        if own.exists() || info.value_size() as usize != size_of::<DialedValue>() {
-            continue;
+/// Takes over maps that open connections depend on from the directories of other layouts, if their entries have the same sizes.
+pub fn share(older: &[PathBuf], pins: &Path) -> Result<(), MapsError> {
+    const SHARED: [&str; 2] = ["DIALED", "ROUTES"];
+    for &(name, key, value) in SIZES.iter().filter(|(name, ..)| SHARED.contains(name)) {
+        let own = pins.join(name);
+        for path in older
+            .iter()
+            .map(|pins| pins.join(name))
+            .filter(|path| path.exists())
+        {
+            let info = MapInfo::from_pin(&path).map_err(|source| MapsError::Open { map: name, source })?;
+            if own.exists() || (info.key_size() as usize, info.value_size() as usize) != (key, value) {
+                continue;
+            }
+            fs::hard_link(&path, &own).map_err(|source| MapsError::Share { path, source })?;
         }
-        fs::hard_link(&path, &own).map_err(|source| MapsError::Share { path, source })?;
     }
     Ok(())
 }
@@ -183,6 +184,13 @@ impl Maps {
 
     pub fn write_tasks(&mut self, base: u32, tasks: &[TaskValue]) -> Result<(), MapsError> {
         set(&mut self.tasks, "TASKS", base, tasks)
+    }
+
+    /// The port's list, including its retired records.
+    pub fn read_tasks(&self, port: &PublishedValue) -> Result<Vec<TaskValue>, MapsError> {
+        let slots = port.tasks_base..port.tasks_base + port.records();
+        let tasks: Result<_, _> = slots.map(|slot| self.tasks.get(&slot, 0)).collect();
+        tasks.map_err(|source| MapsError::Read { map: "TASKS", source })
     }
 
     /// There are no flows yet, so none has another port than its client's.

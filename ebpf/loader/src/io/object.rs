@@ -13,7 +13,7 @@ use skep_ebpf_common::{CONTAINER_V6, Config, OVERLAY, OVERLAY_V6, UPLINK_V6};
 use skep_plumbing::{FileError, chain};
 
 use crate::core::linkage::without_global_contexts;
-use crate::core::sizes::{half_open_flows, samples};
+use crate::core::sizes::{half_open_flows, max_routes, samples};
 use crate::io::flows::HALF_OPEN;
 use crate::io::kept;
 use crate::io::netns::{self, CookieError};
@@ -115,6 +115,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
     loader
         .default_map_pin_directory(source.pins)
         .map_max_entries("FLOWS", source.max_flows)
+        .map_max_entries("ROUTES", max_routes(source.max_flows))
         .map_max_entries("HALF_OPEN", half_open)
         .map_max_entries("HALF_OPEN_UDP", half_open_flows(source.max_flows / 2))
         .map_max_entries("HALF_OPEN_VIP", half_open_flows(source.max_flows / 2))

@@ -190,6 +190,13 @@ impl RawMap {
         self.found("read", unsafe { call(LOOKUP, &mut element) })
     }
 
+    /// Reads one entry. The types must have the map's sizes.
+    pub fn read<K: Pod, V: Pod>(&self, key: &K) -> Result<Option<V>, RawMapError> {
+        let mut value = vec![0; size_of::<V>()];
+        let is_there = self.get(bytes(key), &mut value)?;
+        Ok(is_there.then(|| from_bytes(&value)))
+    }
+
     /// Writes an entry unless there is one with this key.
     pub fn add(&self, key: &[u8], value: &[u8]) -> Result<Added, RawMapError> {
         assert_eq!((key.len(), value.len()), (self.key_size, self.value_size));

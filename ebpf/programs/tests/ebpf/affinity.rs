@@ -9,7 +9,7 @@ use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, node_address};
 use crate::peers::*;
-use crate::second_chance::echo;
+use crate::scaling::echo;
 
 /// More than a row names.
 const TASKS: u8 = 8;

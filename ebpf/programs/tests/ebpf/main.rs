@@ -28,7 +28,7 @@ mod peers;
 mod pressure;
 mod reference;
 mod restarts;
-mod second_chance;
+mod scaling;
 mod shortcut;
 mod sockets;
 mod space;

@@ -203,7 +203,7 @@ fn computed_rows_are_those_of_tables(lab: &mut Lab) {
         let mut liveness = lab.nodes[0].liveness();
         for source_port in SOURCE..SOURCE + 16 {
             let nodes = ranked(&entry, source_port);
-            assert_eq!(nodes.len(), if drains { 3 } else { 4 });
+            assert_eq!(nodes.len(), 4);
             for node in &nodes {
                 assert_eq!(chosen(lab, source_port, FIRST), Some(*node));
                 liveness.mark(*node, false).expect("mark");

@@ -1,9 +1,9 @@
 //! Tests the rows of a published port's table. Adding, removing or draining a task must not move other tasks' clients. The load must
-//! be even, and the port must survive one dead node. Also checks the fixed values on which all nodes must agree.
+//! be even, and the port must survive dead nodes. Also checks the fixed values on which all nodes must agree.
 
 use proptest::prelude::*;
+use skep_ebpf_common::COLUMNS;
 use skep_ebpf_common::hash::weight;
-use skep_ebpf_common::{COLUMNS, RANKS};
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn candidates(hashes: &[u64], nodes: u32) -> Vec<Candidate> {
         .iter()
         .map(|h| Candidate {
             task_hash: *h,
-            node: (*h % u64::from(nodes)) as u32,
+            node: 1 + (*h % u64::from(nodes)) as u32,
             draining: false,
         })
         .collect();
@@ -23,39 +23,32 @@ fn candidates(hashes: &[u64], nodes: u32) -> Vec<Candidate> {
 
 /// Ranks as task hashes, so that tables of different sets can be compared.
 fn ranks(list: &[Candidate], row: &Row) -> Vec<u64> {
-    row.tasks[..RANKS]
+    row.tasks
         .iter()
         .filter(|i| **i != NO_TASK)
         .map(|i| list[usize::from(*i)].task_hash)
         .collect()
 }
 
-/// A row as the first version made it: by sorting all tasks. Nodes of that version may be in the swarm.
+/// The definition of a row: sort all tasks, and keep the first one of each node.
 fn sorted_row(seed: u64, row: u32, candidates: &[Candidate]) -> Row {
-    let task = |index: u16| candidates.get(usize::from(index));
-    let mut ranked: Vec<u16> = (0..candidates.len() as u16).collect();
-    ranked.sort_by_key(|index| task(*index).map(|c| std::cmp::Reverse(weight(seed, row, c.task_hash))));
-    let (draining, serving): (Vec<u16>, Vec<u16>) = ranked.iter().partition(|i| task(**i).unwrap().draining);
-    let mut tasks = [NO_TASK; COLUMNS];
-    for (columns, best) in tasks.chunks_mut(RANKS).zip([&serving, &draining]) {
-        columns
-            .iter_mut()
-            .zip(best)
-            .for_each(|(column, index)| *column = *index);
+    let mut ranked: Vec<(&Candidate, u16)> = candidates.iter().zip(0..).collect();
+    ranked.sort_by_key(|(task, _)| {
+        (
+            task.draining,
+            std::cmp::Reverse(weight(seed, row, task.task_hash)),
+        )
+    });
+    let mut nodes = std::collections::BTreeSet::new();
+    ranked.retain(|(task, _)| nodes.insert(task.node));
+    Row {
+        tasks: std::array::from_fn(|column| ranked.get(column).map_or(NO_TASK, |(_, index)| *index)),
     }
-    let node = |index: u16| task(index).map(|c| c.node);
-    let nodes: Vec<_> = tasks[..RANKS].iter().map(|rank| node(*rank)).collect();
-    match serving.iter().find(|index| !nodes.contains(&node(**index))) {
-        Some(index) if draining.is_empty() => tasks[RANKS] = *index,
-        Some(index) if nodes.iter().all(|node| *node == nodes[0]) => tasks[RANKS - 1] = *index,
-        _ => {}
-    }
-    Row { tasks }
 }
 
 proptest! {
     #[test]
-    fn rows_are_those_of_the_first_version(hashes in proptest::collection::vec(any::<u64>(), 0..14), nodes in 1_u32..6, drains: [u16; 2], seed: u64) {
+    fn rows_match_their_definition(hashes in proptest::collection::vec(any::<u64>(), 0..14), nodes in 1_u32..9, drains: [u16; 2], seed: u64) {
         let mut list = candidates(&hashes, nodes);
         for (at, task) in list.iter_mut().enumerate() {
             task.draining = ((drains[0] & drains[1]) >> at) & 1 != 0;
@@ -75,17 +68,14 @@ proptest! {
         let gone = after.remove(at % before.len()).task_hash;
         for (old, new) in build(seed, 8, &before).iter().zip(build(seed, 8, &after).iter()) {
             let (old, new) = (ranks(&before, old), ranks(&after, new));
-            if old[0] == gone {
-                // The second rank was the next owner.
-                prop_assert_eq!(old.get(1), new.first());
-            } else {
+            if old[0] != gone {
                 prop_assert_eq!(old[0], new[0]);
             }
         }
     }
 
     #[test]
-    fn a_draining_task_has_the_last_column_and_moves_nobody(hashes in proptest::collection::vec(any::<u64>(), 4..30), seed: u64, at: usize) {
+    fn a_draining_task_is_never_first_and_moves_nobody(hashes in proptest::collection::vec(any::<u64>(), 4..30), seed: u64, at: usize) {
         let before = candidates(&hashes, 3);
         prop_assume!(before.len() >= 4);
         let mut after = before.clone();
@@ -93,17 +83,15 @@ proptest! {
         after[at].draining = true;
         let gone = after[at].task_hash;
         for (old, new) in build(seed, 8, &before).iter().zip(build(seed, 8, &after).iter()) {
-            prop_assert_eq!(usize::from(new.tasks[RANKS]), at);
-            let (old, new) = (ranks(&before, old), ranks(&after, new));
-            let stay: Vec<u64> = old.into_iter().filter(|task| *task != gone).collect();
-            // Whoever stays keeps its place but for the one that was drained before it.
-            prop_assert_eq!(&new[..2], &stay[..2]);
+            let old = ranks(&before, old)[0];
+            let new = ranks(&after, new)[0];
+            prop_assert!(new != gone && (old == gone || old == new));
         }
     }
 
     #[test]
-    fn one_node_may_die_and_every_row_has_somebody(hashes in proptest::collection::vec(any::<u64>(), 1..30), seed: u64, drained: usize) {
-        let mut list = candidates(&hashes, 4);
+    fn every_row_survives_three_dead_nodes(hashes in proptest::collection::vec(any::<u64>(), 1..30), seed: u64, drained: usize) {
+        let mut list = candidates(&hashes, 6);
         let drained = drained % (2 * list.len());
         if let Some(task) = list.get_mut(drained) {
             task.draining = true;
@@ -112,15 +100,7 @@ proptest! {
             let open = row.tasks.iter().filter(|i| **i != NO_TASK).map(|i| list[usize::from(*i)]).filter(|c| !c.draining);
             let nodes: std::collections::BTreeSet<u32> = open.map(|c| c.node).collect();
             let all: std::collections::BTreeSet<u32> = list.iter().filter(|c| !c.draining).map(|c| c.node).collect();
-            prop_assert!(nodes.len() >= 2.min(all.len()));
-            if drained >= list.len() {
-                // Nobody drains: the last column is for a node of its own.
-                let ranks: Vec<u32> = row.tasks[..RANKS].iter().filter(|i| **i != NO_TASK).map(|i| list[usize::from(*i)].node).collect();
-                match row.tasks[RANKS] {
-                    NO_TASK => prop_assert!(all.iter().all(|node| ranks.contains(node))),
-                    index => prop_assert!(!ranks.contains(&list[usize::from(index)].node)),
-                }
-            }
+            prop_assert_eq!(nodes.len(), COLUMNS.min(all.len()));
         }
     }
 
@@ -156,7 +136,7 @@ fn fewer_tasks_than_ranks() {
     assert!(
         build(1, 4, &one)
             .iter()
-            .all(|row| row.tasks == [NO_TASK, NO_TASK, NO_TASK, 0, NO_TASK, NO_TASK])
+            .all(|row| row.tasks == [0, NO_TASK, NO_TASK, NO_TASK])
     );
 }
 
@@ -168,14 +148,11 @@ fn values_never_change() {
     let rows = build(0x1234_5678_9abc_def0, 12, &list);
     let digest = rows
         .iter()
-        .flat_map(|r| r.tasks.into_iter().take(SHARED))
+        .flat_map(|r| r.tasks)
         .fold(0_u64, |d, t| skep_ebpf_common::hash::mix(d ^ u64::from(t)));
-    let shared = rows[..4].iter().map(|r| &r.tasks[..SHARED]);
-    assert_eq!(shared.collect::<Vec<_>>(), GOLDEN_ROWS);
+    let first: Vec<u16> = rows[..4].iter().map(|row| row.tasks[0]).collect();
+    assert_eq!(first, [2, 1, 0, 2]);
     assert_eq!(digest, GOLDEN_DIGEST);
 }
 
-/// Columns that all versions have. The others only matter to tasks that drain at the same time.
-const SHARED: usize = 4;
-const GOLDEN_ROWS: [[u16; SHARED]; 4] = [[2, 3, 0, 4], [1, 2, 3, 4], [0, 2, 1, 4], [2, 0, 3, 4]];
-const GOLDEN_DIGEST: u64 = 0x9b83_35bd_de25_a939;
+const GOLDEN_DIGEST: u64 = 0x29e3_1d44_eab1_15c0;

@@ -5,7 +5,7 @@ use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::maps::LruHashMap;
 use skep_ebpf_common::state::{HalfOpen, TCP, from_client, from_task, is_control, is_news, is_open};
 use skep_ebpf_common::{
-    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, SEEN,
+    FLOW_MESH, FLOW_VIP, FlowKey, FlowValue, FragmentKey, FragmentValue, ORIGIN_UPLINK, SEEN, SUSTAINED,
 };
 use skep_ebpf_programs::headers::{FORM_ERROR, FORM_FIRST_FRAGMENT, FORM_LATER_FRAGMENT};
 
@@ -207,6 +207,9 @@ pub fn touch_forward<A: Family>(work: &Work<A>, found: Found) {
     if work.headers.form == FORM_ERROR {
         return;
     }
+    if found.half_open && work.headers.protocol != TCP && found.value.last_seen_s != work.now_s {
+        found.value.forward |= SUSTAINED;
+    }
     note_time(work, found.value);
     if found.half_open || is_control(work.headers.tcp_flags) {
         hear_client(work, found.value, u32::from(found.half_open));
@@ -296,7 +299,7 @@ pub fn forget(key: &FlowKey) {
 
 /// Two directions run on two CPUs: a line written by both for every packet would bounce between them.
 #[inline(always)]
-pub fn note_time<A: Family>(work: &Work<A>, value: &mut FlowValue) {
+fn note_time<A: Family>(work: &Work<A>, value: &mut FlowValue) {
     if value.last_seen_s != work.now_s {
         value.last_seen_s = work.now_s;
     }

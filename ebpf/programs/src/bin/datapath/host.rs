@@ -1,7 +1,8 @@
 //! Handles packets that the node's own processes send to published ports. These packets arrive through the node's own veth pair.
 //! `gwbridge.rs` handles all other packets on that pair. `sockets.rs` decides which connections are sent here.
+//! The agent's flow announcements take this pair, too.
 
-use skep_ebpf_common::{ASKED, DropReason, ORIGIN_HOST, is_stand_in};
+use skep_ebpf_common::{DropReason, ETHERTYPE_ROUTES, ORIGIN_HOST, is_stand_in};
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, ETHERTYPE_IPV4};
 use skep_ebpf_programs::parse;
 use skep_ebpf_programs::suspect::suspicion;
@@ -11,7 +12,7 @@ use crate::maps::{is_of_host, node};
 use crate::skb::Skb;
 use crate::verdict::{Code, drop, refuse};
 use crate::work::{BACK_PLAIN, Work};
-use crate::{arp, flows, gwbridge, mesh};
+use crate::{arp, flow_routes, flows, gwbridge, mesh};
 
 #[inline(always)]
 pub fn run(skb: &mut Skb, work: &mut Work<u32>) -> Code {
@@ -21,6 +22,7 @@ pub fn run(skb: &mut Skb, work: &mut Work<u32>) -> Code {
     match ethernet.ethertype {
         ETHERTYPE_IPV4 => {}
         ETHERTYPE_ARP => return arp::from_host(skb),
+        ETHERTYPE_ROUTES => return flow_routes::from_host(skb, work, &ethernet),
         _ => return drop(DropReason::UnsupportedProtocol),
     }
     if read_headers(skb, work) == 0 {
@@ -45,10 +47,5 @@ pub fn run(skb: &mut Skb, work: &mut Work<u32>) -> Code {
     }
     work.entry = node();
     work.origin = u32::from(ORIGIN_HOST);
-    work.hop = 0;
-    work.asked = [0; ASKED];
-    work.entry_asked = 0;
-    work.quest = 0;
-    work.avoided = 0;
     mesh::forward(skb, work)
 }

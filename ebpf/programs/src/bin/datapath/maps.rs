@@ -59,6 +59,9 @@ pub static TASKS: Array<TaskValue> = Array::pinned(MAX_TASKS, 0);
 /// Established flows. Only user space evicts them. Most nodes have few of them: memory comes with each.
 #[map]
 pub static FLOWS: HashMap<FlowKey, FlowValue> = HashMap::pinned(131_072, BPF_F_NO_PREALLOC);
+/// Routes to displaced flows. User space removes the expired ones.
+#[map]
+pub static ROUTES: HashMap<RouteKey, RouteValue> = HashMap::pinned(262_144, BPF_F_NO_PREALLOC);
 /// The other flows: see [`state::HalfOpen`].
 #[map]
 pub static HALF_OPEN: LruHashMap<FlowKey, FlowValue> = LruHashMap::pinned(16_384, 0);

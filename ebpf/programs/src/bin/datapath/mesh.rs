@@ -2,33 +2,31 @@
 //! leaves through the node that holds the ingress address, or the node that the client contacted. In mode `dsr`, the reply leaves
 //! directly from the task's node. `src/mesh.rs` chooses the task.
 
-use skep_ebpf_common::hash::{fingerprint, flow_hash};
+use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
-    ASKED, Address, DropReason, FLOW_DSR, FLOW_ELSEWHERE, FLOW_INGRESS, FLOW_MESH, GATEWAY_MAC,
-    HOLDER_IS_OLD_S, MESH_ASK, MESH_DEDICATED, MESH_ENTRY_ASKED, MESH_FORWARD, MESH_INGRESS, MESH_SETTLE,
-    MeshHeader, ORIGIN_HOST, ORIGIN_UPLINK, PublishedKey, published,
+    Address, DropReason, FLOW_DSR, FLOW_INGRESS, FLOW_MESH, GATEWAY_MAC, HOLDER_IS_OLD_S, MESH_DEDICATED,
+    MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST, ORIGIN_UPLINK,
+    PublishedKey, published,
 };
 use skep_ebpf_programs::headers::{TCP, Tuple};
-use skep_ebpf_programs::mesh::{MAX_HOPS, note};
+use skep_ebpf_programs::mesh::{Action, decide, enter};
 
 use crate::family::Family;
 use crate::global::global;
 use crate::headers::translate;
 use crate::maps::{
-    ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, host_ifindex, host_mac, is_gone, is_marked,
-    mesh_vni, mesh_vni_forwarded, node,
+    ENDPOINTS, HOLDERS, NETWORKS, OWN_ADDRESSES, PUBLISHED, host_ifindex, host_mac, is_marked, mesh_vni,
+    mesh_vni_forwarded, node,
 };
-use crate::ranks::{ASK, COLLISION, DELIVER, FORWARD, NOBODY, OPEN, PASS_ON, SETTLE, decide, decide_again};
-use crate::row::task;
 use crate::send::{
     endpoint_key, is_too_big, mesh_remote_of, out_of, route, set_macs, to_local, to_neighbour, to_remote_node,
 };
 use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
-use crate::work::{NO_PORT, Work, read_clock};
-use crate::{flood, flows, row, search};
+use crate::work::{BACK_MESH, Work, read_clock};
+use crate::{flood, flows, row};
 
-/// Finds the published port the packet is for and the row of its flow. `false`: not published.
+/// Finds the published port the packet is for, and hashes its flow. `false`: not published.
 #[inline(always)]
 pub fn look_up<A: Family>(work: &mut Work<A>) -> bool {
     let tuple = work.headers.tuple;
@@ -58,7 +56,6 @@ pub fn look_up<A: Family>(work: &mut Work<A>) -> bool {
         work.headers.protocol,
     );
     work.hash = hash as u32;
-    row::choose(work);
     true
 }
 
@@ -78,137 +75,51 @@ fn set_value<A: Family>(work: &mut Work<A>, client_port_be: u16, task: Address) 
 }
 
 global! {
-    /// A client's packet, `look_up` done; `entry`, `origin`, `hop` and `back` set.
+    /// Handles a client's packet after [`look_up`]. Requires `entry`, `origin` and `back`, and `mesh` for a packet from another node.
     pub fn forward(skb, work) = decide_and_carry_out
 }
 
 #[inline(always)]
 fn decide_and_carry_out<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     read_clock(work);
+    row::choose(work);
+    if work.back != BACK_MESH {
+        enter(work);
+    }
     decide(work);
-    if search::is_due(work) {
-        search::search(work);
-    } else if work.decision.kind == NOBODY {
-        decide_again(work);
-    }
-    if A::SIDE == 0 {
-        carry_out(skb, work)
-    } else {
-        carry_out_apart(skb, work)
-    }
-}
-
-/// Its stack is not there yet while [`decide`] runs: long addresses need a lot.
-#[inline(never)]
-fn carry_out_apart<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     carry_out(skb, work)
 }
 
-#[inline(always)]
+/// A separate function, so that its stack is not in use while [`decide`] runs.
+#[inline(never)]
 fn carry_out<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    let column = work.decision.column as usize;
-    match work.decision.kind {
-        DELIVER => return deliver(skb, work, column, false),
-        OPEN => return deliver(skb, work, column, true),
-        FORWARD => {}
-        PASS_ON => note_self(work),
-        ASK => {
-            if work.quest == 0 {
-                note_elsewhere(work);
-            }
-            note_self(work);
-            work.quest = MESH_ASK;
-        }
-        SETTLE => work.quest = MESH_SETTLE,
-        COLLISION => return refuse(DropReason::FlowCollision),
-        _ if goes_back(work) => {
-            note_self(work);
-            work.next_avoided = 0;
-        }
-        _ => return nobody(work),
+    match work.mesh.action {
+        Action::Deliver | Action::Open => deliver(skb, work),
+        Action::Forward | Action::Miss => send_on(skb, work),
+        Action::Refuse => no_task(work),
+        Action::Collision => refuse(DropReason::FlowCollision),
+        Action::Throttle | Action::Visit => drop(DropReason::SearchLimit),
     }
-    send_on(skb, work, column)
-}
-
-/// Whether a TCP packet for which this node finds nobody goes back to its entry node, which then passes the packet on or resets the
-/// connection. The connection began by the entry node's table. This node may not know that task yet, or may still take its node for dead.
-///
-/// This node must find room in `work.asked`. Otherwise the entry node would send the packet here again.
-#[inline(always)]
-fn goes_back<A: Family>(work: &Work<A>) -> bool {
-    work.entry != node()
-        && work.headers.protocol == TCP
-        && !work.headers.opens()
-        && work.hop < u32::from(MAX_HOPS)
-        && work.asked[ASKED - 1] == 0
-        && !is_gone(work.entry)
 }
 
 #[inline(always)]
-fn nobody<A: Family>(work: &Work<A>) -> Code {
+fn no_task<A: Family>(work: &Work<A>) -> Code {
     if !work.headers.opens() {
         return refuse(DropReason::UnknownFlow);
     }
-    if work.hop > 0 && work.headers.protocol == TCP && work.published.tasks != 0 {
-        // The node before took this one for a task's: tables differ for a moment. The SYN comes again.
+    if work.back == BACK_MESH && work.headers.protocol == TCP && work.published.tasks != 0 {
+        // The nodes' task lists differ for a moment. The client retransmits its SYN.
         return drop(DropReason::NoBackend);
     }
     refuse(DropReason::NoBackend)
 }
 
-/// A packet that the task in column `work.decision.here` would have opened a flow with, had nobody to be asked first. What
-/// comes later goes the same way, for as long as the flow lives and after the table is new no more.
-#[inline(never)]
-fn note_elsewhere<A: Family>(work: &mut Work<A>) -> u32 {
-    let Some(task) = task(work, work.decision.here as usize) else {
-        return 0;
-    };
-    let address = task.address;
-    let Some(client_port_be) = port_at(work, work.decision.here as usize) else {
-        return 0;
-    };
-    flows::set_task_key(work, client_port_be, A::of(&address));
-    if let Some(found) = flows::find(work, FLOW_MESH) {
-        flows::note_time(work, found.value);
-        return 1;
-    }
-    set_value(work, client_port_be, address);
-    work.value.origin = 0;
-    work.value.flags = FLOW_ELSEWHERE;
-    work.value.return_node = 0;
-    // Without room the flow is only asked for while the table is new.
-    u32::from(flows::create(work, FLOW_MESH))
-}
-
-/// The client port that [`seek`] found for the task in this column.
+/// Sends the packet to the chosen node, or back to the entry node. Only the task's node translates the packet.
 #[inline(always)]
-fn port_at<A: Family>(work: &Work<A>, column: usize) -> Option<u16> {
-    let port = *work.ports.get(column)?;
-    if port == NO_PORT { None } else { Some(port as u16) }
-}
-
-/// This node has looked among its own tasks.
-#[inline(always)]
-fn note_self<A: Family>(work: &mut Work<A>) {
-    if work.entry == node() {
-        work.entry_asked = MESH_ENTRY_ASKED;
-    } else {
-        let own = fingerprint(node(), work.hash);
-        note(&mut work.asked, own);
-    }
-}
-
-/// Sends the packet to the node of the task in `column`, or back to the entry node ([`goes_back`]). The packet is not translated, because
-/// that node decides for itself.
-#[inline(always)]
-fn send_on<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize) -> Code {
-    let next = if work.decision.kind == NOBODY {
-        work.entry
-    } else {
-        let Some(task) = task(work, column) else {
-            return refuse(DropReason::NoBackend);
-        };
-        task.node
+fn send_on<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
+    let (kind, next) = match work.mesh.action {
+        Action::Miss => (MESH_MISS, work.entry),
+        _ => (MESH_FORWARD, work.mesh.target),
     };
     // Before the rewrite: the answer may go to the sender's MAC.
     let remote = mesh_remote_of(work, next);
@@ -219,21 +130,19 @@ fn send_on<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize) -> Code 
         work.teller_be = work.headers.destination_be;
         return TOO_BIG;
     }
-    let vni = if work.hop == 0 {
+    let vni = if kind == MESH_FORWARD && work.mesh.hop == 1 {
         mesh_vni()
     } else {
         mesh_vni_forwarded()
     };
     let flag = |set: bool, flag: u8| if set { flag } else { 0 };
     let header = MeshHeader {
-        kind: MESH_FORWARD,
-        hop: work.hop as u8 + 1,
+        kind,
+        hop: work.mesh.hop,
         flags: flag(work.flags & u32::from(FLOW_INGRESS) != 0, MESH_INGRESS)
             | flag(work.dedicated != 0, MESH_DEDICATED)
-            | work.entry_asked
-            | work.quest
-            | work.next_avoided,
-        asked: work.asked,
+            | flag(work.mesh.unsettled, MESH_UNSETTLED),
+        cursor: work.mesh.cursor,
         node: work.entry,
     };
     let (destination, source) = header.macs();
@@ -244,8 +153,8 @@ fn send_on<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize) -> Code 
 }
 
 #[inline(always)]
-fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize, open: bool) -> Code {
-    let Some(task) = task(work, column) else {
+fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
+    let Some(task) = row::task(work, work.task) else {
         return refuse(DropReason::NoBackend);
     };
     let address = task.address;
@@ -258,15 +167,13 @@ fn deliver<A: Family>(skb: &mut Skb, work: &mut Work<A>, column: usize, open: bo
     if ifindex == 0 {
         return refuse(DropReason::NotLocal);
     }
-    let Some(client_port_be) = port_at(work, column) else {
-        return refuse(DropReason::FlowCollision);
-    };
+    let client_port_be = work.task_port as u16;
     flows::set_task_key(work, client_port_be, task_be);
     let mut flags = work.flags as u8;
     if work.published.flags & published::DSR != 0 && work.origin == u32::from(ORIGIN_UPLINK) {
         flags |= FLOW_DSR;
     }
-    if open {
+    if work.mesh.action == Action::Open {
         let is_clients = work.origin == u32::from(ORIGIN_UPLINK) && work.headers.protocol == TCP;
         if is_clients && flood::must_come_again(work) != 0 {
             return drop(DropReason::SynFlood);
@@ -312,9 +219,6 @@ pub fn reply<A: Family>(skb: &mut Skb, work: &mut Work<A>, task_be: A) -> Code {
     let Some(found) = flows::find(work, FLOW_MESH) else {
         return UNDECIDED;
     };
-    if found.value.flags & FLOW_ELSEWHERE != 0 {
-        return UNDECIDED;
-    }
     read_clock(work);
     let dialed_be = A::of(&found.value.dialed);
     let return_node = found.value.return_node;

@@ -5,22 +5,23 @@
 use aya_ebpf::bindings::bpf_tunnel_key;
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
-    Address, DropReason, ENDPOINT_ENCRYPTED, ETHERTYPE_TEST, FLOW_INGRESS, MESH_ASK, MESH_AVOIDED,
-    MESH_DEDICATED, MESH_ENTRY_ASKED, MESH_FORWARD, MESH_INGRESS, MESH_REPLY, MESH_SETTLE, MeshHeader,
-    NETWORK_ENCRYPTED, ORIGIN_HOST, ORIGIN_UPLINK, is_of_tunnel,
+    Address, DropReason, ENDPOINT_ENCRYPTED, ETHERTYPE_ROUTES, ETHERTYPE_TEST, FLOW_INGRESS, MESH_DEDICATED,
+    MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_REPLY, MESH_UNSETTLED, MeshHeader, NETWORK_ENCRYPTED,
+    ORIGIN_HOST, ORIGIN_UPLINK, is_of_tunnel,
 };
 use skep_ebpf_programs::headers::FORM_ERROR;
+use skep_ebpf_programs::mesh::{Action, MAX_HOPS, State};
 use skep_ebpf_programs::parse::{self, Ethernet};
 use skep_ebpf_programs::suspect::suspicion;
 
 use crate::family::Family;
 use crate::headers::{read_headers, translate};
-use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, tunnel_ifindex};
+use crate::maps::{ENDPOINTS, NETWORKS, PEERS, mesh_vni, mesh_vni_forwarded, node, tunnel_ifindex};
 use crate::send::{endpoint_key, is_mesh_encrypted, to_local};
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, drop, refuse};
 use crate::work::{BACK_MESH, Work};
-use crate::{flows, mesh, routed, shortcut, vip};
+use crate::{flow_routes, flows, mesh, routed, shortcut, vip};
 
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
@@ -44,6 +45,8 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     if ethernet.ethertype != A::ETHERTYPE {
         return match ethernet.ethertype {
             ETHERTYPE_TEST => PASS,
+            ETHERTYPE_ROUTES if is_mesh_encrypted(peer) != encrypted => drop(DropReason::WrongWay),
+            ETHERTYPE_ROUTES if A::SIDE == 0 && vni == mesh_vni() => flow_routes::receive(skb, work, peer),
             _ => drop(DropReason::UnsupportedProtocol),
         };
     }
@@ -154,23 +157,27 @@ fn from_mesh<A: Family>(
         let (source_be, client_be) = (work.headers.source_be, work.headers.destination_be);
         return mesh::leave(skb, source_be, client_be);
     }
-    if header.kind != MESH_FORWARD {
-        return drop(DropReason::Malformed);
-    }
+    let action = match header.kind {
+        MESH_FORWARD => Action::Visit,
+        MESH_MISS if header.node == node() => Action::Miss,
+        _ => return drop(DropReason::Malformed),
+    };
     let (entry, hop) = (header.node, header.hop);
-    if (first_hop && (hop != 1 || entry != peer)) || hop == 0 || hop > skep_ebpf_programs::mesh::MAX_HOPS {
+    if (first_hop && (hop != 1 || entry != peer)) || hop == 0 || hop > MAX_HOPS {
         return drop(DropReason::MeshLoop);
     }
     work.entry = entry;
-    work.hop = u32::from(hop);
+    work.mesh = State {
+        target: 0,
+        cursor: header.cursor,
+        action,
+        hop,
+        unsettled: header.flags & MESH_UNSETTLED != 0,
+    };
     work.back = BACK_MESH;
     let ingress = header.flags & MESH_INGRESS != 0;
     work.flags = if ingress { u32::from(FLOW_INGRESS) } else { 0 };
     work.dedicated = u32::from(header.flags & MESH_DEDICATED);
-    work.asked = header.asked;
-    work.entry_asked = header.flags & MESH_ENTRY_ASKED;
-    work.quest = header.flags & (MESH_ASK | MESH_SETTLE);
-    work.avoided = header.flags & MESH_AVOIDED;
     let from_host = work.headers.tuple.destination_be.is_of_host();
     work.origin = u32::from(if from_host { ORIGIN_HOST } else { ORIGIN_UPLINK });
     work.network = 0;

@@ -3,8 +3,8 @@
 
 use aya_ebpf::bindings::BPF_EXIST;
 use skep_ebpf_common::{
-    ASKED, DropReason, FLOW_INGRESS, FOREIGN_LENGTH, FOREIGN_MAGIC, ORIGIN_UPLINK, OWN_DEDICATED,
-    OWN_INGRESS, STACK_KEEPS_NS, published,
+    DropReason, FLOW_INGRESS, FOREIGN_LENGTH, FOREIGN_MAGIC, ORIGIN_UPLINK, OWN_DEDICATED, OWN_INGRESS,
+    STACK_KEEPS_NS, published,
 };
 use skep_ebpf_programs::headers::{ETHERTYPE_ARP, FORM_FIRST_FRAGMENT, FORM_WHOLE, UDP};
 use skep_ebpf_programs::packet::{L3, Packet};
@@ -97,11 +97,6 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     }
     work.entry = node();
     work.origin = u32::from(ORIGIN_UPLINK);
-    work.hop = 0;
-    work.asked = [0; ASKED];
-    work.entry_asked = 0;
-    work.quest = 0;
-    work.avoided = 0;
     if work.published.tasks == 0 {
         return refuse(DropReason::NoBackend);
     }

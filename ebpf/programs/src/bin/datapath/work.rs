@@ -2,28 +2,16 @@
 
 use aya_ebpf::helpers::bpf_ktime_get_coarse_ns;
 use skep_ebpf_common::ranking::Ranking;
-use skep_ebpf_common::{ASKED, COLUMNS, FlowKey, FlowValue, FragmentKey, PublishedValue};
+use skep_ebpf_common::{Announcement, FlowKey, FlowValue, FragmentKey, PublishedValue, Row};
 use skep_ebpf_programs::headers::{Headers, Tuple};
-use skep_ebpf_programs::mesh::Tally;
+use skep_ebpf_programs::mesh::State;
+use skep_ebpf_programs::mesh::search::Budget;
 use skep_ebpf_programs::pace::Pace;
 
 /// How an answer gets back to where the packet came from.
 pub const BACK_PEER: u32 = 1;
 pub const BACK_PLAIN: u32 = 2;
 pub const BACK_MESH: u32 = 3;
-
-/// Which task takes a packet of the mesh.
-#[derive(Debug, Clone, Copy)]
-#[repr(C)]
-pub struct Decision {
-    pub kind: u32,
-    pub column: u32,
-    /// Column of the task that would have opened a flow here; [`NO_COLUMN`]: none.
-    pub here: u32,
-}
-
-/// No column at all.
-pub const NO_COLUMN: u32 = u32::MAX;
 
 /// No client port at all.
 pub const NO_PORT: u32 = u32::MAX;
@@ -40,12 +28,13 @@ pub struct Work<A> {
     pub value: FlowValue,
     pub fragment: FragmentKey,
     pub published: PublishedValue,
-    pub row: [u16; COLUMNS],
-    /// Of `row.rs`: the best tasks of the row that is not the packet's, and a row that is being computed.
-    pub other_row: [u16; 2],
+    pub row: Row,
+    /// Results of the loops in `row.rs` and `seek.rs`.
     pub ranking: Ranking,
-    /// Of `search.rs`: the task whose node gets the packet next.
-    pub onward: u16,
+    pub eviction: u32,
+    pub found: u32,
+    /// The announcement that is being stored, or the key of the packet's route.
+    pub route: Announcement,
     pub network: u32,
     /// Not 0: packets of the network go through the tunnel, or (of a packet from another node) this one came through it.
     pub encrypted: u32,
@@ -66,29 +55,23 @@ pub struct Work<A> {
     /// The sending container's address in the network of mesh flows, if it has one.
     pub ingress_be: A,
     pub ingress_network: u32,
-    /// Mesh: node the client came in through, how it came, how often the packet was sent on.
+    /// Mesh: node the client came in through, and how it came.
     pub entry: u32,
     pub origin: u32,
-    pub hop: u32,
     /// `FLOW_` bits of a flow that the packet would open.
     pub flags: u32,
     /// Not 0: only ports that name the dialed address answer on it.
     pub dedicated: u32,
-    /// Lower half of the flow's hash, and nodes that had the packet before: see `MeshHeader`.
+    /// Lower half of the flow's hash.
     pub hash: u32,
-    pub asked: [u8; ASKED],
-    pub entry_asked: u8,
-    /// `MESH_ASK` or `MESH_SETTLE`, or neither.
-    pub quest: u8,
-    /// `MESH_AVOIDED` or 0: as the sender of a mesh packet said it, and for the node that it is sent on to.
-    pub avoided: u8,
-    pub next_avoided: u8,
-    pub decision: Decision,
-    pub tally: Tally,
+    pub mesh: State,
+    /// Persists between packets.
+    pub budget: Budget,
     /// The client port (network order) under which one task has the flow or could begin it; [`NO_PORT`]: none.
     pub port: u32,
-    /// That port for the task in each column.
-    pub ports: [u32; COLUMNS],
+    /// The index of the selected task, and the value of `port` for that task.
+    pub task: u32,
+    pub task_port: u32,
     /// The beginning of a packet that is refused.
     pub quoted: [u8; QUOTED_FRAGMENT],
     /// Of `watch`. Here, so that it needs no map of its own: to find a place in another one is a call on older kernels.

@@ -1,0 +1,75 @@
+//! Flow routes. A flow is *displaced* if its task is not the first in the flow's row, usually because the service was scaled. The
+//! task's node announces each displaced flow to the nodes of that row, which store a route to the flow.
+
+use crate::{Address, PUBLISHED_V6, PublishedKey};
+
+/// EtherType of announcements (IEEE 802, local experimental 2). The MAC addresses hold a [`crate::MeshHeader`] whose `node` is the
+/// receiver. The payload is a list of [`Announcement`]s.
+pub const ETHERTYPE_ROUTES: u16 = 0x88b6;
+/// Announcements in one frame. The frame fits into an encrypted tunnel over a link with an MTU of 1,280.
+pub const MAX_ANNOUNCEMENTS: usize = 16;
+
+/// Key of `ROUTES`: a flow as the client's packets show it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[repr(C)]
+pub struct RouteKey {
+    pub client: Address,
+    pub dialed: Address,
+    pub client_port_be: u16,
+    pub dialed_port_be: u16,
+    pub protocol: u8,
+    /// 1 if the port is published only on the dialed address.
+    pub dedicated: u8,
+    pub pad: u16,
+}
+
+impl RouteKey {
+    /// The key of the published port that the client dialed.
+    #[inline(always)]
+    pub fn port(&self) -> PublishedKey {
+        let family = if self.dialed.to_v4().is_some() {
+            0
+        } else {
+            PUBLISHED_V6
+        };
+        PublishedKey {
+            address: if self.dedicated == 0 {
+                Address::default()
+            } else {
+                self.dialed
+            },
+            protocol: u16::from(self.protocol) | family,
+            port_be: self.dialed_port_be,
+        }
+    }
+}
+
+/// Value of `ROUTES`. A route is only a hint: the flow may have ended, and the task list may have changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct RouteValue {
+    pub node: u32,
+    /// The task's index in the port's list when the route was stored.
+    pub task: u32,
+    /// Second of CLOCK_MONOTONIC of the last announcement.
+    pub announced_s: u32,
+}
+
+/// States that a task on the sending node has a flow.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct Announcement {
+    pub key: RouteKey,
+    pub task_hash_be: u64,
+}
+
+const _: () = assert!(size_of::<RouteKey>() == 40);
+const _: () = assert!(size_of::<Announcement>() == 48);
+
+// SAFETY, for all three: repr(C), Copy, made of integers, without padding.
+#[cfg(feature = "user")]
+unsafe impl aya::Pod for RouteKey {}
+#[cfg(feature = "user")]
+unsafe impl aya::Pod for RouteValue {}
+#[cfg(feature = "user")]
+unsafe impl aya::Pod for Announcement {}

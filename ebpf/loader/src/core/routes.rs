@@ -1,0 +1,113 @@
+//! Decides which flows this node announces, to which nodes, and when a stored route expires. See `ebpf/common/src/flow_route.rs`.
+
+use std::collections::BTreeMap;
+
+use skep_ebpf_common::hash::{client_hash, flow_hash};
+use skep_ebpf_common::state::is_open;
+use skep_ebpf_common::{
+    Address, Announcement, FLOW_MESH, FlowKey, FlowValue, MARK_SILENT, PublishedValue, RouteKey, RouteValue,
+    Row, SETTLE_TIME_S, SUSTAINED, TaskValue, published,
+};
+
+use crate::core::rows::{self, Candidate};
+
+/// How long a route lasts without another announcement, in seconds. A node that has left a row keeps its routes for as long as
+/// searches visit it.
+pub const ROUTE_TTL_S: u32 = 2 * SETTLE_TIME_S;
+
+/// The key of a flow's route, with `dedicated` unset. Returns `None` for a flow that must not create state on other nodes: a single
+/// forged packet can create such a flow.
+pub fn route_key(key: &FlowKey, value: &FlowValue) -> Option<RouteKey> {
+    let is_active = is_open(value) || value.forward & SUSTAINED != 0;
+    (key.kind == FLOW_MESH && is_active).then_some(RouteKey {
+        client: key.client,
+        dialed: value.dialed,
+        client_port_be: match value.client_port_be {
+            0 => key.client_port_be,
+            port_be => port_be,
+        },
+        dialed_port_be: value.dialed_port_be,
+        protocol: key.protocol,
+        dedicated: 0,
+        pad: 0,
+    })
+}
+
+/// Whether a route has expired. `mark` is the value of `MARKS` for the route's node, or 0. A node cannot announce while its agent is
+/// down, so its routes stay.
+pub fn is_expired(route: &RouteValue, mark: u32, now_s: u32) -> bool {
+    now_s > route.announced_s + ROUTE_TTL_S && mark != MARK_SILENT && now_s >= mark
+}
+
+/// A service's current tasks, with a cache of their rows.
+#[derive(Debug)]
+pub struct Service {
+    node: u32,
+    tasks: Vec<Candidate>,
+    /// The indexes of the tasks on `node`.
+    local: BTreeMap<Address, u16>,
+    rows: BTreeMap<(u64, u32), Row>,
+}
+
+impl Service {
+    /// `node` is this node.
+    pub fn new(node: u32, tasks: &[TaskValue]) -> Self {
+        let local = tasks.iter().zip(0..).filter(|(task, _)| task.node == node);
+        Self {
+            node,
+            tasks: tasks.iter().map(Candidate::from).collect(),
+            local: local.map(|(task, index)| (task.address, index)).collect(),
+            rows: BTreeMap::new(),
+        }
+    }
+
+    /// The announcements for a flow of the local task with the address `task`, each with its receiver. Empty unless the flow is displaced.
+    ///
+    /// The receivers are the nodes that a packet may reach first: those of the row that rank above this node. This node needs a route,
+    /// too, if the row does not name the task.
+    pub fn announcements(
+        &mut self,
+        port: &PublishedValue,
+        key: RouteKey,
+        task: Address,
+    ) -> Vec<(u32, Announcement)> {
+        let Some(&index) = self.local.get(&task) else {
+            return Vec::new();
+        };
+        let number = row_number(port, &key);
+        let row = self.rows.entry((port.seed, number));
+        let row = row.or_insert_with(|| rows::row(port.seed, number, &self.tasks));
+        let ranked = row
+            .tasks
+            .iter()
+            .filter_map(|index| self.tasks.get(usize::from(*index)));
+        let above = ranked.map(|task| task.node).take_while(|node| *node != self.node);
+        let own = (!row.tasks.contains(&index)).then_some(self.node);
+        let announcement = Announcement {
+            key,
+            task_hash_be: self.tasks[usize::from(index)].task_hash.to_be(),
+        };
+        above.chain(own).map(|node| (node, announcement)).collect()
+    }
+}
+
+/// The number of a flow's row, as the eBPF programs compute it.
+fn row_number(port: &PublishedValue, key: &RouteKey) -> u32 {
+    let hash = if port.flags & published::BY_CLIENT == 0 {
+        flow_hash(
+            port.seed,
+            &key.client,
+            key.client_port_be,
+            key.dialed_port_be,
+            key.protocol,
+        )
+    } else {
+        client_hash(port.seed, &key.client)
+    };
+    hash as u32 & port.rows_mask
+}
+
+#[cfg(test)]
+mod model;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,185 @@
+//! Announces this node's displaced flows, and removes expired routes. `core/routes.rs` has the rules.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use skep_ebpf_common::{
+    Address, Announcement, ETHERTYPE_ROUTES, MARK_GONE, MAX_ANNOUNCEMENTS, MESH_FORWARD, MeshHeader,
+    PublishedKey, PublishedValue, RouteKey, RouteValue, TaskValue,
+};
+
+use super::{Datapath, DatapathError, FlowTables};
+use crate::core::routes::{ROUTE_TTL_S, Service, is_expired, route_key};
+use crate::io::packet_socket::PacketSocket;
+use crate::io::raw_map::{RawMap, bytes, from_bytes};
+
+/// Frames are sent in bursts of this size, so that they do not overflow the queues on their path.
+const BURST: usize = 64;
+const BURST_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Maintains the flow routes through its own map handles, so that it can run beside [`Datapath::sync`]. All methods block.
+#[derive(Debug)]
+pub struct FlowRoutes {
+    node: u32,
+    opened: Duration,
+    flows: FlowTables,
+    published: RawMap,
+    tasks: RawMap,
+    marks: RawMap,
+    routes: RawMap,
+    socket: PacketSocket,
+}
+
+impl Datapath {
+    /// Opens the handles for flow routes.
+    ///
+    /// # Errors
+    /// When a pinned map or the socket cannot be opened.
+    pub fn flow_routes(&self) -> Result<FlowRoutes, DatapathError> {
+        let open = |name, key, value| RawMap::open(&self.pins.join(name), key, value);
+        Ok(FlowRoutes {
+            node: self.config.node_index,
+            opened: Self::now()?,
+            flows: self.flow_tables()?,
+            published: open(
+                "PUBLISHED",
+                size_of::<PublishedKey>(),
+                size_of::<PublishedValue>(),
+            )?,
+            tasks: open("TASKS", size_of::<u32>(), size_of::<TaskValue>())?,
+            marks: open("MARKS", size_of::<u32>(), size_of::<u32>())?,
+            routes: open("ROUTES", size_of::<RouteKey>(), size_of::<RouteValue>())?,
+            socket: PacketSocket::open(self.config.host_peer_ifindex).map_err(DatapathError::Announce)?,
+        })
+    }
+}
+
+impl FlowRoutes {
+    /// The max time between two calls of [`Self::announce`]. Announcements are not acknowledged, so they must be repeated.
+    pub const INTERVAL: Duration = Duration::from_secs(10);
+
+    /// Announces all displaced flows, and returns the number of announcements. Call it soon after a sync that has changed a port.
+    ///
+    /// # Errors
+    /// When a map cannot be read, or a frame cannot be sent. The other frames are still sent.
+    pub fn announce(&self) -> Result<usize, DatapathError> {
+        let mut by_node = BTreeMap::new();
+        let mut services = BTreeMap::new();
+        for flows in self.flows_by_port()?.into_values() {
+            self.plan(&flows, &mut services, &mut by_node)?;
+        }
+        let mut result = Ok(by_node.values().map(Vec::len).sum());
+        let mut sent = 0_usize;
+        for (&node, announcements) in &by_node {
+            if self.mark(node)? == MARK_GONE {
+                continue;
+            }
+            for chunk in announcements.chunks(MAX_ANNOUNCEMENTS) {
+                if let Err(error) = self.socket.send(&frame(node, chunk)) {
+                    result = Err(DatapathError::Announce(error));
+                }
+                sent += 1;
+                if sent.is_multiple_of(BURST) {
+                    std::thread::sleep(BURST_INTERVAL);
+                }
+            }
+        }
+        result
+    }
+
+    /// The active flows with their tasks' addresses, grouped by the dialed address and port.
+    fn flows_by_port(&self) -> Result<BTreeMap<PublishedKey, Vec<(RouteKey, Address)>>, DatapathError> {
+        let mut flows: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        // Flows move from the half-open tables to the established table, so this order misses none.
+        for table in self.flows.half_open.0.iter().chain([&self.flows.established]) {
+            table.walk(|key, value| {
+                if let Some(route) = route_key(&key, &value) {
+                    let port = RouteKey {
+                        dedicated: 1,
+                        ..route
+                    }
+                    .port();
+                    flows.entry(port).or_default().push((route, key.server));
+                }
+            })?;
+        }
+        Ok(flows)
+    }
+
+    /// Adds the announcements for the flows of one port to `by_node`. `services` caches the task lists by their first slot.
+    fn plan(
+        &self,
+        flows: &[(RouteKey, Address)],
+        services: &mut BTreeMap<u32, Service>,
+        by_node: &mut BTreeMap<u32, Vec<Announcement>>,
+    ) -> Result<(), DatapathError> {
+        let Some((port, dedicated)) = self.port(flows[0].0)?.filter(|(port, _)| port.tasks > 1) else {
+            return Ok(());
+        };
+        let service = match services.entry(port.tasks_base) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let slots = port.tasks_base..port.tasks_base + port.tasks;
+                let tasks = slots.filter_map(|slot| self.tasks.read(&slot).transpose());
+                entry.insert(Service::new(self.node, &tasks.collect::<Result<Vec<_>, _>>()?))
+            }
+        };
+        for &(key, task) in flows {
+            for (node, announcement) in service.announcements(&port, RouteKey { dedicated, ..key }, task) {
+                by_node.entry(node).or_default().push(announcement);
+            }
+        }
+        Ok(())
+    }
+
+    /// The flow's published port, and the value of `RouteKey::dedicated` for it.
+    fn port(&self, key: RouteKey) -> Result<Option<(PublishedValue, u8)>, DatapathError> {
+        for dedicated in [1, 0] {
+            if let Some(port) = self.published.read(&RouteKey { dedicated, ..key }.port())? {
+                return Ok(Some((port, dedicated)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn mark(&self, node: u32) -> Result<u32, DatapathError> {
+        Ok(self.marks.read(&node)?.unwrap_or(0))
+    }
+
+    /// Removes the routes that are no longer announced, and returns their number. `now` is [`Datapath::now`].
+    ///
+    /// # Errors
+    /// When a map cannot be read or written.
+    pub fn expire(&self, now: Duration) -> Result<usize, DatapathError> {
+        // An agent that has just started does not know yet which other agents are down.
+        if now < self.opened + Duration::from_secs(ROUTE_TTL_S.into()) {
+            return Ok(0);
+        }
+        let now_s = now.as_secs() as u32;
+        let mut old: Vec<RouteKey> = Vec::new();
+        self.routes.walk(|key, value| {
+            if is_expired(&from_bytes(value), 0, now_s) {
+                old.push(from_bytes(key));
+            }
+        })?;
+        let mut removed = 0;
+        for key in &old {
+            if let Some(route) = self.routes.read::<_, RouteValue>(key)?
+                && is_expired(&route, self.mark(route.node)?, now_s)
+            {
+                removed += usize::from(self.routes.remove(bytes(key))?);
+            }
+        }
+        Ok(removed)
+    }
+}
+
+fn frame(node: u32, announcements: &[Announcement]) -> Vec<u8> {
+    let (destination, source) = MeshHeader::new(MESH_FORWARD, node).macs();
+    let mut frame = [&destination[..], &source, &ETHERTYPE_ROUTES.to_be_bytes()].concat();
+    for announcement in announcements {
+        frame.extend_from_slice(bytes(announcement));
+    }
+    frame
+}

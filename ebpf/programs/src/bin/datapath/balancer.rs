@@ -1,0 +1,171 @@
+//! Runs the task selection of `src/mesh.rs` on the eBPF maps.
+
+use core::ops::ControlFlow::{Break, Continue};
+
+use skep_ebpf_common::ranking::Candidate;
+use skep_ebpf_common::{RouteValue, Row, published};
+use skep_ebpf_programs::headers::TCP;
+use skep_ebpf_programs::mesh::search::{self, History};
+use skep_ebpf_programs::mesh::{self, Action, Health, Node, Packet, State};
+
+use crate::family::Family;
+use crate::global::global;
+use crate::loops::repeat;
+use crate::maps::{NODES, mark, node};
+use crate::work::{NO_PORT, Work};
+use crate::{flow_routes, row, seek};
+
+/// Steps of a search between two visits. A version takes five steps, and only versions that change the row count.
+const MAX_STEPS: u32 = 4096;
+
+impl<A: Family> Node for Work<A> {
+    #[inline(always)]
+    fn index(&self) -> u32 {
+        node()
+    }
+
+    #[inline(always)]
+    fn now_s(&self) -> u32 {
+        self.now_s
+    }
+
+    #[inline(always)]
+    fn packet(&self) -> Packet {
+        if !self.headers.opens() {
+            Packet::Other
+        } else if self.headers.protocol == TCP {
+            Packet::Syn
+        } else {
+            Packet::Datagram
+        }
+    }
+
+    #[inline(always)]
+    fn is_entry(&self) -> bool {
+        self.entry == node()
+    }
+
+    #[inline(always)]
+    fn state(&mut self) -> &mut State {
+        &mut self.mesh
+    }
+
+    #[inline(always)]
+    fn health(&self, node: u32) -> Health {
+        Health::of(mark(node), self.now_s)
+    }
+
+    #[inline(always)]
+    fn version(&self) -> u32 {
+        self.published.version
+    }
+
+    #[inline(always)]
+    fn row(&self) -> &Row {
+        &self.row
+    }
+
+    #[inline(always)]
+    fn task(&self, index: u32) -> Option<Candidate> {
+        row::task(self, index).map(Candidate::from)
+    }
+
+    #[inline(always)]
+    fn has_flow(&mut self, task: u32) -> bool {
+        seek::at_task(self, task) != 0
+    }
+
+    #[inline(always)]
+    fn scan(&mut self) -> bool {
+        seek::at_all_tasks(self) != 0
+    }
+
+    #[inline(always)]
+    fn can_open(&self) -> bool {
+        self.task_port != NO_PORT
+    }
+
+    #[inline(always)]
+    fn route(&mut self) -> Option<RouteValue> {
+        // A route may outlive its node's membership.
+        flow_routes::find(self).filter(|route| route.node == node() || self.is_member(route.node))
+    }
+
+    #[inline(always)]
+    fn remove_route(&mut self) {
+        flow_routes::remove(self);
+    }
+
+    #[inline(always)]
+    fn visit(&mut self) {
+        visit(self);
+    }
+
+    #[inline(always)]
+    fn search(&mut self) {
+        search(self);
+    }
+}
+
+impl<A: Family> History for Work<A> {
+    #[inline(always)]
+    fn has_affinity_changed(&self) -> bool {
+        self.published.flags & published::AFFINITY_CHANGED != 0
+    }
+
+    #[inline(always)]
+    fn is_member(&self, node: u32) -> bool {
+        NODES.get_ptr(node).is_some()
+    }
+
+    #[inline(always)]
+    fn rank(&mut self, version: u32, other: bool) -> bool {
+        if !self.budget.spend(self.published.records(), self.now_s) {
+            return false;
+        }
+        row::rank(self, version, u32::from(other));
+        true
+    }
+
+    #[inline(always)]
+    fn ranked_node(&self, column: usize) -> u32 {
+        self.ranking.node(column)
+    }
+
+    #[inline(always)]
+    fn last_eviction(&mut self, version: u32) -> u32 {
+        row::last_eviction(self, version)
+    }
+}
+
+global! {
+    fn visit(work) = visit_this_node
+}
+
+#[inline(always)]
+fn visit_this_node<A: Family>(work: &mut Work<A>) -> u32 {
+    work.task_port = NO_PORT;
+    mesh::visit(work);
+    0
+}
+
+global! {
+    fn search(work) = step_to_next_node
+}
+
+#[inline(always)]
+fn step_to_next_node<A: Family>(work: &mut Work<A>) -> u32 {
+    let shared = &mut *work;
+    repeat(MAX_STEPS, move |_| {
+        search::step(shared);
+        if shared.mesh.action == Action::Miss {
+            Continue(())
+        } else {
+            Break(())
+        }
+    });
+    if work.mesh.action == Action::Miss {
+        work.mesh.action = Action::Throttle;
+    }
+    0
+}

@@ -1,0 +1,114 @@
+//! Finds the flow of a packet to a published port at this node's tasks. Also chooses a substitute client port for a new flow if the
+//! client's real port is taken.
+
+use core::ops::ControlFlow::{Break, Continue};
+
+use skep_ebpf_common::hash::{STAND_IN_PORTS, stand_in_port};
+use skep_ebpf_common::state::{is_over, still_hears};
+use skep_ebpf_common::{FLOW_MESH, FlowValue, TASK_DRAINING};
+
+use crate::family::Family;
+use crate::global::global;
+use crate::loops::repeat;
+use crate::maps::node;
+use crate::work::{NO_PORT, Work};
+use crate::{flows, row};
+
+global! {
+    /// Returns 1 if the local task with this index has the flow. Selects the task in `work.task` and `work.task_port` if it has the
+    /// flow, or if it is the first task that can accept the flow.
+    pub fn at_task(work, index) = seek_and_select
+}
+
+#[inline(always)]
+fn seek_and_select<A: Family>(work: &mut Work<A>, index: u32) -> u32 {
+    let Some(task) = row::task(work, index) else {
+        return 0;
+    };
+    let is_found = seek(work, A::of(&task.address));
+    if is_found || (work.task_port == NO_PORT && task.flags & TASK_DRAINING == 0) {
+        work.task = index;
+        work.task_port = work.port;
+    }
+    u32::from(is_found)
+}
+
+/// Calls [`at_task`] for each local task. Returns 1 if a task has the flow.
+#[inline(always)]
+pub fn at_all_tasks<A: Family>(work: &mut Work<A>) -> u32 {
+    work.found = 0;
+    let shared = &mut *work;
+    repeat(shared.published.tasks, move |index| {
+        if row::task(shared, index).is_some_and(|task| task.node == node()) {
+            shared.found = at_task(shared, index);
+        }
+        if shared.found == 0 {
+            Continue(())
+        } else {
+            Break(())
+        }
+    });
+    work.found
+}
+
+/// Looks for the flow under the client's own port, and then under the substitute ports. Sets `work.port` to the flow's port, or
+/// else to a port for a new flow. An unused port is preferred to that of a closed flow, because the task may be in TIME_WAIT.
+#[inline(always)]
+fn seek<A: Family>(work: &mut Work<A>, task_be: A) -> bool {
+    let opens = work.headers.opens();
+    let tuple = work.headers.tuple;
+    work.port = NO_PORT;
+    let mut over = NO_PORT;
+    for number in 0..STAND_IN_PORTS + 1 {
+        if work.port != NO_PORT && flows::have_own_ports() != 0 {
+            return false;
+        }
+        let port_be = if number == 0 {
+            tuple.source_port_be
+        } else {
+            stand_in_port(
+                tuple.source_port_be,
+                tuple.destination_be.digest_be(),
+                tuple.destination_port_be,
+                number - 1,
+            )
+        };
+        flows::set_task_key(work, port_be, task_be);
+        let Some(found) = flows::find(work, FLOW_MESH) else {
+            if work.port == NO_PORT {
+                work.port = u32::from(port_be);
+            }
+            continue;
+        };
+        let own_port_be = flows::client_port(found.value, port_be);
+        let same = A::of(&found.value.dialed) == tuple.destination_be
+            && found.value.dialed_port_be == tuple.destination_port_be
+            && own_port_be == tuple.source_port_be;
+        if !same {
+            if over == NO_PORT && is_over(found.value) {
+                over = u32::from(port_be);
+            }
+            continue;
+        }
+        work.port = u32::from(port_be);
+        if !is_over(found.value) || !opens && is_its_own(work, found.value) {
+            return true;
+        }
+        if !opens {
+            // The closed flow must not capture the newer connection once the port has settled.
+            flows::forget(&work.key);
+        }
+        return false;
+    }
+    if work.port == NO_PORT {
+        work.port = over;
+    }
+    false
+}
+
+/// Whether the packet belongs to this closed flow. While the port is unsettled, the client may have reused its port for a newer
+/// connection to another task.
+#[inline(always)]
+fn is_its_own<A: Family>(work: &Work<A>, flow: &FlowValue) -> bool {
+    !work.mesh.unsettled || still_hears(flow, work.headers.acknowledged)
+}

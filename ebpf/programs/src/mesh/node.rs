@@ -1,0 +1,110 @@
+//! The inputs and the state of the task selection for one packet.
+
+use skep_ebpf_common::ranking::{Candidate, column_of};
+use skep_ebpf_common::{Cursor, MARK_GONE, MARK_SILENT, RouteValue, Row};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Packet {
+    /// Opens a TCP connection.
+    Syn,
+    /// May belong to a new or to an existing UDP flow.
+    Datagram,
+    /// Belongs to an existing flow.
+    Other,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Health {
+    Up,
+    /// The node was silent or gone recently, so new flows went to other nodes.
+    Recovering,
+    /// The node's agent is down, but its kernel still forwards.
+    Silent,
+    Gone,
+}
+
+impl Health {
+    /// `mark` is the node's value in `MARKS`, or 0.
+    #[inline(always)]
+    pub const fn of(mark: u32, now_s: u32) -> Self {
+        match mark {
+            MARK_GONE => Self::Gone,
+            MARK_SILENT => Self::Silent,
+            faded_s if now_s < faded_s => Self::Recovering,
+            _ => Self::Up,
+        }
+    }
+}
+
+/// The next step for a packet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Action {
+    /// Look for the flow on this node. Never the result of `mesh::decide`.
+    #[default]
+    Visit,
+    /// Deliver the packet to the task at which [`Node::has_flow`] found the flow.
+    Deliver,
+    /// Open a flow at the task of [`Node::can_open`].
+    Open,
+    /// Forward the packet to [`State::target`].
+    Forward,
+    /// Return the packet to the entry node.
+    Miss,
+    /// No task has the flow or can open it.
+    Refuse,
+    /// The available tasks cannot tell the flow from another flow.
+    Collision,
+    /// Drop the packet, because the search has exceeded its rate limit.
+    Throttle,
+}
+
+/// The state of one packet. In the kernel it is stored in a map, whose contents the verifier does not track.
+#[derive(Debug, Clone, Copy, Default)]
+#[repr(C)]
+pub struct State {
+    pub target: u32,
+    pub cursor: Cursor,
+    pub action: Action,
+    pub hop: u8,
+    pub unsettled: bool,
+}
+
+/// One node's tables, as seen for one packet. Tasks are identified by their index in the port's list.
+pub trait Node {
+    fn index(&self) -> u32;
+    fn now_s(&self) -> u32;
+    fn packet(&self) -> Packet;
+    fn is_entry(&self) -> bool;
+    fn state(&mut self) -> &mut State;
+    fn health(&self, node: u32) -> Health;
+
+    /// The current version of the port's task list.
+    fn version(&self) -> u32;
+    /// The flow's row in the current version.
+    fn row(&self) -> &Row;
+    /// A task of the current version.
+    fn task(&self, index: u32) -> Option<Candidate>;
+
+    /// Whether this local task has the flow.
+    fn has_flow(&mut self, task: u32) -> bool;
+    /// Calls [`Node::has_flow`] for all local tasks, until one has the flow.
+    fn scan(&mut self) -> bool;
+    /// Whether [`Node::has_flow`] has seen a task that is not draining and can accept the flow. The first such task gets the flow.
+    fn can_open(&self) -> bool;
+
+    fn route(&mut self) -> Option<RouteValue>;
+    /// Removes the route that [`Node::route`] returned.
+    fn remove_route(&mut self);
+
+    /// Calls `mesh::visit`. The kernel needs a separate function for it.
+    fn visit(&mut self);
+    /// Calls `search::step` while the action is [`Action::Miss`].
+    fn search(&mut self);
+}
+
+/// The task in a column of the current row.
+#[inline(always)]
+pub fn task_in<N: Node>(node: &N, column: usize) -> Option<Candidate> {
+    node.task(u32::from(*column_of(&node.row().tasks, column)?))
+}
