@@ -160,6 +160,12 @@ impl<'a> Known<'a> {
             networks.sort_by_key(|network| (network.internal, &network.name));
             // Also true while none of the container's networks is known, so that no query leaks in case of doubt.
             let internal_only = networks.iter().all(|network| network.internal);
+            // The managers resolve the swarm's names for the gateway. If its resolver knew them, any container on its networks could
+            // take the name of an external authentication server.
+            let mut gateways = self.items.gateways.values();
+            if gateways.any(|gateway| gateway.service_id == container.service_id) {
+                networks.clear();
+            }
             let client = Client {
                 networks: networks
                     .iter()

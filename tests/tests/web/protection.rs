@@ -14,6 +14,10 @@ pub const TESTS: &[Test<Stage>] = &[
         "a_removed_auth_service_fails_closed",
         a_removed_auth_service_fails_closed,
     ),
+    (
+        "a_hostname_counts_only_in_its_stack",
+        a_hostname_counts_only_in_its_stack,
+    ),
     ("off_and_on_keeps_routes_closed", off_and_on_keeps_routes_closed),
 ];
 
@@ -128,6 +132,31 @@ fn a_removed_auth_service_fails_closed(stage: &Stage) -> Result<()> {
     stage.wait_for("http://own-web/", 503)?;
     wait_for_finding(stage, "service own_web: router own is closed")?;
     stage.remove(&["own_web", "guest_web", "shared_auth"])
+}
+
+fn a_hostname_counts_only_in_its_stack(stage: &Stage) -> Result<()> {
+    let create = |stack: &str, name: &str, options: &str| {
+        let service = format!("{stack}_{name}");
+        stage.docker(&words(&format!(
+            "{CREATE} --name {service} --label com.docker.stack.namespace={stack} --network public {options} skep-test"
+        )))?;
+        swarm::wait_for_replicas(stage.node(1), &service, "1/1", PATIENCE)
+    };
+    create("home", "auth", "--hostname sso.home.test")?;
+    // A template hides the name from the managers' lookup.
+    create("rogue", "auth", "--hostname sso{{.Task.Slot}}.external.test")?;
+    for (name, host) in [("inner", "sso.home.test"), ("outer", "sso1.external.test")] {
+        let labels = format!(
+            "--label skep.http.port=80 --label skep.http.routers.{name}.middlewares={name} \
+             --label skep.http.middlewares.{name}.forwardauth.address=http://{host}/"
+        );
+        create("home", name, &labels)?;
+    }
+    stage.wait_for("http://home-inner/", 200)?;
+    stage.wait_for("http://home-outer/", 500)?;
+    stage.remove(&["home_auth"])?;
+    stage.wait_for("http://home-inner/", 503)?;
+    stage.remove(&["home_inner", "home_outer", "rogue_auth"])
 }
 
 fn off_and_on_keeps_routes_closed(stage: &Stage) -> Result<()> {

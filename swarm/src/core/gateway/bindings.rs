@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::hosts::{named, readings, stack_of};
+use super::hosts::{hostname_of, named, readings, stack_of};
 use super::{is_exposed, is_gateway, is_strict, lends_middlewares};
 use crate::core::state::{By, ClusterState, networks_of};
 use crate::model::RouteNameKind::{Host, LoadBalancer, Middleware};
@@ -49,7 +49,10 @@ pub fn update(state: &mut ClusterState, id: &str) {
 /// The keys of a service in the index [`By::Defines`].
 pub fn defined_keys(spec: &ServiceSpec) -> BTreeSet<String> {
     let aliases = networks_of(spec).iter().flat_map(|network| &network.aliases);
-    let hosts = aliases.chain([&spec.name]).map(|name| name.to_ascii_lowercase());
+    let hosts = aliases
+        .chain([&spec.name])
+        .chain(hostname_of(spec))
+        .map(|name| name.to_ascii_lowercase());
     hosts.chain(definitions(spec).map(|(_, name)| name)).collect()
 }
 
@@ -112,6 +115,7 @@ fn has_host_name(state: &ClusterState, owner: &ServiceSpec, user: &ServiceSpec, 
                 || attached
                     .aliases
                     .iter()
+                    .chain(hostname_of(owner))
                     .any(|alias| alias.eq_ignore_ascii_case(bare));
             is_meant && ((is_shared && has_name) || (is_full_name && network_name.is_none()))
         })

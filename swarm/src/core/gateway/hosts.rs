@@ -1,5 +1,5 @@
 //! Resolves host names in labels, such as `auth` in `forwardauth.address=http://auth:9091`. A name is looked up on the networks of the
-//! service that has the label. The gateway's own resolver cannot do this, because it sees the networks of all stacks at once.
+//! service that has the label. The gateway's own resolver cannot do this, because it knows only names outside of the swarm.
 //!
 //! As in the swarm's DNS, a name can refer to a service, an alias or a container. The forms `tasks.NAME` and `NAME.NETWORK` also work.
 //! The lookup tries the service's own stack first, then full service names, then aliases in other stacks. A name with a dot never
@@ -23,6 +23,12 @@ const SHOWN: usize = 4;
 /// The name of the service's stack. Empty if the service is in no stack.
 pub fn stack_of(spec: &ServiceSpec) -> &str {
     spec.labels.get(STACK).map_or("", String::as_str)
+}
+
+/// The service's `hostname:`, which counts as an alias on all its networks. `None` if it is unset or a template.
+pub(super) fn hostname_of(spec: &ServiceSpec) -> Option<&String> {
+    let hostname = &spec.task.container.hostname;
+    (!hostname.is_empty() && !hostname.contains("{{")).then_some(hostname)
 }
 
 /// An index of the names of all services, aliases and containers on overlay networks.
@@ -234,7 +240,10 @@ fn all_names<'a>(state: &'a ClusterState) -> BTreeMap<String, BTreeMap<&'a str, 
             name: &spec.name,
         };
         for network in networks_of(spec) {
-            for name in std::iter::once(&spec.name).chain(&network.aliases) {
+            for name in std::iter::once(&spec.name)
+                .chain(&network.aliases)
+                .chain(hostname_of(spec))
+            {
                 add(name, &network.target, stack_of(spec), bearer);
             }
         }
