@@ -99,7 +99,7 @@ struct Bench {
 
 impl Bench {
     fn new(services: u16) -> Self {
-        let mut lab = Lab::with_flows(1 << 17);
+        let mut lab = Lab::with_flows(1 << 18);
         lab.network(APP, "10.0.0.0/8", false);
         lab.network(INGRESS, "10.255.0.0/16", true);
         lab.container(0, &[(APP, HERE)]);
