@@ -217,19 +217,11 @@ impl Overlay {
         self.way(format!("{}:53", self.resolver()?))
     }
 
-    /// A target where the name server is, with no more rights than that has.
+    /// A target on the client's node, with the name server's priority.
     pub fn echo(&self) -> Result<Way> {
-        let address = self.resolver()?;
+        let address = self.cluster.node(1).address().to_string();
         let node = self.cluster.node(1).space()?;
-        let (_, container) = self.task("client")?;
-        let inspect = [
-            "inspect",
-            "--format",
-            "{{.NetworkSettings.SandboxKey}}",
-            &container,
-        ];
-        let netns = self.cluster.node(1).engine(&inspect)?.ok()?;
-        serve(&node, Some(&netns), &self.testbox, &address, ALIKE)?;
+        serve(&node, None, &self.testbox, &address, ALIKE)?;
         self.way(format!("{address}:{PORT}"))
     }
 
