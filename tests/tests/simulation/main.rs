@@ -11,7 +11,6 @@ mod engine;
 mod faults;
 mod health;
 mod host;
-mod kernel;
 mod network;
 mod operator;
 mod runner;
@@ -19,6 +18,7 @@ mod services;
 mod story;
 mod world;
 
+use skep_sim_kernel as kernel;
 use skep_swarm::planted::Bug;
 
 use runner::{BUGS, Outcome, run};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_sim::Chance;
+use skep_swarm::planted::{Bug, is_planted};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
@@ -46,7 +47,11 @@ pub async fn tell(chance: Chance, length: Length) -> u64 {
     network::start(&world);
     engine::announce_driver();
     for host in &world.hosts {
-        kernel::with(|kernel| kernel.machine(host.id).disk.delay = Duration::from_millis(world.plan.disk_ms));
+        kernel::with(|kernel| {
+            let disk = &mut kernel.machine(host.id).disk;
+            disk.delay = Duration::from_millis(world.plan.disk_ms);
+            disk.skips_syncs = is_planted(Bug::SkippedFsync);
+        });
         engine::start(&world, host.id);
         host.start();
     }

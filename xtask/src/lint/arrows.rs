@@ -48,6 +48,8 @@ const DEVELOPMENT: &[&str] = &[
     "skep-fuzz",
     "skep-scale",
     "skep-sim",
+    "skep-sim-kernel",
+    "skep-sim-macros",
     "skep-tests",
     "skep-testbox",
     "xtask",

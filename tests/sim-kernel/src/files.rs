@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use skep_sim::Chance;
 use skep_sim::scheduler::Wait;
-use skep_swarm::planted::{Bug, is_planted};
 
 use super::{HostId, block, own, real, with};
 
@@ -22,6 +21,8 @@ type Inode = u64;
 pub struct Disk {
     /// An fsync takes half a millisecond, and up to this much more.
     pub delay: Duration,
+    /// Plants a bug: one in four calls of `fdatasync` does nothing.
+    pub skips_syncs: bool,
     /// The files that were synced at least once.
     synced: BTreeSet<Inode>,
     /// The offset and the former bytes of each write since the file's last fsync.
@@ -120,7 +121,9 @@ extern "C" fn fsync(file: c_int) -> c_int {
 /// Only redb calls this function.
 #[unsafe(no_mangle)]
 extern "C" fn fdatasync(file: c_int) -> c_int {
-    if is_planted(Bug::SkippedFsync) && with(|kernel| kernel.entropy.below(4)) == 0 {
+    if let Some((_, host)) = own()
+        && with(|kernel| kernel.machine(host).disk.skips_syncs && kernel.entropy.below(4) == 0)
+    {
         return 0;
     }
     fsync(file)

@@ -1,13 +1,16 @@
-//! The kernel that simulated hosts share. This program defines some functions of the C library itself (`kernel/`), so unchanged agents
-//! run on a simulated clock, network and disk, with random numbers from the seed.
+//! The kernel that simulated hosts share. This crate replaces some functions of the C library in each test program that uses it, so
+//! unchanged code runs on a simulated clock, network and disk, with random numbers from a seed. The simulation of whole swarms calls
+//! [`begin`] and [`spawn`]. Unit tests use the attribute [`macro@test`].
 //!
 //! Threads are real, but only the thread with the *turn* runs. A thread that would block gives the turn to the thread that
 //! [`Scheduler`] chooses. The threads of a killed process never get the turn again, so no destructor runs, as after SIGKILL. Threads
 //! outside of the simulation, such as those of the test runner, get the real system calls.
+#![expect(clippy::unwrap_used, reason = "only tests use this crate")]
 
 pub mod files;
 pub mod sockets;
 mod threads;
+mod unit;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -18,6 +21,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use skep_sim::Chance;
 use skep_sim::scheduler::{Process, Scheduler, Thread, Wait};
+
+pub use skep_sim_macros::test;
+pub use unit::{block_on, isolate};
 
 /// The number of a host.
 pub type HostId = usize;
@@ -41,6 +47,7 @@ pub struct Kernel {
     handles: BTreeMap<libc::pthread_t, Thread>,
     entropy: Chance,
     dials: u32,
+    routing: sockets::Routing,
 }
 
 /// The hardware of a host.
@@ -65,6 +72,7 @@ pub fn begin(mut chance: Chance) {
         handles: BTreeMap::new(),
         entropy: chance,
         dials: 0,
+        routing: sockets::Routing::Network,
     });
     OWN.set(Some(thread));
 }

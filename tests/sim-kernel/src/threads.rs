@@ -1,5 +1,5 @@
 //! Replaces the C library's functions for threads, waiting, time and random numbers. Rust's standard library, parking_lot and tokio
-//! block only in `futex`, `epoll_wait` and `pthread_join`. Each function has the contract of its manual page.
+//! block only in `futex`, `epoll_wait`, `pthread_join` and sleeps. Each function has the contract of its manual page.
 
 use std::ffi::{c_int, c_long, c_uint, c_void};
 use std::sync::OnceLock;
@@ -41,6 +41,32 @@ unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut timespec) 
     // SAFETY: the caller gives room for the time.
     unsafe { ((*time).tv_sec, (*time).tv_nsec) = (seconds, now.subsec_nanos().into()) };
     0
+}
+
+/// `std::thread::sleep` calls this function.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn clock_nanosleep(
+    clock: libc::clockid_t,
+    flags: c_int,
+    time: *const timespec,
+    remaining: *mut timespec,
+) -> c_int {
+    if !is_simulated() {
+        let arguments = [clock as usize, flags as usize, time as usize, remaining as usize];
+        // SAFETY: the caller's arguments.
+        return match unsafe { real(libc::SYS_clock_nanosleep, &arguments) } {
+            0 => 0,
+            _ => nix::errno::Errno::last_raw(),
+        };
+    }
+    assert_eq!(flags, 0, "a sleep until an absolute time is not simulated");
+    // SAFETY: the caller gives a time.
+    block(Wait::Time, Some(duration(unsafe { &*time })));
+    0
+}
+
+fn duration(time: &timespec) -> Duration {
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 #[unsafe(no_mangle)]
@@ -86,7 +112,7 @@ unsafe fn futex(address: usize, operation: c_int, value: u32, time: *const times
     }
     // SAFETY: the caller gives the address of a futex, and a time or null.
     let (found, time) = unsafe { ((address as *const u32).read_volatile(), time.as_ref()) };
-    let time = time.map(|time| Duration::new(time.tv_sec as u64, time.tv_nsec as u32));
+    let time = time.map(duration);
     let limit = match operation {
         libc::FUTEX_WAIT => time,
         libc::FUTEX_WAIT_BITSET => time.zip(monotonic()).map(|(end, now)| end.saturating_sub(now)),

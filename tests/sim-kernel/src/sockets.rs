@@ -1,5 +1,5 @@
 //! Replaces the C library's functions for TCP. A TCP socket of a simulated host is really a Unix socket with an abstract name (unix(7)).
-//! Every connection goes to [`NETWORK`], where `network.rs` carries its bytes to the listener. The names hold the IP addresses.
+//! The names hold the IP addresses. Real TCP would not do, because its timers run on the real clock.
 
 use std::ffi::{c_int, c_void};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -13,17 +13,27 @@ use super::{own, real, with};
 /// The name of the socket that gets all connections.
 pub const NETWORK: &str = "network";
 
+#[derive(Clone, Copy)]
+pub(crate) enum Routing {
+    /// Every connection goes to [`NETWORK`], where the test carries its bytes to the listener. If nobody listens, the connection breaks
+    /// before its first byte arrives.
+    Network,
+    /// A connection goes directly to the caller's own listener on that port, or is refused.
+    Loopback,
+}
+
 pub fn named(name: &str) -> SockAddr {
     SockAddr::unix(format!("\0{name}")).expect("the name is short")
 }
 
+/// The names of listeners and clients end with the real process id, because unit tests share a network namespace.
 pub fn listener_name(process: Process, port: u16) -> String {
-    format!("listener {process} {port}")
+    format!("listener {process} {port} {}", std::process::id())
 }
 
 /// A socket with this name looks like a TCP client at `source` to a simulated host.
 pub fn client_name(source: Ipv4Addr) -> String {
-    format!("client {source} {}", next_dial())
+    format!("client {source} {} {}", next_dial(), std::process::id())
 }
 
 /// The calling process and the dialed address, from the name of a socket that has connected to [`NETWORK`].
@@ -107,7 +117,6 @@ unsafe extern "C" fn bind(socket: c_int, address: *const sockaddr, length: sockl
     }
 }
 
-/// Succeeds at once. If nobody listens, the connection breaks before its first byte arrives.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn connect(socket: c_int, address: *const sockaddr, length: socklen_t) -> c_int {
     // SAFETY: the caller's arguments.
@@ -120,12 +129,18 @@ unsafe extern "C" fn connect(socket: c_int, address: *const sockaddr, length: so
             ) as c_int
         };
     };
-    match call_with_name(
-        libc::SYS_bind,
-        socket,
-        &format!("dial {process} {to} {}", next_dial()),
-    ) {
-        0 => call_with_name(libc::SYS_connect, socket, NETWORK),
+    let (local, remote) = match with(|kernel| kernel.routing) {
+        Routing::Network => (
+            format!("dial {process} {to} {}", next_dial()),
+            NETWORK.to_string(),
+        ),
+        Routing::Loopback => (
+            client_name(Ipv4Addr::LOCALHOST),
+            listener_name(process, to.port()),
+        ),
+    };
+    match call_with_name(libc::SYS_bind, socket, &local) {
+        0 => call_with_name(libc::SYS_connect, socket, &remote),
         failed => failed,
     }
 }
