@@ -124,7 +124,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[skep_sim_kernel::test]
     async fn what_could_not_be_written_is_written_when_the_disk_is_back() {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().join("skep");

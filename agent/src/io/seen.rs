@@ -56,7 +56,7 @@ impl SeenFile {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[skep_sim_kernel::test]
     async fn it_is_written_now_and_then() {
         let dir = tempfile::tempdir().unwrap();
         let seen = |index| Seen {

@@ -198,15 +198,15 @@ mod tests {
     }
 
     async fn serve() -> (String, mpsc::Receiver<Line>) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let address = skep_sim::free_address().to_string();
+        let listener = TcpListener::bind(&address).await.unwrap();
         let (sender, called) = mpsc::channel(1);
         let server = Server::builder().add_service(VisitsServer::new(Called(sender)));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         (address, called)
     }
 
-    #[tokio::test(flavor = "multi_thread")]
+    #[skep_sim_kernel::test]
     async fn all_arrives_from_an_end_that_is_gone() {
         let (address, mut called) = serve().await;
         let sent = vec![7; 300_000];
@@ -232,7 +232,7 @@ mod tests {
         }
     }
 
-    #[tokio::test(flavor = "multi_thread")]
+    #[skep_sim_kernel::test]
     async fn an_end_that_breaks_off_is_an_error_at_the_other() {
         let (address, mut called) = serve().await;
         for is_caller_left in [true, false] {

@@ -1,4 +1,4 @@
-//! Tests complete managers in one process, on ports of 127.0.0.1. The tests cover init, join, forwarded writes, failover, lost
+//! Tests complete managers in one process, on the simulated kernel. The tests cover init, join, forwarded writes, failover, lost
 //! connections, restarts and node sessions.
 
 use std::collections::BTreeMap;
@@ -38,7 +38,7 @@ use crate::rpc::client::{NodeMessage, SessionConfig, SessionEvent, SessionHandle
 use crate::rpc::gate::Gate;
 use crate::rpc::hello::Hello;
 
-/// A machine as slow as it gets with other tests beside this one.
+/// The timeout of each wait, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 struct Node {
@@ -194,7 +194,7 @@ async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_single_manager_works_and_comes_back_from_disk() {
     let node = first().await;
     let cluster = node.cluster();
@@ -238,7 +238,7 @@ fn init_again() -> InitParams {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn followers_forward_and_a_killed_leader_is_replaced() {
     let [one, two, three] = three().await;
     two.write("by-follower").await.unwrap();
@@ -278,7 +278,7 @@ async fn followers_forward_and_a_killed_leader_is_replaced() {
     stop_all([two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_leader_that_stops_hands_over_and_no_write_fails() {
     let [one, two, three] = three().await;
     let term = one.term();
@@ -296,7 +296,7 @@ async fn a_leader_that_stops_hands_over_and_no_write_fails() {
     stop_all([two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
     let [one, two, three] = three().await;
     let term = one.term();
@@ -318,7 +318,7 @@ async fn a_manager_that_was_cut_off_does_not_topple_the_leader() {
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_leader_that_was_cut_off_returns_as_follower() {
     let [one, two, three] = three().await;
     let reads = (0..100).map(|_| one.running.proposer.read_index_here());
@@ -343,7 +343,7 @@ async fn a_leader_that_was_cut_off_returns_as_follower() {
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn all_restart_from_disk() {
     let nodes = three().await;
     nodes[1].write("app").await.unwrap();
@@ -376,7 +376,7 @@ async fn all_restart_from_disk() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn tokens_and_fingerprints_are_checked() {
     let node = first().await;
     let cluster = node.cluster();
@@ -448,7 +448,7 @@ async fn next_assignments(handle: &mut SessionHandle) -> Assignments {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_worker_gets_complete_then_incremental_and_follows_the_leader() {
     let [one, two, three] = three().await;
     let (_directory, _, joined) = two.join_as(&one.cluster().worker_token).await;

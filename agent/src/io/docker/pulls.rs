@@ -132,7 +132,7 @@ mod tests {
         (Engine::new(path), count)
     }
 
-    #[tokio::test]
+    #[skep_sim_kernel::test]
     async fn tasks_of_one_image_share_a_pull() {
         let directory = tempfile::tempdir().unwrap();
         let (engine, asked) = engine(directory.path(), Duration::from_millis(100));
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(asked.load(Ordering::Relaxed), 3, "the tag may have moved since");
     }
 
-    #[tokio::test]
+    #[skep_sim_kernel::test]
     async fn a_silent_registry_is_left_alone_for_a_while() {
         let directory = tempfile::tempdir().unwrap();
         let (engine, asked) = engine(directory.path(), SILENCE);
@@ -160,15 +160,6 @@ mod tests {
                 pulls.pull(&engine, "web", None, true).await.is_ok(),
                 rest > Duration::ZERO
             );
-            // On a busy machine, a pull can give up before the socket has taken its connection.
-            let taken = async {
-                while asked.load(Ordering::Relaxed) < in_all {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            };
-            tokio::time::timeout(Duration::from_secs(60), taken)
-                .await
-                .unwrap();
             assert_eq!(asked.load(Ordering::Relaxed), in_all);
         }
     }

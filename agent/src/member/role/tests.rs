@@ -1,5 +1,4 @@
-//! Tests certificate renewal, also with wrong clocks, and a demotion. The tests run complete managers in this process, on ports of
-//! 127.0.0.1.
+//! Tests certificate renewal, also with wrong clocks, and a demotion. The tests run complete managers on the simulated kernel.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -154,22 +153,22 @@ async fn outlive_their_first_certificates(ahead_days: i64) {
     nodes[1].writes("by-two").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn managers_outlive_their_first_certificates() {
     outlive_their_first_certificates(0).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn so_they_do_with_a_clock_that_is_months_ahead() {
     outlive_their_first_certificates(100).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn so_they_do_with_a_clock_that_is_months_behind() {
     outlive_their_first_certificates(-100).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = first(directory.path(), free_address()).await;

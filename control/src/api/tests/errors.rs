@@ -197,7 +197,7 @@ async fn who_is_no_manager_says_so() {
     assert_eq!(info["Swarm"]["ControlAvailable"], false);
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn a_change_runs_to_its_end_when_its_client_goes_away() {
     let served = manager().await;
     let mut client = UnixStream::connect(served.dir.path().join("skep.sock"))

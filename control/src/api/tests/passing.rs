@@ -16,7 +16,7 @@ use super::{inactive, manager};
 
 const SOON: Duration = Duration::from_secs(10);
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn the_version_is_mapped_and_bodies_stream() {
     let served = inactive().await;
     let request = Request::post("/v1.53/build?t=a%2Fb")
@@ -50,7 +50,7 @@ async fn the_version_is_mapped_and_bodies_stream() {
     );
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn hijacked_streams_end_one_way_first() {
     let served = inactive().await;
     let mut stream = UnixStream::connect(served.dir.path().join("skep.sock"))
@@ -82,7 +82,7 @@ async fn hijacked_streams_end_one_way_first() {
     );
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn ping_answers_without_an_engine() {
     let served = manager().await;
     std::fs::remove_file(served.dir.path().join("engine.sock")).unwrap();
@@ -111,7 +111,7 @@ async fn ping_answers_without_an_engine() {
     assert_eq!(served.get("/version").await["ApiVersion"], "1.44");
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn a_container_gets_its_place_from_the_swarm() {
     let served = manager().await;
     let (app, other) = (served.network("app").await, served.network("other").await);
@@ -164,7 +164,7 @@ async fn a_container_gets_its_place_from_the_swarm() {
     assert!(served.swarm.state().attachments.is_empty());
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn a_refused_container_gives_its_place_back() {
     let served = manager().await;
     served.network("app").await;
@@ -183,7 +183,7 @@ async fn a_refused_container_gives_its_place_back() {
     assert_eq!((status, &answer["message"]), (403, &json!(text)));
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn a_container_joins_and_leaves_an_overlay() {
     let served = manager().await;
     let app = served.network("app").await;
@@ -214,7 +214,7 @@ async fn a_container_joins_and_leaves_an_overlay() {
     assert!(served.swarm.state().attachments.is_empty());
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn joining_twice_is_an_error_while_the_container_runs_and_else_a_change() {
     let served = manager().await;
     let app = served.network("app").await;
@@ -246,7 +246,7 @@ async fn joining_twice_is_an_error_while_the_container_runs_and_else_a_change() 
     assert_eq!(served.swarm.state().attachments.len(), 1);
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn what_is_no_container_joins_no_overlay() {
     let served = manager().await;
     served.network("app").await;
@@ -271,7 +271,7 @@ async fn what_is_no_container_joins_no_overlay() {
     assert!(served.swarm.state().attachments.is_empty());
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn twins_are_hidden() {
     let served = manager().await;
     let app = served.network("app").await;
@@ -333,7 +333,7 @@ async fn twins_are_hidden() {
     );
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn events_of_both_are_merged() {
     let served = manager().await;
     served.engine.answer_with(
@@ -367,7 +367,7 @@ async fn events_of_both_are_merged() {
     assert_eq!(event["Action"], "create");
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn logs_are_framed_as_swarm_does() {
     let served = manager().await;
     let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "busybox"}}});
@@ -402,7 +402,7 @@ async fn logs_are_framed_as_swarm_does() {
 }
 
 /// As after a restart of the node's agent or Engine, or when the container was made and not yet started.
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn a_followed_log_that_ends_before_its_task_goes_on() {
     let served = manager().await;
     let spec = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "busybox"}}});
@@ -422,7 +422,7 @@ async fn a_followed_log_that_ends_before_its_task_goes_on() {
     assert!(timeout(SOON, followed.frame()).await.unwrap().is_none());
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn who_stops_following_leaves_the_engine_too() {
     let served = inactive().await;
     let request = Request::get("/containers/hang/logs?follow=1")

@@ -294,7 +294,7 @@ fn is_for_pulses(stream: &Stream) -> bool {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[skep_sim_kernel::test]
     async fn a_port_that_is_released_late_is_bound() {
         let address = skep_sim::free_address();
         let former = bind(address).await.unwrap();

@@ -249,7 +249,7 @@ async fn forged(node: &Node, identity: &Identity) -> Identity {
     identity
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn every_method_serves_only_those_it_is_for() {
     let unlisted = METHODS.iter().find(|(path, _)| {
         let is_row = |(name, _): &&(&str, &str)| path.ends_with(&format!(".{name}"));
@@ -281,7 +281,7 @@ async fn every_method_serves_only_those_it_is_for() {
     stop_all([node, manager]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_removed_node_loses_its_session_and_gets_no_other() {
     let node = first().await;
     let worker = node.join_worker().await;
@@ -300,7 +300,7 @@ async fn a_removed_node_loses_its_session_and_gets_no_other() {
 }
 
 /// It listens where nodes were once told to ask.
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn nobody_takes_a_former_manager_for_one() {
     let one = first().await;
     let former = one.join_manager().await;

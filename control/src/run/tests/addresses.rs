@@ -39,7 +39,7 @@ fn is_found(node: &Node, by: &Node) -> bool {
     node.running.is_member() && *address == node.listen.to_string()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn the_only_manager_goes_on_at_another_address() {
     let one = come_back_elsewhere(first().await, &[]).await;
     until("it is found there", || is_found(&one, &one)).await;
@@ -48,7 +48,7 @@ async fn the_only_manager_goes_on_at_another_address() {
 }
 
 /// With two managers nothing can be committed before the one finds the other.
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn one_of_two_managers_goes_on_at_another_address() {
     let one = first().await;
     let two = one.join_manager().await;
@@ -65,7 +65,7 @@ async fn one_of_two_managers_goes_on_at_another_address() {
 }
 
 /// Two of the managers are told where the first one is, and nothing else.
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn managers_that_all_moved_find_each_other_by_one_address() {
     let mut directories = Vec::new();
     for node in three().await {
@@ -95,7 +95,7 @@ async fn managers_that_all_moved_find_each_other_by_one_address() {
 }
 
 /// The request of a move broke off after the membership had changed, and before the state had.
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_move_that_was_half_done_is_asked_for_again() {
     let one = first().await;
     let report = ReportNode {

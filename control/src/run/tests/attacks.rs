@@ -66,7 +66,7 @@ async fn restart(node: Node) -> Node {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_former_manager_cannot_write_the_log() {
     let [one, two, three] = three().await;
     let demoted = one.join_and_demote().await;
@@ -105,7 +105,7 @@ async fn a_former_manager_cannot_write_the_log() {
 }
 
 /// Connections that were there before end, too.
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_demoted_manager_loses_its_connections() {
     let one = first().await;
     let two = one.join_manager().await;

@@ -143,7 +143,7 @@ async fn run_with(seed: u64) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn no_acknowledged_write_vanishes_in_silence() {
     let seed = std::env::var("SKEP_SEED").map(|text| text.parse().unwrap());
     run_with(seed.unwrap_or(7)).await;

@@ -66,7 +66,7 @@ fn managers_of(nodes: &[Node]) -> Managers {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn one_clock_that_is_wrong_cuts_nobody_off() {
     let nodes = three().await;
     for node in &nodes {
@@ -105,7 +105,7 @@ async fn one_clock_that_is_wrong_cuts_nobody_off() {
     stop_all(nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_swarm_that_was_off_for_a_year_comes_back() {
     let nodes = three().await;
     let managers = managers_of(&nodes);
@@ -150,7 +150,7 @@ async fn a_swarm_that_was_off_for_a_year_comes_back() {
 }
 
 /// A node that did not get the answer goes on with what it has.
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn the_old_certificate_counts_until_the_new_one_is_used() {
     let node = first().await;
     let (_directory, _, joined) = node.join_as(&node.cluster().worker_token).await;
@@ -173,7 +173,7 @@ async fn the_old_certificate_counts_until_the_new_one_is_used() {
     stop_all([node]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_clock_that_is_wrong_is_told() {
     let node = first().await;
     let spec = ClusterSpec {

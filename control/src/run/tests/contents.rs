@@ -29,7 +29,7 @@ async fn create_config(manager: &Node, number: usize) -> PayloadReference {
     reference
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_new_session_brings_more_than_one_message_holds() {
     let one = first().await;
     let joined = one.join_as(&one.cluster().worker_token).await.2.unwrap();

@@ -6,6 +6,7 @@ mod cluster;
 mod members;
 
 use skep_sim::SimDisk;
+use skep_sim_kernel::{block_on, isolate};
 
 use super::*;
 
@@ -45,8 +46,4 @@ async fn start_on(disk: &SimDisk) -> RunningManager {
     let (facts, identity) = stored(disk.root(), None).unwrap().unwrap();
     let started = start_again(facts.manager_config(disk.root(), identity, None)).await;
     started.unwrap()
-}
-
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Runtime::new().unwrap().block_on(work)
 }

@@ -106,7 +106,7 @@ async fn thirty_writes_after_a_copy() -> ([Stopped; 3], TempDir) {
     ([one.halt().await, two.halt().await, three], copy)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_restored_database_makes_no_leader_of_one_that_has_less() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     two.restore_store(&copy);
@@ -136,7 +136,7 @@ async fn leads_after(one: &Node, two: &Node) {
     timeout(PATIENCE, leads).await.expect("the first leads");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_away() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     // The leader remembers what the other one confirmed.
@@ -156,7 +156,7 @@ async fn a_manager_whose_disk_was_set_back_copies_what_it_lost_while_another_is_
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     two.set_back(&copy);
@@ -188,7 +188,7 @@ async fn nobody_goes_on_in_silence_with_other_entries_than_the_rest() {
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_goes_back_behind_the_others_log_gets_a_snapshot() {
     let ([one, two, three], copy) = thirty_writes_after_a_copy().await;
     let (one, three) = (one.start().await, three.start().await);
@@ -233,7 +233,7 @@ fn listen_to(handle: SessionHandle) -> (watch::Receiver<u64>, tokio::task::JoinH
     (seen, listening)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_node_remembers_what_the_managers_in_reach_forgot() {
     let [one, two, three] = three().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
@@ -262,7 +262,7 @@ async fn a_node_remembers_what_the_managers_in_reach_forgot() {
     stop_all(nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
     let node = first().await;
     node.write("kept").await.unwrap();
@@ -320,7 +320,7 @@ fn damage(stopped: &Stopped, change: impl FnOnce(&mut ClusterState)) {
     std::fs::write(path, sealed).unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn the_odd_one_out_is_no_voter_any_more() {
     let [one, two, three] = three().await;
     one.write("app").await.unwrap();
@@ -363,7 +363,7 @@ async fn the_odd_one_out_is_no_voter_any_more() {
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     let [one, two, three] = three().await;
     one.write("kept").await.unwrap();
@@ -400,7 +400,7 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn managers_that_lack_changes_say_so_and_ask_for_no_more_managers() {
     let one = first().await;
     let two = one.join_manager().await;

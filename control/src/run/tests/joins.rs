@@ -34,7 +34,7 @@ impl Node {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_newcomer_votes_only_when_it_has_caught_up() {
     let one = first().await;
     let (_directory, two) = one.newcomer().await;
@@ -66,7 +66,7 @@ async fn a_newcomer_votes_only_when_it_has_caught_up() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_newcomer_that_is_demoted_while_it_catches_up_never_votes() {
     let one = first().await;
     let (_directory, two) = one.newcomer().await;
@@ -88,7 +88,7 @@ async fn a_newcomer_that_is_demoted_while_it_catches_up_never_votes() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_whose_port_is_taken_leaves_no_node_behind() {
     let one = first().await;
     let directory = tempfile::tempdir().unwrap();
@@ -108,7 +108,7 @@ async fn a_manager_whose_port_is_taken_leaves_no_node_behind() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_is_dropped_frees_its_port_and_its_store() {
     let Node {
         directory,

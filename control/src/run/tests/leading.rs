@@ -96,7 +96,7 @@ pub(super) fn service_spec(replicas: u64) -> ServiceSpec {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_task_is_released_when_every_connected_node_has_applied_its_withdrawal() {
     let one = first().await;
     let manager = &one.running.manager;
@@ -157,7 +157,7 @@ async fn a_task_is_released_when_every_connected_node_has_applied_its_withdrawal
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_member_that_joins_late_gets_a_snapshot() {
     let one = first().await;
     for number in 0..20 {
@@ -205,7 +205,7 @@ async fn a_member_that_joins_late_gets_a_snapshot() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_worker_that_is_silent_goes_down_and_comes_back() {
     let one = first().await;
     let manager = &one.running.manager;
@@ -243,7 +243,7 @@ async fn a_worker_that_is_silent_goes_down_and_comes_back() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
     let nodes = three().await;
     let follower = nodes.iter().find(|node| !node.leads()).unwrap();
@@ -300,7 +300,7 @@ async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
 }
 
 /// Not a test of speed: says what a write costs here.
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn writes_through_leader_and_follower() {
     let nodes = three().await;
     for node in &nodes[..2] {
@@ -320,7 +320,7 @@ async fn writes_through_leader_and_follower() {
     stop_all(nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_greeting_that_changes_while_the_session_opens_reaches_the_leader() {
     let one = first().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;

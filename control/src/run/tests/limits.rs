@@ -26,7 +26,7 @@ fn connect(worker: &Identity, manager: &Node) -> Channel {
     dialer.channel(&manager.listen.to_string(), ANY_MANAGER).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn every_method_of_a_worker_refuses_a_large_message() {
     let manager = first().await;
     let worker = join_worker(&manager).await;
@@ -51,7 +51,7 @@ async fn every_method_of_a_worker_refuses_a_large_message() {
     stop_all([manager]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_report_of_empty_elements_is_not_decoded() {
     let manager = first().await;
     let worker = join_worker(&manager).await;
@@ -64,7 +64,7 @@ async fn a_report_of_empty_elements_is_not_decoded() {
     stop_all([manager]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_node_with_too_many_open_calls_does_not_lock_out_others() {
     let manager = first().await;
     let greedy = join_worker(&manager).await;

@@ -14,7 +14,7 @@ async fn slow_disks(nodes: &[Node], delay: Duration) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn slow_disks_cost_no_leader() {
     let nodes = three().await;
     let term = nodes[0].term();
@@ -31,7 +31,7 @@ async fn slow_disks_cost_no_leader() {
     stop_all(nodes).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_leader_whose_disk_hangs_is_replaced() {
     let nodes = three().await;
     slow_disks(&nodes[..1], Duration::from_secs(3600)).await;
@@ -60,7 +60,7 @@ fn config(name: &str, bytes: usize) -> Change {
     })
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn large_configs_cost_no_leader() {
     let nodes = three().await;
     let term = nodes[0].term();
@@ -90,7 +90,7 @@ async fn large_configs_cost_no_leader() {
     stop_all([late]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn writes_outlast_the_time_without_a_leader_and_are_applied_once() {
     let [one, two, three] = three().await;
     let mut writes = Vec::new();
@@ -116,7 +116,7 @@ async fn writes_outlast_the_time_without_a_leader_and_are_applied_once() {
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_log_of_few_large_entries_is_shortened() {
     let one = first().await;
     let group = one.running.group();

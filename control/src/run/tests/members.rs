@@ -12,7 +12,7 @@ fn voters(node: &Node) -> Vec<u64> {
     node.running.group().membership().voter_ids().collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn follower_and_leader_may_leave_while_a_quorum_remains() {
     let [one, two, three] = three().await;
     client(&three, &[&two, &one]).leave().await.unwrap();
@@ -49,7 +49,7 @@ async fn follower_and_leader_may_leave_while_a_quorum_remains() {
     stop_all([two]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_may_not_leave_if_that_loses_the_quorum() {
     let [one, two, three] = three().await;
     three.leader().await;
@@ -65,7 +65,7 @@ async fn a_manager_may_not_leave_if_that_loses_the_quorum() {
     stop_all([one, two]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_the_leader_cannot_reach_does_not_join() {
     let one = first().await;
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
@@ -92,7 +92,7 @@ async fn a_manager_that_the_leader_cannot_reach_does_not_join() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn managers_that_leave_together_leave_a_leader_behind() {
     let [one, two, three] = three().await;
     let four = one.join_manager().await;
@@ -119,7 +119,7 @@ async fn managers_that_leave_together_leave_a_leader_behind() {
     stop_all([five]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_died_a_moment_ago_does_not_count() {
     let [one, two, three] = three().await;
     one.running.manager.check_removal(2).await.unwrap();
@@ -161,7 +161,7 @@ async fn a_manager_that_died_a_moment_ago_does_not_count() {
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_leader_works_again_after_a_hand_over_that_was_cut_short() {
     let one = first().await;
     let two = one.join_manager().await;

@@ -9,7 +9,7 @@ fn refusal(directory: &std::path::Path) -> String {
     stored(directory, None).err().unwrap().to_string()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn whatever_is_missing_is_named_and_nothing_is_removed() {
     let node = first().await;
     node.write("app").await.unwrap();
@@ -60,7 +60,7 @@ async fn whatever_is_missing_is_named_and_nothing_is_removed() {
     stop_all([node]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_snapshot_that_the_log_needs_is_missed() {
     let node = first().await;
     node.write_many("n", 20).await;
@@ -82,7 +82,7 @@ async fn a_snapshot_that_the_log_needs_is_missed() {
     assert!(text.contains("raft.snapshot is missing"), "{text}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn an_init_that_was_cut_short_can_be_repeated_and_a_leave_comes_first() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
@@ -103,7 +103,7 @@ async fn an_init_that_was_cut_short_can_be_repeated_and_a_leave_comes_first() {
     assert!(matches!(made, Err(RunError::Unfinished { step: Step::Leave })));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_crashed_while_it_joined_goes_on_with_it() {
     let one = first().await;
     let two = one.join_manager().await;

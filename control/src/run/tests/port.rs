@@ -49,7 +49,7 @@ async fn idle(node: &Node) -> (Vec<TcpStream>, Vec<tokio_rustls::client::TlsStre
     (silent, greeted)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn five_hundred_idle_connections_keep_no_node_out() {
     let one = first().await;
     let two = one.join_manager().await;
@@ -92,7 +92,7 @@ async fn send_without_end(node: &Node, first: Vec<u8>, piece: Vec<u8>) -> usize 
     sent.load(Ordering::Relaxed)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_message_without_end_is_cut_off() {
     let node = first().await;
     // As long as a node's messages may be.
@@ -108,7 +108,7 @@ async fn a_message_without_end_is_cut_off() {
     stop_all([node]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn two_managers_do_not_both_accept_the_last_use_of_a_token() {
     let one = first().await;
     let two = one.join_manager().await;
@@ -128,7 +128,7 @@ async fn two_managers_do_not_both_accept_the_last_use_of_a_token() {
     stop_all([one, two]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_node_that_asks_again_is_the_same_node() {
     let node = first().await;
     let request = IssueRequest {
@@ -162,7 +162,7 @@ async fn issue_at(
     issue(&node.listen.to_string(), root_pem, request, &Clock::default()).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn nodes_get_a_new_probe_key_when_one_is_removed() {
     let node = first().await;
     let old = node.cluster().probe_key.clone();

@@ -52,7 +52,7 @@ fn credentials_of(identity: &Identity, roster: Roster, clock: &Clock) -> Credent
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
     let one = first().await;
     let two = one.join_manager().await;
@@ -101,7 +101,7 @@ async fn a_backup_of_last_year_gives_a_swarm_that_its_nodes_accept() {
     stop_all([new, second]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
     let one = first().await;
     one.write("saved").await.unwrap();
@@ -113,11 +113,9 @@ async fn a_restore_that_fails_or_crashes_can_be_repeated_and_keeps_the_lock() {
     let path = directory.path();
     let restore = |listen| restore_at(path, listen, backup_of(&node_id, &state), &clock);
 
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    assert!(matches!(
-        restore(taken.local_addr().unwrap()).await,
-        Err(RunError::Server(_))
-    ));
+    let taken = free_address();
+    let _listener = std::net::TcpListener::bind(taken).unwrap();
+    assert!(matches!(restore(taken).await, Err(RunError::Server(_))));
     assert_eq!(std::fs::read_dir(path).unwrap().count(), 0);
 
     // A crash before the last file.

@@ -35,7 +35,7 @@ impl Node {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_worker_is_promoted_and_demoted_again() {
     let one = first().await;
     let (directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
@@ -87,7 +87,7 @@ async fn a_worker_is_promoted_and_demoted_again() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn the_leader_may_be_demoted() {
     let [one, two, three] = three().await;
     assert!(one.leads());
@@ -102,7 +102,7 @@ async fn the_leader_may_be_demoted() {
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_new_root_takes_over_when_every_node_has_it() {
     let [one, two, three] = three().await;
     let old = one.cluster();
@@ -162,7 +162,7 @@ async fn a_new_root_takes_over_when_every_node_has_it() {
     stop_all([one, two, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_locked_manager_starts_with_its_key_alone() {
     let node = first().await;
     node.write("app").await.unwrap();
@@ -187,7 +187,7 @@ async fn a_locked_manager_starts_with_its_key_alone() {
     assert!(stored(path, None).unwrap().is_some());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
     let [one, two, three] = three().await;
     one.write("kept").await.unwrap();
@@ -232,7 +232,7 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
     stop_all([two]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn requests_that_wait_for_a_leader_end_when_their_manager_stops() {
     let [one, two, three] = three().await;
     let manager = two.running.manager.clone();
@@ -251,7 +251,7 @@ async fn requests_that_wait_for_a_leader_end_when_their_manager_stops() {
     stop_all([one, three]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
     let one = first().await;
     let two = one.join_manager().await;
@@ -285,7 +285,7 @@ async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
     stop_all([one, two]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_does_not_lead_passes_no_decision_of_a_leader_on() {
     let one = first().await;
     let two = one.join_manager().await;

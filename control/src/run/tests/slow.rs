@@ -22,13 +22,13 @@ async fn relay(listener: TcpListener, to: SocketAddr, mut stalls: mpsc::Receiver
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_session_outlasts_a_leader_that_answers_no_ping_for_a_while() {
     let one = first().await;
     let (_directory, _, joined) = one.join_as(&one.cluster().worker_token).await;
     let identity = joined.unwrap().identity;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
+    let address = free_address().to_string();
+    let listener = TcpListener::bind(&address).await.unwrap();
     let (stall, stalls) = mpsc::channel(1);
     tokio::spawn(relay(listener, one.listen, stalls));
     let mut handle = open_session(&identity, vec![address]);

@@ -121,7 +121,7 @@ fn failed(task_id: &str) -> Vec<TaskReport> {
     }]
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn sessions_and_planning_move_with_the_lead() {
     let one = calm_leader().await;
     let (two, worker) = (one.join_manager().await, one.join_worker().await.node_id);
@@ -138,7 +138,7 @@ async fn sessions_and_planning_move_with_the_lead() {
     stop_all([one, two]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() {
     let one = calm_leader().await;
     let (two, worker) = (one.join_manager().await, one.join_worker().await.node_id);
@@ -173,7 +173,7 @@ async fn a_manager_that_leads_again_knows_no_session_and_runs_its_loops_again() 
     stop_all([one, two]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_leader_without_a_quorum_ends_its_sessions_and_never_records_what_waited() {
     let one = calm_leader().await;
     let two = one.join_manager().await;
@@ -200,7 +200,7 @@ async fn a_leader_without_a_quorum_ends_its_sessions_and_never_records_what_wait
     stop_all([one, two]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_that_stops_in_its_term_ends_its_sessions() {
     let one = calm_leader().await;
     let worker = one.join_worker().await.node_id;
@@ -211,7 +211,7 @@ async fn a_manager_that_stops_in_its_term_ends_its_sessions() {
     assert_eq!(lead.dispatcher.since(), None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_refused_greeting_ends_only_its_own_session() {
     let one = calm_leader().await;
     let worker = one.join_worker().await.node_id;
@@ -221,7 +221,7 @@ async fn a_refused_greeting_ends_only_its_own_session() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn greetings_of_one_batch_are_recorded_in_their_order() {
     let one = calm_leader().await;
     let worker = one.join_worker().await.node_id;
@@ -238,7 +238,7 @@ async fn greetings_of_one_batch_are_recorded_in_their_order() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
     let one = calm_leader().await;
     let proposer = one.running.proposer.clone();
@@ -267,7 +267,7 @@ async fn reports_that_cannot_be_recorded_end_the_session_that_brought_them() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
     let one = calm_leader().await;
     let worker = one.join_worker().await.node_id;
@@ -285,7 +285,7 @@ async fn the_planner_wakes_for_a_restart_delay_though_nothing_changes() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
     let one = calm_leader().await;
     let (joins, worker) = (&one.running.lead.joins, one.join_worker().await.node_id);
@@ -300,7 +300,7 @@ async fn only_a_manager_joins_and_a_voter_that_asks_again_changes_nothing() {
     stop_all([one]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn the_last_manager_is_never_taken_out_and_a_worker_that_leaves_loses_its_session() {
     let one = calm_leader().await;
     let (members, worker) = (&one.running.lead.members, one.join_worker().await.node_id);

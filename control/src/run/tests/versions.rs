@@ -89,7 +89,7 @@ fn level(node: &Node) -> u32 {
     node.running.manager.state().borrow().level()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn two_versions_work_in_one_swarm() {
     let one = first_at(EARLIER).await;
     let two = joined(&one, LATER).await.unwrap();
@@ -122,7 +122,7 @@ async fn two_versions_work_in_one_swarm() {
     stop_all([one, two, three, four]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_manager_halts_at_a_level_that_it_does_not_know() {
     let one = first_at(EARLIER).await;
     let two = joined(&one, LATER).await.unwrap();

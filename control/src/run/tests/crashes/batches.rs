@@ -24,7 +24,7 @@ async fn all_at_once(running: &RunningManager, changes: Vec<Change>) -> Vec<Resu
     others
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn concurrent_writers_share_their_fsyncs_from_level_5_on() {
     let mut syncs = Vec::new();
     for newest_level in [batch::LEVEL - 1, batch::LEVEL] {
@@ -42,7 +42,7 @@ async fn concurrent_writers_share_their_fsyncs_from_level_5_on() {
     assert!(syncs[0] >= 2 * WRITERS && syncs[1] <= WRITERS / 2, "{syncs:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn each_command_of_an_entry_has_its_own_fate_on_every_manager() {
     let disks = [(); 2].map(|()| SimDisk::new(Image::default()));
     let one = init_on(&disks[0]).await;

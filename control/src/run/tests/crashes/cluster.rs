@@ -218,13 +218,15 @@ async fn failures(seed: u64, victim: Victim) -> u64 {
 
 #[test]
 fn search_disks_cluster() {
-    search("disks", "cluster", 0..1, |seed| {
-        let all = [Victim::Leader, Victim::Follower, Victim::All].map(|victim| failures(seed, victim));
-        block_on(futures_util::future::join_all(all)).iter().sum()
+    isolate(|| {
+        search("disks", "cluster", 0..1, |seed| {
+            let all = [Victim::Leader, Victim::Follower, Victim::All].map(|victim| failures(seed, victim));
+            block_on(futures_util::future::join_all(all)).iter().sum()
+        });
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn a_follower_without_room_for_the_leaders_snapshot_comes_back() {
     let mut swarm = Swarm::new().await;
     let disk = swarm.hosts.remove(2).stop().await;

@@ -147,25 +147,29 @@ async fn changes(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
 
 #[test]
 fn search_disks_members() {
-    search("disks", "members", 0..1, |seed| {
-        block_on(changes(seed, None)).unwrap()
+    isolate(|| {
+        search("disks", "members", 0..1, |seed| {
+            block_on(changes(seed, None)).unwrap()
+        });
     });
 }
 
 #[test]
 fn the_search_finds_each_planted_bug() {
-    for (bug, word) in [
-        (Bug::LogMadeInPlace, "raft.redb"),
-        (Bug::RelockInTwoSteps, "is locked"),
-    ] {
-        let found = (0..20).find_map(|seed| Some((seed, block_on(changes(seed, Some(bug))).err()?)));
-        let (seed, text) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
-        println!("{bug:?}: found by seed {seed}: {text}");
-        assert!(text.contains(word), "{text}");
-    }
+    isolate(|| {
+        for (bug, word) in [
+            (Bug::LogMadeInPlace, "raft.redb"),
+            (Bug::RelockInTwoSteps, "is locked"),
+        ] {
+            let found = (0..20).find_map(|seed| Some((seed, block_on(changes(seed, Some(bug))).err()?)));
+            let (seed, text) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+            println!("{bug:?}: found by seed {seed}: {text}");
+            assert!(text.contains(word), "{text}");
+        }
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[skep_sim_kernel::test]
 async fn locked_keys_that_a_demotion_left_do_not_lock_the_worker() {
     let disk = SimDisk::new(Image::default());
     init_on(&disk).await.stop().await;
