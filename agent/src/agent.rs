@@ -51,6 +51,8 @@ const VISITS: usize = 16;
 /// # Errors
 /// When this host could not work, with what to do; or when state or sockets cannot be used.
 pub async fn run(options: Options) -> anyhow::Result<()> {
+    // This check comes first, because the following steps write to the state directory.
+    skep_control::state_dir::check_format(&options.state_dir)?;
     let docker_socket = docker_socket::of_engine(options.docker_socket.as_deref());
     check_host(&docker_socket)?;
     let mut terminate = signal(SignalKind::terminate()).context("listen for SIGTERM")?;
@@ -297,7 +299,52 @@ fn bind(path: &Path) -> anyhow::Result<UnixListener> {
 
 #[cfg(test)]
 mod tests {
+    use clap::{Args, FromArgMatches};
     use skep_swarm::core::level;
+
+    use super::*;
+
+    /// Options whose paths are all in `directory`.
+    fn options_in(directory: &Path) -> Options {
+        let names = [
+            "state-dir",
+            "run-dir",
+            "socket",
+            "docker-socket",
+            "plugin-dir",
+            "pin-dir",
+        ];
+        let arguments = names.map(|name| format!("--{name}={}", directory.join(name).display()));
+        let command = Options::augment_args(clap::Command::new("agent").no_binary_name(true));
+        Options::from_arg_matches(&command.get_matches_from(arguments)).unwrap()
+    }
+
+    #[tokio::test]
+    async fn state_of_a_development_build_is_refused_and_left_untouched() {
+        let worker = (0, "SdLRKG77bNefAE5VkSpF5HKcug/wj+vsg5+J65NHCMc=");
+        let manager = (2, "4W2IwNFxzlwIdxSzjxjOhgISw/fButxFzs4lscT8L8k=");
+        for (raft_id, sha256) in [worker, manager] {
+            let directory = tempfile::tempdir().unwrap();
+            let options = options_in(directory.path());
+            let file = options.state_dir.join("node.json");
+            let content = serde_json::json!({
+                "raft_id": raft_id, "listen": "0.0.0.0:2377", "advertise": "10.0.0.2:2377",
+                "managers": ["10.0.0.1:2377"], "sha256": sha256,
+            });
+            std::fs::create_dir(&options.state_dir).unwrap();
+            std::fs::write(&file, content.to_string()).unwrap();
+
+            let error = run(options.clone()).await.unwrap_err().to_string();
+            assert!(
+                error.contains("node.json was written by an incompatible build"),
+                "{error}"
+            );
+            assert_eq!(std::fs::read_to_string(&file).unwrap(), content.to_string());
+            for folder in [directory.path(), &options.state_dir] {
+                assert_eq!(std::fs::read_dir(folder).unwrap().count(), 1);
+            }
+        }
+    }
 
     #[test]
     fn the_package_knows_the_newest_level() {

@@ -38,8 +38,8 @@ pub struct Options {
     /// address over
     #[arg(long, value_name = "COMMAND", env = "SKEP_INGRESS_HOOK")]
     pub ingress_hook: Option<PathBuf>,
-    /// Work as an older version does, which knows no later level of the swarm. For tests of upgrades
-    #[arg(long, env = "SKEP_NEWEST_LEVEL", hide = true, default_value_t = level::NEWEST, value_parser = clap::value_parser!(u32).range(1..=i64::from(level::NEWEST)))]
+    /// The newest feature level that this agent claims to support. Only for tests: a later release gives the next level other rules
+    #[arg(long, env = "SKEP_NEWEST_LEVEL", hide = true, default_value_t = level::NEWEST, value_parser = clap::value_parser!(u32).range(1..=i64::from(level::TEST_ONLY)))]
     pub newest_level: u32,
     #[command(flatten)]
     pub log: Log,

@@ -64,7 +64,7 @@ pub use run::step::Step;
 
 /// What a node stores of its swarm.
 pub mod state_dir {
-    pub use crate::run::files::store_facts;
+    pub use crate::run::files::{check_format, store_facts};
     pub use crate::run::kept::{kept, take_back};
     pub use crate::run::lock::relock;
     pub use crate::run::whole::{MARK, begin, clear, finish, stored, unfinished};

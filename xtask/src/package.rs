@@ -71,7 +71,7 @@ pub fn run(options: &Options) -> Result<()> {
     setup::run(Purpose::PACKAGE, false)?;
     if let Some(program) = &options.upgrade_test {
         make_two_versions(program)?;
-        println!("{}\n{}", now().display(), before().display());
+        println!("{}\n{}", now().display(), next().display());
         return Ok(());
     }
     setup::compiler_for(options.arch)?;
@@ -91,7 +91,7 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// For tests of upgrades: packages a program that is built as [`now`], and as [`before`].
+/// For tests of upgrades: packages a program that is built as [`now`], and as [`next`].
 ///
 /// # Errors
 /// When a package cannot be made.
@@ -105,7 +105,7 @@ pub fn make_two_versions(program: &Path) -> Result<()> {
     let made = debian(&source, &Program::at(program)?, true)?;
     fs::rename(&made, now()).with_context(|| format!("move {}", made.display()))?;
     let mut repack = Command::new("sh");
-    repack.args(["-euc", OLDER, "older"]).arg(now()).arg(before());
+    repack.args(["-euc", NEXT_VERSION, "next"]).arg(now()).arg(next());
     command::run(&mut repack, PATIENCE)?.ok()?;
     Ok(())
 }
@@ -115,22 +115,22 @@ pub fn now() -> PathBuf {
     target_dir().join("package/now.deb")
 }
 
-/// The package of an older version: the same program, which knows only the swarm's level before.
-pub fn before() -> PathBuf {
-    target_dir().join("package/before.deb")
+/// The package of a simulated next version: the same program with the test-only feature level.
+pub fn next() -> PathBuf {
+    target_dir().join("package/next.deb")
 }
 
-/// Arguments: the package, and the path of the older one.
-const OLDER: &str = r#"
+/// Arguments: the package, and the path of its next version.
+const NEXT_VERSION: &str = r#"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 dpkg-deb --raw-extract "$1" "$work"
 level=$(sed -n 's/^newest=//p' "$work/DEBIAN/preinst")
-older=$((level - 1))
-sed -i "s/^newest=.*/newest=$older/" "$work/DEBIAN/preinst"
-sed -i 's/^Version: .*/&~before/' "$work/DEBIAN/control"
+next=$((level + 1))
+sed -i "s/^newest=.*/newest=$next/" "$work/DEBIAN/preinst"
+sed -i 's/^Version: .*/&+next/' "$work/DEBIAN/control"
 unit=$(find "$work" -name skep.service)
-sed -i "s/^ExecStart=/Environment=SKEP_NEWEST_LEVEL=$older\n&/" "$unit"
+sed -i "s/^ExecStart=/Environment=SKEP_NEWEST_LEVEL=$next\n&/" "$unit"
 dpkg-deb -Znone --build "$work" "$2"
 "#;
 

@@ -347,7 +347,7 @@ fn test(layer: Layer, subject: &Subject, run: impl FnOnce(&mut Command) -> Resul
         command
             .env("SKEP_BINARY", build_agent::binary(subject.release))
             .env("SKEP_PACKAGE", package::now())
-            .env("SKEP_PACKAGE_BEFORE", package::before())
+            .env("SKEP_PACKAGE_NEXT", package::next())
             .env("SKEP_REPOSITORY", trial::repository())
             .envs(
                 subject

@@ -16,7 +16,7 @@ use skep_swarm::core::volume_backups::cover::{Cover, is_per_node};
 use skep_swarm::core::volume_backups::items::has_turn;
 use skep_swarm::core::volume_backups::{DEFAULT_SCHEDULE, labels};
 use skep_swarm::core::volume_copies::failover::way_out;
-use skep_swarm::core::{level, volumes};
+use skep_swarm::core::volumes;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 
@@ -249,15 +249,14 @@ fn checked(schedule: String) -> anyhow::Result<String> {
     Ok(schedule)
 }
 
-/// The place with the swarm's present key. Fails before anything is written there if the swarm could not store the target.
-fn repository_at(state: &ClusterState, place: Place) -> anyhow::Result<RepositoryItem> {
-    level::check(state, &set_target(None)).map_err(|refused| anyhow!(refused.message))?;
+/// The place with the swarm's present key.
+fn repository_at(state: &ClusterState, place: Place) -> RepositoryItem {
     let master_key = state
         .backup_target
         .as_ref()
         .map(|old| old.repository.master_key.clone())
         .unwrap_or_default();
-    Ok(RepositoryItem {
+    RepositoryItem {
         location: place.location,
         endpoint: place.endpoint,
         region: place.region,
@@ -265,11 +264,11 @@ fn repository_at(state: &ClusterState, place: Place) -> anyhow::Result<Repositor
         secret_key: place.secret_key,
         roots: place.roots,
         master_key,
-    })
+    }
 }
 
 async fn look(state: &ClusterState, place: Place) -> anyhow::Result<Found> {
-    let repository = repository_at(state, place)?;
+    let repository = repository_at(state, place);
     if !work::<bool>(&repository, Work::Exists).await? {
         return Ok(Found::Nothing);
     }
@@ -299,7 +298,7 @@ async fn connect(
         Some(_) => Vec::new(),
         None => old.unconfirmed_password,
     };
-    let mut repository = repository_at(state, place)?;
+    let mut repository = repository_at(state, place);
     let (master_key, may_remove): (String, bool) = work(&repository, Work::Connect { password }).await?;
     repository.master_key = master_key;
     Ok((

@@ -146,15 +146,11 @@ pub fn allowed(answer: &Value) -> String {
     if services.is_empty() {
         return format!("published ports let in: {default}");
     }
-    let mut shown = table(&["SERVICE", "LETS IN", "NOTE"]);
+    let mut shown = table(&["SERVICE", "LETS IN"]);
     for row in services {
-        let note = match row["ignored"].as_str() {
-            Some(ignored) => format!("its label skep.ingress.allow={ignored} is invalid and ignored"),
-            None => String::new(),
-        };
-        shown.add_row([text(&row["service"]), joined(&row["allow"], "all"), note]);
+        shown.add_row([text(&row["service"]), joined(&row["allow"], "all")]);
     }
-    shown.add_row(["all others", default.as_str(), ""]);
+    shown.add_row(["all others", default.as_str()]);
     shown.to_string()
 }
 
@@ -285,13 +281,11 @@ mod tests {
         let shown = allowed(&json!({"allow": ["10.0.0.0/8", "fd00::/8"], "services": []}));
         assert_eq!(shown, "published ports let in: 10.0.0.0/8, fd00::/8");
         let answer = json!({"allow": ["all"], "services": [
-            {"service": "db", "allow": ["10.0.0.0/8"], "ignored": null},
-            {"service": "old", "allow": ["all"], "ignored": "x"},
+            {"service": "db", "allow": ["10.0.0.0/8"]},
         ]});
         let lines: Vec<String> = allowed(&answer).lines().map(words).collect();
         assert_eq!(lines[1], "db 10.0.0.0/8");
-        assert!(lines[2].starts_with("old all its label skep.ingress.allow=x is invalid"));
-        assert_eq!(lines[3], "all others all");
+        assert_eq!(lines[2], "all others all");
     }
 
     fn words(line: &str) -> String {

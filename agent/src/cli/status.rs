@@ -146,7 +146,7 @@ fn facts(answer: &Value) -> serde_json::Result<Vec<String>> {
     }
     let mut versions = format!("Skep {}", text(&answer["version"]));
     if let Some(level) = swarm["level"].as_u64() {
-        versions.push_str(&format!(" at level {level}"));
+        versions.push_str(&format!(" at feature level {level}"));
     }
     if let Some(engine) = answer["engine"]["version"].as_str() {
         versions.push_str(&format!(", Docker {engine}"));
@@ -225,7 +225,7 @@ mod tests {
             "nodes 100 of 100 ready",
             "services 100 of 100 complete",
             "tasks 100 of 100 running",
-            "versions Skep 0.2.0 at level 2, Docker 28.0.1",
+            "versions Skep 0.2.0 at feature level 2, Docker 28.0.1",
         ];
         assert_eq!(lines, expected);
     }

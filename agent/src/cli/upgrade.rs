@@ -9,9 +9,9 @@ use super::ask::{ask, tell};
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// Show the swarm's level, and the newest level that each node knows
+    /// Show the swarm's feature level, and the newest level that each node knows
     Status,
-    /// Raise the swarm to the newest level, once every node has the new version. After that, no node can go back to the old one
+    /// Raise the swarm to the newest feature level, once every node has the new version. After that, no node can go back to the old one
     Finish,
 }
 
@@ -31,7 +31,7 @@ fn shown(answer: &Value) -> String {
     let newest = |node: &&Value| node["knows"].as_u64() > level.as_u64();
     let nodes = answer["nodes"].as_array().map_or(&[][..], Vec::as_slice);
     let ahead = nodes.iter().filter(newest).count();
-    let works = format!("the swarm works at level {level}");
+    let works = format!("the swarm is at feature level {level}");
     if common.as_u64() > level.as_u64() {
         let due = answer["due"].as_str().unwrap_or("a week from now");
         return format!(

@@ -53,7 +53,7 @@ fn is_one_of_several_managers(view: &View) -> bool {
         .items
         .swarm
         .as_ref()
-        .and_then(|swarm| swarm.raft_id);
+        .map(|swarm| swarm.raft_id);
     let is_manager = view.duty.borrow().is_starting || told.is_some_and(|raft_id| raft_id != 0);
     is_manager && view.managers.borrow().addresses.len() > 1
 }

@@ -268,7 +268,7 @@ fn member(view: &View) -> Value {
         "address": view.address,
         "manager_error": halted,
         "manager_notice": manager.as_ref().and_then(|m| m.notice()),
-        "level": desired.items.swarm.as_ref().map(|swarm| swarm.level).filter(|level| *level != 0),
+        "level": desired.items.swarm.as_ref().map(|swarm| swarm.level),
         "clock": desired.items.swarm.as_ref().and_then(|swarm| clock::text(swarm.clock_ahead_s)),
         "leader": leader.as_ref().map(|leader| leader.address.clone()),
         "leader_name": leader.and_then(|leader| Some(desired.items.peers.get(&leader.node_id)?.hostname.clone())),

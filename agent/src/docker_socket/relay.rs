@@ -138,14 +138,9 @@ impl Relay {
     }
 
     async fn connect(&self, uid: u32) -> io::Result<UnixStream> {
-        match UnixStream::connect(relay_socket(&self.agent)).await {
-            Ok(mut agent) => {
-                agent.write_u32(uid).await?;
-                Ok(agent)
-            }
-            // Older agents have none.
-            Err(_) => UnixStream::connect(&self.agent).await,
-        }
+        let mut agent = UnixStream::connect(relay_socket(&self.agent)).await?;
+        agent.write_u32(uid).await?;
+        Ok(agent)
     }
 
     fn away_for(self: &Arc<Relay>) -> Duration {

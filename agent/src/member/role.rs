@@ -224,7 +224,7 @@ impl Setup {
         }
         let told = self.view.desired.borrow().items.swarm.clone();
         let early = told.is_some_and(|told| {
-            let role = told.raft_id.is_some_and(|id| id != renewed.raft_id);
+            let role = told.raft_id != renewed.raft_id;
             role || (!told.trust_digest.is_empty() && told.trust_digest != root::digest(&renewed.root_pem))
         });
         self.view.identity.send_replace(renewed);
@@ -293,7 +293,7 @@ impl Setup {
         // The managers refuse a node that was demoted meanwhile, and the node would go on asking them.
         let mut desired = self.view.desired.subscribe();
         let has_other_role = |desired: &Desired| {
-            let told = desired.items.swarm.as_ref().and_then(|swarm| swarm.raft_id);
+            let told = desired.items.swarm.as_ref().map(|swarm| swarm.raft_id);
             told.is_some_and(|raft_id| raft_id != running.raft_id)
         };
         let is_demoted = async { desired.wait_for(has_other_role).await.is_ok() };

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use skep_swarm::core::gateway::{STRICT_LEVEL, no_network, routes};
+use skep_swarm::core::gateway::{no_network, routes};
 use skep_swarm::core::state::{ClusterState, serves};
 use skep_swarm::model::{ExposedItem, HostItem, Task, v4};
 
@@ -40,7 +40,6 @@ fn page(state: &ClusterState) -> Value {
     json!({
         "is_on": is_on,
         "saved_spec": saved,
-        "may_be_lenient": state.level() >= STRICT_LEVEL,
         "settings": saved.map_or(&gateway.labels, |spec| &spec.labels),
         "hosts": hosts(&gateway.hosts),
         "services": services,

@@ -73,11 +73,9 @@ pub struct AllowBody {
 pub async fn allowed(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
     let default = allow::default(&state);
-    let services = allow::own(&state).into_iter().map(|own| {
-        let ignored = own.networks.is_err().then_some(own.text);
-        let networks = own.networks.as_ref().unwrap_or(&default);
-        json!({"service": own.service, "allow": words(networks), "ignored": ignored})
-    });
+    let services = allow::own(&state)
+        .into_iter()
+        .map(|own| json!({"service": own.service, "allow": words(&own.networks)}));
     ok(&json!({"allow": words(&default), "services": services.collect::<Vec<_>>()}))
 }
 

@@ -1,7 +1,6 @@
-//! The API's connections. `io/engine.rs` connects to the node's Docker Engine and sets the timeouts. `io/backlog.rs`, `io/linger.rs`
-//! and `io/peer.rs` handle connections from clients.
+//! The API's connections. `io/engine.rs` connects to the node's Docker Engine and sets the timeouts. `io/backlog.rs` and
+//! `io/linger.rs` handle connections from clients.
 
 pub mod backlog;
 pub mod engine;
 pub mod linger;
-pub mod peer;

@@ -30,7 +30,7 @@ pub async fn finish(api: &Api) -> Answer {
     let behind = level::behind(&state, level);
     if !behind.is_empty() {
         let text = format!(
-            "level {level} needs a newer version of Skep on: {}",
+            "feature level {level} needs a newer version of Skep on: {}",
             behind.join(", ")
         );
         return Err(rpc_error(Code::FailedPrecondition, &text));

@@ -27,7 +27,6 @@ use super::answer::{Answer, Body, BoxError, bad_request, empty_body, fail, full_
 use super::core::visit::{self, Access};
 use super::events::now;
 use super::io::engine::{MAX_NODE_RESPONSE, read_from_node};
-use super::io::peer;
 use super::pass::{Call, answer_to, pass, request_to};
 use crate::daemon::{ApiError, Membership};
 use crate::manager::Manager;
@@ -70,7 +69,7 @@ pub async fn place(api: &Api, reference: &str) -> Result<Place, ApiError> {
             match visit::task_of(&state, reference) {
                 None => None,
                 Some(task) if task.node_id == member.node_id => Some(Place::Here(Some(task_name(task)))),
-                Some(task) => Some(Place::There(Arc::new(remote(&state, &manager, task)?))),
+                Some(task) => Some(Place::There(Arc::new(remote(&state, task)?))),
             }
         }
         Membership::Worker(member) => visit::own_name(&api.daemon.items(), &member.node_id, reference)
@@ -90,7 +89,7 @@ pub async fn place(api: &Api, reference: &str) -> Result<Place, ApiError> {
     }
 }
 
-fn remote(state: &ClusterState, manager: &Manager, task: &Task) -> Result<Remote, ApiError> {
+fn remote(state: &ClusterState, task: &Task) -> Result<Remote, ApiError> {
     let name = task_name(task);
     let container_id = visit::container_of(task).to_string();
     let Some(node) = state
@@ -104,22 +103,6 @@ fn remote(state: &ClusterState, manager: &Manager, task: &Task) -> Result<Remote
             format!("No such container: task {name} has none yet"),
         ));
     };
-    let leader = manager.leader().borrow().clone();
-    let leader = leader.and_then(|leader| state.nodes.get(&leader.node_id));
-    if let Some(old) = [Some(node), leader]
-        .into_iter()
-        .flatten()
-        .find(|node| !visit::is_able(node))
-    {
-        return Err(fail(
-            StatusCode::NOT_IMPLEMENTED,
-            format!(
-                "{name} is on node {}, and node {} has an older version of Skep, which cannot pass this on",
-                node_name(node),
-                node_name(old)
-            ),
-        ));
-    }
     Ok(Remote {
         node_id: task.node_id.clone(),
         node: node_name(node).to_string(),
@@ -199,7 +182,7 @@ async fn reach(
 /// Joins a client's connection with a port of a task on another node.
 pub async fn forward(api: &Api, state: &ClusterState, task: &Task, port: u16, call: Call) -> Answer {
     let manager = manager(api.daemon.membership())?;
-    let (remote, uid) = (remote(state, &manager, task)?, uid_of(&call));
+    let (remote, uid) = (remote(state, task)?, uid_of(&call));
     tell(
         api,
         &manager,
@@ -268,7 +251,6 @@ pub async fn page_by(
     let response = ask(connection, node_id, Method::GET, path).await?;
     match response.status() {
         StatusCode::OK => Ok(response),
-        // Versions that do not know the page refuse it, too.
         status => Err(broken(node_id, format!("it answered {status}"))),
     }
 }
@@ -319,7 +301,7 @@ fn target(call: &Call, path: &str) -> Result<Uri, ApiError> {
 /// The user who asks, if known.
 pub fn uid_of(call: &Call) -> Option<u32> {
     match call.request.extensions().get()? {
-        Caller::Client(client) => peer::uid_of(client.as_ref()?),
+        Caller::Client(client) => client.as_ref().map(UCred::uid),
         Caller::Relayed(uid) => Some(*uid),
         Caller::Manager(order) => order.uid,
     }
@@ -350,10 +332,8 @@ async fn refusal(response: Response<Incoming>) -> String {
         .ok()
         .and_then(|body| serde_json::from_slice(&body).ok())
         .unwrap_or_default();
-    match (status, body["message"].as_str()) {
-        // So answer versions that cannot do it.
-        (StatusCode::FORBIDDEN, _) => "its version of Skep is older and cannot do this".to_string(),
-        (_, Some(message)) => message.to_string(),
-        (status, None) => format!("it answered {status}"),
+    match body["message"].as_str() {
+        Some(message) => message.to_string(),
+        None => format!("it answered {status}"),
     }
 }

@@ -80,7 +80,7 @@ fn start() -> Run {
                 }
                 .into(),
             );
-            assert!(!contents::split(word, None).is_empty());
+            assert!(!contents::split(word, &Default::default()).is_empty());
         }
     })
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_plumbing::chain;
-use skep_swarm::core::{level, reach};
+use skep_swarm::core::reach;
 use skep_swarm::model::*;
 
 use super::dispatcher::Dispatcher;
@@ -23,10 +23,6 @@ pub async fn watch(log: Arc<impl Log>, dispatcher: Arc<Dispatcher>) {
                 is_cut_off: Some(is_cut_off),
                 ..Default::default()
             });
-            // Until the swarm is at that level, tasks are placed as before.
-            if level::needed(&change) > state.level() {
-                break;
-            }
             tracing::info!(
                 node_id = id,
                 is_cut_off,

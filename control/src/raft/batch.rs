@@ -9,10 +9,6 @@ use skep_swarm::model::Command;
 
 use super::types::Proposal;
 
-/// From this level on, an entry may hold several commands.
-pub const LEVEL: u32 = 5;
-
-/// An older version of Skep reads this message as a command that it does not know, and stops.
 #[derive(Clone, PartialEq, Message)]
 struct Batch {
     /// Encoded commands. [`Command`] never uses this tag.

@@ -106,12 +106,6 @@ impl<C: Core> Batcher<C> {
         answered.await.unwrap_or(Err(Unanswered::Stopped))
     }
 
-    /// Commits an encoded command in an entry of its own, for a swarm below [`super::batch::LEVEL`].
-    pub async fn write_alone(&self, command: Vec<u8>) -> Outcome {
-        let answer = self.core.commit(Proposal(command)).await?;
-        answer.0.into_iter().next().ok_or(Unanswered::Stopped)
-    }
-
     async fn serve(self: Arc<Self>) {
         while let Some(batch) = self.next_batch() {
             let term = self.core.term();

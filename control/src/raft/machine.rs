@@ -47,7 +47,7 @@ pub enum MachineError {
     )]
     Unknown { index: u64 },
     #[error(
-        "the swarm works at level {level}, and this version of Skep knows level {newest} at most: install a newer version on this node"
+        "the swarm is at feature level {level}, and this version of Skep supports level {newest} at most: install a newer version on this node"
     )]
     Level { level: u32, newest: u32 },
     #[error("the task that reads or writes the snapshot failed")]

@@ -318,7 +318,7 @@ impl Connection {
             entries: entries.iter().map(Into::into).collect(),
             commit: rpc.leader_commit.map(Into::into),
             confirmed: self.peers.confirmed.by(self.target, term).map(Into::into),
-            to: Some(self.target),
+            to: self.target,
         };
         #[cfg(test)]
         self.peers.sent.fetch_add(bytes, Ordering::Relaxed);
@@ -397,7 +397,7 @@ impl RaftNetwork<TypeConfig> for Connection {
             vote: Some(vote.into()),
             meta: Some(meta),
             data: Vec::new(),
-            to: Some(self.target),
+            to: self.target,
         };
         let (peers, target) = (self.peers.clone(), self.target);
         // The connection asks for the next chunk when the member has made room for it.
@@ -434,7 +434,7 @@ impl RaftNetwork<TypeConfig> for Connection {
             vote: rpc.vote.into(),
             last_log_id: rpc.last_log_id.map(Into::into),
             is_handed_over: self.peers.asked_term.load(Ordering::Acquire) == rpc.vote.leader_id().term,
-            to: Some(self.target),
+            to: self.target,
         };
 
         let mut client = self.peers.raft(&self.member).map_err(|s| rpc_error(&s))?;

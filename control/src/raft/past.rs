@@ -59,9 +59,8 @@ struct Reached {
     term: u64,
     leader: u64,
     index: u64,
-    /// The index of the last committed entry that this manager had itself. Others may have told it of later entries. Files of older
-    /// versions do not have this field.
-    own_index: Option<u64>,
+    /// The index of the last committed entry that this manager had itself. Others may have told it of later entries.
+    own_index: u64,
     /// Term and Raft id that this manager voted for last.
     vote_term: u64,
     vote_leader: u64,
@@ -154,9 +153,7 @@ impl Past {
     /// only lagged behind has lost nothing.
     pub fn lost(&self, last: Option<LogId>) -> Option<LogId> {
         let reached = (*self.written.lock())?;
-        let had_more = reached
-            .own_index
-            .is_none_or(|own| own > last.map_or(0, |last| last.index));
+        let had_more = reached.own_index > last.map_or(0, |last| last.index);
         self.known().entry.filter(|known| had_more && Some(*known) > last)
     }
 
@@ -214,13 +211,13 @@ impl Past {
         self.hear(entry);
         let known = self.known().entry.unwrap_or_default();
         let mut written = self.written.lock();
-        let own_before = written.and_then(|reached| reached.own_index);
+        let own_before = written.map_or(0, |reached| reached.own_index);
         let reached = Reached {
             raft_id: self.raft_id,
             term: known.leader_id.term,
             leader: known.leader_id.node_id,
             index: known.index,
-            own_index: own_before.max(Some(entry.map_or(0, |entry| entry.index))),
+            own_index: own_before.max(entry.map_or(0, |entry| entry.index)),
             vote_term: vote.leader_id.term,
             vote_leader: vote.leader_id.node_id,
         };
@@ -306,9 +303,6 @@ mod tests {
         assert!(!again.known().is_in(id(3, 49)));
         assert_eq!(again.lost(id(3, 49)), None);
         assert_eq!(again.lost(id(3, 48)), id(3, 52));
-        let older = r#"{"raft_id":2,"term":3,"leader":1,"index":52,"vote_term":3,"vote_leader":1}"#;
-        std::fs::write(file_of(&store), older).unwrap();
-        assert_eq!(Past::open(&store, 2, false).lost(id(3, 49)), id(3, 52));
     }
 
     #[test]

@@ -15,7 +15,6 @@ use skep_swarm::model::*;
 use skep_swarm::planted::{Bug, is_planted};
 use tokio::time::{Instant, sleep};
 
-use super::batch;
 use super::batcher::{Batcher, Unanswered};
 use super::group::{Group, Leader};
 use super::hand_over::HandOver;
@@ -268,13 +267,7 @@ impl Proposer {
         let Some(_writing) = self.hand_over.allow_write() else {
             return Ok(None);
         };
-        let level = self.group.state().borrow().level();
-        let outcome = if level >= batch::LEVEL {
-            self.batcher.write(command).await
-        } else {
-            self.batcher.write_alone(command).await
-        };
-        match outcome {
+        match self.batcher.write(command).await {
             Ok(answer) => Applied::decode(answer.as_slice()).map(Some).map_err(|error| {
                 tracing::error!(error = %chain(&error), "cannot decode the answer of apply");
                 ControlError::Timeout(0)

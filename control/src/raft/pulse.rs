@@ -132,7 +132,7 @@ impl Pulses {
                     term: beating.term,
                     leader: self.group.raft_id(),
                     lacks_quorum,
-                    to: Some(raft_id),
+                    to: raft_id,
                 };
                 // Not one after the other: a member that is away must not hold the others up.
                 tokio::spawn(self.clone().tell(request, round, raft_id, member));

@@ -275,8 +275,7 @@ impl SessionClient {
         let (outgoing, words) = mpsc::channel(WORDS);
         let hello = word(NodeWord::Hello(Hello {
             seen: self.seen.clone(),
-            held: Some(self.contents.held()),
-            joins_pieces: true,
+            held: self.contents.held(),
             peers_digest: self.peers_digest.clone(),
             ..self.hello.clone()
         }));

@@ -2,8 +2,7 @@
 //! larger than one message, and a node that switches to another manager gets only the contents that it lacks.
 //!
 //! The content of a secret or config never changes, so its id identifies the content. Contents are sent before the assignments, so a
-//! node acts on a set of assignments only after all its contents have arrived. Older versions of Skep keep the contents inside the
-//! assignments.
+//! node acts on a set of assignments only after all its contents have arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +15,10 @@ use super::wire::ManagerWord;
 /// The max number of keys in a `Hello`, whose size is limited. The manager sends the other contents again.
 const MAX_HELD: usize = 4096;
 
-/// The manager's side: the messages that carry `word` to a node. `held` is `None` for a node of an older version.
-pub fn split(word: ManagerWord, held: Option<&Held>) -> Vec<ManagerWord> {
-    let (mut assignments, held) = match (word, held) {
-        (ManagerWord::Assignments(assignments), Some(held)) => (assignments, held),
-        (word, _) => return vec![word],
+/// The manager's side: the messages that carry `word` to a node.
+pub fn split(word: ManagerWord, held: &Held) -> Vec<ManagerWord> {
+    let ManagerWord::Assignments(mut assignments) = word else {
+        return vec![word];
     };
     // With the complete set, the node drops all other contents.
     let is_complete = assignments.kind() == AssignmentsKind::Complete;
@@ -63,12 +61,7 @@ impl Contents {
         let is_complete = assignments.kind() == AssignmentsKind::Complete;
         let changes = &mut assignments.changes;
         for (key, item) in &mut changes.put.payloads {
-            // No secret or config is empty (`swarm/src/core/payload.rs`).
-            if item.data.is_empty() {
-                item.data = self.0.get(key).ok_or_else(|| Missing(key.clone()))?.clone();
-            } else {
-                self.0.insert(key.clone(), item.data.clone());
-            }
+            item.data = self.0.get(key).ok_or_else(|| Missing(key.clone()))?.clone();
         }
         self.0.retain(|key, _| match is_complete {
             true => changes.put.payloads.contains_key(key),
@@ -139,29 +132,19 @@ mod tests {
     fn a_set_larger_than_a_message_arrives_and_a_new_leader_sends_only_what_is_missing() {
         let mut contents = Contents::default();
         let held = contents.held();
-        assert_eq!(
-            hear(&mut contents, split(word(None, &configs(0..75)), Some(&held))),
-            75
-        );
+        assert_eq!(hear(&mut contents, split(word(None, &configs(0..75)), &held)), 75);
         let (held, second) = (contents.held(), configs(5..77));
-        assert_eq!(hear(&mut contents, split(word(None, &second), Some(&held))), 2);
+        assert_eq!(hear(&mut contents, split(word(None, &second), &held)), 2);
         assert_eq!(contents.held().keys.len(), 72);
         // What the node had when the session began may be gone by now.
-        let words = split(word(Some(&second), &configs(4..6)), Some(&held));
+        let words = split(word(Some(&second), &configs(4..6)), &held);
         assert_eq!(hear(&mut contents, words), 1);
         assert_eq!(contents.held().keys, ["config/c4", "config/c5"]);
     }
 
     #[test]
-    fn older_versions_have_the_contents_inside_the_assignments() {
-        let mut contents = Contents::default();
-        assert_eq!(hear(&mut contents, split(word(None, &configs(0..2)), None)), 0);
-        assert_eq!(contents.held().keys.len(), 2);
-    }
-
-    #[test]
     fn a_set_without_one_of_its_contents_is_refused() {
-        let last = split(word(None, &configs(0..1)), Some(&Held::default())).pop();
+        let last = split(word(None, &configs(0..1)), &Held::default()).pop();
         let Some(ManagerWord::Assignments(mut set)) = last else {
             unreachable!()
         };

@@ -29,12 +29,9 @@ pub struct Hello {
     /// Absent until it has tested them.
     #[prost(message, optional, tag = "8")]
     pub reach: Option<Reach>,
-    /// The session client sets this in a session's first greeting. Older versions do not.
-    #[prost(message, optional, tag = "9")]
-    pub held: Option<Held>,
-    /// The node understands [`super::pieces`]. The session client sets this like `held`.
-    #[prost(bool, tag = "10")]
-    pub joins_pieces: bool,
+    /// The session client sets this in a session's first greeting.
+    #[prost(message, required, tag = "9")]
+    pub held: Held,
     /// The last [`Assignments::peers_digest`] that the session client has got. The client sets this like `held`.
     #[prost(bytes, tag = "11")]
     pub peers_digest: Vec<u8>,

@@ -31,10 +31,9 @@ pub struct AppendRequest {
     /// The last entry that the receiver confirmed to this leader.
     #[prost(message, optional, tag = "5")]
     pub confirmed: Option<LogIdRecord>,
-    /// The Raft id of the member that is meant. A node that is promoted again keeps its address and gets a new id. Older versions do not
-    /// send this field.
-    #[prost(uint64, optional, tag = "6")]
-    pub to: Option<u64>,
+    /// The Raft id of the member that is meant. A node that is promoted again keeps its address and gets a new id.
+    #[prost(uint64, tag = "6")]
+    pub to: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -74,8 +73,8 @@ pub struct VoteRequest {
     #[prost(bool, tag = "3")]
     pub is_handed_over: bool,
     /// See [`AppendRequest::to`].
-    #[prost(uint64, optional, tag = "4")]
-    pub to: Option<u64>,
+    #[prost(uint64, tag = "4")]
+    pub to: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -98,8 +97,8 @@ pub struct SnapshotChunk {
     #[prost(bytes = "vec", tag = "3")]
     pub data: Vec<u8>,
     /// See [`AppendRequest::to`].
-    #[prost(uint64, optional, tag = "4")]
-    pub to: Option<u64>,
+    #[prost(uint64, tag = "4")]
+    pub to: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -120,8 +119,8 @@ pub struct PulseRequest {
     #[prost(bool, tag = "3")]
     pub lacks_quorum: bool,
     /// See [`AppendRequest::to`].
-    #[prost(uint64, optional, tag = "4")]
-    pub to: Option<u64>,
+    #[prost(uint64, tag = "4")]
+    pub to: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -263,8 +262,8 @@ pub struct IssueRequest {
     pub manager_address: String,
     #[prost(message, optional, tag = "7")]
     pub description: Option<NodeDescription>,
-    /// The newest level that the node's version knows.
-    #[prost(uint32, tag = "8")]
+    /// The newest feature level that the node supports. Tag 8 is reserved: development builds sent levels with another meaning there.
+    #[prost(uint32, tag = "9")]
     pub newest_level: u32,
 }
 
@@ -489,7 +488,7 @@ pub struct VisitOrder {
     /// The user there who asks; absent if not known.
     #[prost(uint32, optional, tag = "5")]
     pub uid: Option<u32>,
-    /// If set, the connection carries the data of the move with this id instead of an API request. Since level 5.
+    /// If set, the connection carries the data of the move with this id instead of an API request.
     #[prost(string, tag = "6")]
     pub move_id: String,
 }
@@ -505,4 +504,16 @@ pub struct VisitPiece {
     /// This direction ends here; the other one goes on. Without it, the connection broke.
     #[prost(bool, tag = "3")]
     pub is_end: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_development_build_supports_no_feature_level() {
+        let level_6_in_tag_8 = [8 << 3, 6];
+        let request = IssueRequest::decode(level_6_in_tag_8.as_slice()).unwrap();
+        assert_eq!(request.newest_level, 0);
+    }
 }

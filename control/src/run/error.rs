@@ -25,6 +25,11 @@ pub enum RunError {
         source: serde_json::Error,
     },
     #[error(
+        "{path} was written by an incompatible build of Skep. Nothing was changed. To keep this node in its swarm, install that build \
+         again. docs/upgrade.md says how to move to this build"
+    )]
+    Incompatible { path: PathBuf },
+    #[error(
         "{missing} is missing, but {found} is there: this node was in a swarm. {}",
         WAY_BACK
     )]

@@ -18,6 +18,8 @@ use crate::raft::past;
 
 pub(super) const FACTS: &str = "node.json";
 pub(super) const RAFT: &str = "raft";
+/// The format of the whole state directory. Development builds stored none.
+const FORMAT: u32 = 1;
 
 /// What a member of a swarm knows of itself between two runs, beside its identity (`node.json` in the state directory).
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -38,27 +40,35 @@ pub(super) fn make_dir(path: &Path) -> Result<(), RunError> {
     Ok(disk::make_folder(path).on_file("make the directory", path)?)
 }
 
+#[derive(Serialize, Deserialize)]
+struct Content {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    format: Option<u32>,
+    #[serde(flatten)]
+    facts: Facts,
+}
+
 /// The file's content: a flipped bit in an address or a Raft id must not go unnoticed.
 #[derive(Serialize, Deserialize)]
 struct Checked {
     #[serde(flatten)]
-    facts: Facts,
-    /// SHA-256 of the facts as JSON without spaces, in Base64.
+    content: Content,
+    /// SHA-256 of the content as JSON without spaces, in Base64.
     sha256: String,
 }
 
 impl Checked {
-    fn new(facts: Facts) -> serde_json::Result<Checked> {
-        let sum = digest(&SHA256, &serde_json::to_vec(&facts)?);
+    fn new(content: Content) -> serde_json::Result<Checked> {
+        let sum = digest(&SHA256, &serde_json::to_vec(&content)?);
         let sha256 = STANDARD.encode(sum);
-        Ok(Checked { facts, sha256 })
+        Ok(Checked { content, sha256 })
     }
 
-    fn read(bytes: &[u8]) -> serde_json::Result<Facts> {
+    fn read(bytes: &[u8]) -> serde_json::Result<Content> {
         let stored: Checked = serde_json::from_slice(bytes)?;
-        let again = Checked::new(stored.facts)?;
+        let again = Checked::new(stored.content)?;
         if again.sha256 == stored.sha256 {
-            Ok(again.facts)
+            Ok(again.content)
         } else {
             Err(serde_json::Error::custom("its checksum is wrong"))
         }
@@ -71,8 +81,20 @@ pub(super) fn stored_facts(state_dir: &Path) -> Result<Option<Facts>, RunError> 
         return Ok(None);
     };
     match Checked::read(&bytes) {
-        Ok(facts) => Ok(Some(facts)),
+        Ok(content) if content.format == Some(FORMAT) => Ok(Some(content.facts)),
+        Ok(_) => Err(RunError::Incompatible { path }),
         Err(source) => Err(RunError::Facts { path, source }),
+    }
+}
+
+/// Checks that this build may use the state directory. Writes nothing.
+///
+/// # Errors
+/// The directory has another format. A damaged or unreadable file is no error here, because the agent runs with it and reports it.
+pub fn check_format(state_dir: &Path) -> Result<(), RunError> {
+    match stored_facts(state_dir) {
+        Err(error @ RunError::Incompatible { .. }) => Err(error),
+        _ => Ok(()),
     }
 }
 
@@ -84,7 +106,11 @@ pub(super) fn store(state_dir: &Path, identity: &Identity, facts: &Facts) -> Res
 
 pub fn store_facts(state_dir: &Path, facts: &Facts) -> Result<(), RunError> {
     let path = state_dir.join(FACTS);
-    let checked = Checked::new(facts.clone()).and_then(|checked| serde_json::to_vec_pretty(&checked));
+    let content = Content {
+        format: Some(FORMAT),
+        facts: facts.clone(),
+    };
+    let checked = Checked::new(content).and_then(|checked| serde_json::to_vec_pretty(&checked));
     let bytes = checked.map_err(|source| RunError::Facts {
         path: path.clone(),
         source,
@@ -126,6 +152,7 @@ mod tests {
             let mut flipped = whole.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(&path, &flipped).unwrap();
+            assert!(check_format(directory.path()).is_ok(), "bit {bit}");
             // A space may become another one.
             assert!(
                 !matches!(stored_facts(directory.path()), Ok(found) if found != Some(facts.clone())),

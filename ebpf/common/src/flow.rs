@@ -36,8 +36,6 @@ pub const SEEN: u8 = 1;
 pub const FIN: u8 = 2;
 /// `forward`/`reverse` bit: this side reset.
 pub const RST: u8 = 4;
-/// `reverse` bit: `FlowValue::sequence` is set. Flows of earlier versions lack it.
-pub const NUMBERED: u8 = 8;
 /// `forward` bit: a FIN or reset had a wrong sequence number. From then on only the exact number counts.
 pub const WARY: u8 = 16;
 /// `forward` bit: a reset had a wrong sequence number, and the task has sent nothing since.

@@ -4,7 +4,7 @@
 //! Anybody can send a packet with an outside client's address. So an outside client's packet counts only if it has a sequence number
 //! that a forger cannot know. A task's packets always count, because the task's node has checked the sender.
 
-use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_VIP, FlowValue, NUMBERED, RST, SEEN, WARY};
+use crate::{DOUBTED, DOUBTED_FIN, FIN, FLOW_VIP, FlowValue, RST, SEEN, WARY};
 
 pub const TCP: u8 = 6;
 pub const TCP_FIN: u8 = 1;
@@ -58,8 +58,7 @@ pub fn from_client(flow: &mut FlowValue, segment: &Segment, is_genuine: bool) ->
         flow.forward |= RST;
         return false;
     }
-    // An earlier version noted no number with the task's answer.
-    let hears = flow.reverse & NUMBERED == 0 || segment.acknowledged == flow.sequence;
+    let hears = segment.acknowledged == flow.sequence;
     if segment.flags & TCP_ACK == 0 || flow.reverse & SEEN == 0 || !hears {
         return false;
     }
@@ -83,7 +82,7 @@ const fn is_expected(flow: &FlowValue, sequence: u32) -> bool {
         return true;
     }
     let allowed = if flow.forward & WARY != 0 { 1 } else { AHEAD };
-    flow.reverse & NUMBERED != 0 && sequence.wrapping_sub(flow.sequence) < allowed
+    sequence.wrapping_sub(flow.sequence) < allowed
 }
 
 /// Whether [`from_task`] has to see a packet of an established flow that neither begins nor ends it.
@@ -105,7 +104,7 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
     if segment.flags & TCP_SYN != 0 {
         // The flow may be left from an earlier connection whose end was not seen.
         flow.forward = 0;
-        flow.reverse = SEEN | NUMBERED;
+        flow.reverse = SEEN;
         flow.sequence = segment.sequence.wrapping_add(1);
         return;
     }
@@ -120,7 +119,7 @@ pub fn from_task(flow: &mut FlowValue, segment: &Segment) {
         0
     };
     let forward = flow.forward & !(RST | DOUBTED) | SEEN | both_close;
-    let reverse = flow.reverse & !RST | SEEN | NUMBERED | closes(segment);
+    let reverse = flow.reverse & !RST | SEEN | closes(segment);
     let is_changed = forward != flow.forward || reverse != flow.reverse;
     if closes(segment) != 0 {
         flow.sequence = segment.sequence;

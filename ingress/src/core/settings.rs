@@ -18,8 +18,7 @@ pub struct Settings {
     entry_points: BTreeMap<String, Option<Port>>,
     /// Only services with this `traefik.constraint-label` are served.
     pub constraint: Option<String>,
-    /// Only services with `traefik.enable=true` or `skep.http.*` are served. True if the label is absent, as on a gateway that an earlier
-    /// version switched on: an upgrade must open no service.
+    /// Only services with `traefik.enable=true` or `skep.http.*` are served. True if the label is absent.
     pub is_strict: bool,
     /// A request over HTTP is redirected if only a router with TLS takes it.
     pub redirects: bool,

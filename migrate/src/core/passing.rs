@@ -27,10 +27,8 @@ pub struct Passing {
     pub hosts: BTreeSet<Ipv4Addr>,
     pub ports: Vec<PassedPort>,
     /// The name of the host on which the user runs `skep migrate`.
-    #[serde(default)]
     pub steered_from: String,
     /// The ids of the services in Skep's swarm, by name. The agents on Docker's managers report a service of such a name with another id.
-    #[serde(default)]
     pub in_skep: BTreeMap<String, String>,
 }
 

@@ -1,5 +1,5 @@
 //! Checks whether the data plane of a silent node still works, by sending a *knock* to its probe port. The node's eBPF program sends
-//! the knock back, whatever its agent does. Where no program sees the knock (an older version, or an interface without Ethernet), the
+//! the knock back, whatever its agent does. Where no program sees the knock (on an interface without Ethernet), the
 //! host's kernel refuses it while the port is closed. Both count as an answer, which `core/hosts.rs` interprets.
 //!
 //! Knocks are sent from a separate socket. The reason is that a pending refusal makes the socket's next call fail, even if that call

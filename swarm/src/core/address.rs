@@ -23,8 +23,6 @@ pub const FIRST_VNI: u32 = 4096;
 const LAST_VNI: u32 = (1 << 24) - 1;
 /// The VNIs that a user can choose. Lower numbers are reserved for the routing mesh and for network tests between nodes.
 pub const VNIS: std::ops::RangeInclusive<u32> = 16..=LAST_VNI;
-/// The swarm level from which a user can choose a VNI below [`FIRST_VNI`].
-pub const LOW_VNI_LEVEL: u32 = 4;
 /// A published port is taken from this range if the user did not specify a number.
 const DYNAMIC_PORTS: std::ops::RangeInclusive<u32> = 30000..=32767;
 /// Subnets are taken from this pool, unless `docker swarm init` named other pools.

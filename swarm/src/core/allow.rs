@@ -4,9 +4,9 @@
 
 use ipnet::IpNet;
 
+use super::labels;
 use super::refusal::{blocked, invalid, refuse};
 use super::state::{ClusterState, uses_ingress};
-use super::{labels, ports};
 use crate::model::*;
 
 /// This label can be set on a service or on the swarm.
@@ -15,8 +15,6 @@ pub const LABEL: &str = "skep.ingress.allow";
 pub const KEEP_LABEL: &str = "skep.ingress.allow.keep";
 /// The value of [`LABEL`] that lets everybody connect.
 pub const ALL: &str = "all";
-/// The swarm level that [`LABEL`] needs. Nodes with an older version of Skep would let everybody connect.
-const LEVEL: u32 = 2;
 /// The maximum number of networks in all labels together. The data plane has room for twice as many.
 const MAX: usize = 65_536;
 /// The limit on this product: (networks in the default list) × (services that use the list). The product matters because nodes get one
@@ -29,28 +27,6 @@ pub fn parse(text: &str) -> Result<Vec<IpNet>, String> {
         return Ok(Vec::new());
     }
     labels::parse_networks(text)
-}
-
-/// The swarm level that a change needs. Setting or changing the label needs [`LEVEL`]. An unchanged label needs no level, because it
-/// may date from a version that ignored the label.
-pub fn needed(state: &ClusterState, change: &Change) -> u32 {
-    let (asked, had) = match change {
-        Change::CreateService(c) => (&c.spec.labels, None),
-        Change::UpdateService(c) if !c.rollback => {
-            let old = state.services.get(&c.id);
-            (&c.spec.labels, old.map(|service| &service.spec.labels))
-        }
-        Change::UpdateCluster(UpdateCluster { spec: Some(spec), .. }) => {
-            let old = state.cluster.as_ref();
-            (&spec.labels, old.map(|cluster| &cluster.spec.labels))
-        }
-        _ => return 1,
-    };
-    let had = had.and_then(|labels| labels.get(LABEL));
-    match asked.get(LABEL) {
-        Some(text) if Some(text) != had => LEVEL,
-        _ => 1,
-    }
 }
 
 /// Carries the list over from a service's `old` labels to the `new` ones of an update, if [`KEEP_LABEL`] asks for that. An update that
@@ -98,7 +74,7 @@ fn uses_default(spec: &ServiceSpec) -> bool {
 
 /// Checks that the default list fits into a node's message. `networks` is the list's length. `more` is the number of new services.
 fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<(), Refused> {
-    if networks == 0 || state.level() < ports::LEVEL {
+    if networks == 0 {
         return Ok(());
     }
     let services = more + state.services.values().filter(|s| uses_default(&s.spec)).count();
@@ -113,7 +89,7 @@ fn check_defaults(state: &ClusterState, networks: usize, more: usize) -> Result<
 
 /// Checks the allow label and returns its networks. `service` is the name of the labelled service, or `None` for the swarm's label.
 fn check(state: &ClusterState, labels: &Labels, service: Option<&str>) -> Result<Vec<IpNet>, Refused> {
-    let Some(text) = labels.get(LABEL).filter(|_| state.level() >= LEVEL) else {
+    let Some(text) = labels.get(LABEL) else {
         return Ok(Vec::new());
     };
     let networks =
@@ -141,7 +117,7 @@ fn limit(labels: &Labels) -> Option<Result<Vec<IpNet>, String>> {
 
 /// The client networks that may connect to a service that has no allow label. An empty list means that everybody may connect.
 pub fn default(state: &ClusterState) -> Vec<IpNet> {
-    let cluster = state.cluster.as_ref().filter(|cluster| cluster.level >= LEVEL);
+    let cluster = state.cluster.as_ref();
     let limit = cluster.and_then(|cluster| limit(&cluster.spec.labels));
     limit.and_then(Result::ok).unwrap_or_default()
 }
@@ -149,23 +125,17 @@ pub fn default(state: &ClusterState) -> Vec<IpNet> {
 /// A service whose own allow label overrides the swarm's default.
 pub struct Own<'a> {
     pub service: &'a str,
-    pub text: &'a str,
-    /// The parsed networks, or an error if the label is invalid. An invalid label dates from before the swarm began to check allow
-    /// labels. A service with an invalid label uses the swarm's default.
-    pub networks: Result<Vec<IpNet>, String>,
+    /// An empty list means that everybody may connect.
+    pub networks: Vec<IpNet>,
 }
 
 /// Lists all services that have their own allow label, sorted by name.
 pub fn own(state: &ClusterState) -> Vec<Own<'_>> {
-    if state.level() < LEVEL {
-        return Vec::new();
-    }
     let services = state.services.values().filter_map(|service| {
-        let text = service.spec.labels.get(LABEL)?;
         Some(Own {
             service: &service.spec.name,
-            text,
-            networks: parse(text),
+            // `apply` stores no invalid label.
+            networks: limit(&service.spec.labels)?.ok()?,
         })
     });
     let mut services: Vec<Own> = services.collect();
@@ -175,14 +145,12 @@ pub fn own(state: &ClusterState) -> Vec<Own<'_>> {
 
 /// Looks up who may connect to each service. Caches the swarm's default list, so that the list is parsed only once.
 pub struct Limits {
-    is_known: bool,
     default: Vec<Address>,
 }
 
 impl Limits {
     pub fn read(state: &ClusterState) -> Self {
         Self {
-            is_known: state.level() >= LEVEL,
             default: addresses(default(state)),
         }
     }
@@ -190,7 +158,7 @@ impl Limits {
     /// The client networks that may connect to a service with these labels. An empty list means that everybody may connect.
     pub fn of(&self, labels: &Labels) -> Vec<Address> {
         match limit(labels) {
-            Some(Ok(networks)) if self.is_known => addresses(networks),
+            Some(Ok(networks)) => addresses(networks),
             _ => self.default.clone(),
         }
     }

@@ -180,7 +180,7 @@ fn own_swarm(swarm: SwarmItem, node: &Node) -> SwarmItem {
     SwarmItem {
         self_node_id: node.id.clone(),
         self_index: node.index,
-        raft_id: Some(node.raft_id),
+        raft_id: node.raft_id,
         clock_ahead_s: node.clock_ahead_s,
         ..swarm
     }
@@ -210,7 +210,6 @@ fn peer(node: &Node) -> PeerItem {
         ready: node.state() != NodeState::Down,
         mtu: description.map_or(0, |d| d.mtu),
         tunnel_keys: description.map(|d| d.tunnel_keys.clone()).unwrap_or_default(),
-        newest_level: node.newest_level,
         client_addresses: zones::client_addresses(&node.spec.labels),
     }
 }
@@ -253,7 +252,7 @@ fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
         ingress_address: ingress::scope_of(service).map(Address::from),
         has_ipv6: ingress.ipam.iter().any(|c| c.is_ipv6()),
         allowed: Limits::read(state).of(&service.spec.labels),
-        by_client: affinity::is_by_client(state, &service.spec),
+        by_client: affinity::is_by_client(&service.spec),
     })
 }
 

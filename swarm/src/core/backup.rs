@@ -19,7 +19,7 @@ use crate::model::Timestamp;
 pub const KEY_SECRET: &str = "skep-backup-key";
 /// Every backup begins with these bytes, whatever its format.
 pub const FIRST_WORDS: &[u8] = b"skep backup ";
-const FIRST_LINE: &[u8] = b"skep backup 1\n";
+const FIRST_LINE: &[u8] = b"skep backup 2\n";
 const KEY_PREFIX: &str = "SKEPKEY-1-";
 
 #[derive(Debug, thiserror::Error)]
@@ -34,11 +34,13 @@ pub enum BackupError {
         "the key does not open this backup. The file is not damaged: the key is mistyped, or belongs to another swarm"
     )]
     WrongKey,
-    #[error("the backup was written by a newer version of Skep: install a newer version on this host")]
+    #[error(
+        "this version of Skep cannot read the format of the backup: install the version that made the backup"
+    )]
     Format,
     #[error(
-        "the swarm of the backup works at level {level}, and this version of Skep knows level {newest} at most: install a newer \
-         version on this host"
+        "the swarm of the backup is at feature level {level}, and this version of Skep supports level {newest} at most: install a \
+         newer version on this host"
     )]
     Level { level: u32, newest: u32 },
     #[error("read the swarm's state in the backup")]
@@ -223,7 +225,13 @@ mod tests {
     fn a_backup_of_a_newer_version_is_refused() {
         let refused = refusal(&file(), &key(), 2);
         assert!(matches!(refused, BackupError::Level { level: 3, newest: 2 }));
-        let later = with_checksum(b"skep backup 2\nanything".to_vec());
+        let later = with_checksum(b"skep backup 3\nanything".to_vec());
         assert!(matches!(refusal(&later, &key(), 3), BackupError::Format));
+    }
+
+    #[test]
+    fn a_backup_of_a_development_build_is_refused() {
+        let file = with_checksum(b"skep backup 1\nanything".to_vec());
+        assert!(matches!(refusal(&file, &key(), 3), BackupError::Format));
     }
 }

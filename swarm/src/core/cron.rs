@@ -11,8 +11,6 @@ use super::state::ClusterState;
 use crate::model::*;
 use schedule::Schedule;
 
-/// The swarm level that scheduled services need.
-pub const LEVEL: u32 = 3;
 pub const SCHEDULE: &str = "skep.cron.schedule";
 /// This label sets the time zone of a service's schedule. On the swarm, the same label sets the default for all services.
 pub const TIMEZONE: &str = "skep.cron.timezone";
@@ -125,34 +123,6 @@ pub fn warnings(spec: &ServiceSpec) -> impl Iterator<Item = String> {
     let labels = spec.labels.keys();
     let labels = labels.filter(move |key| is_alone && key.starts_with("skep.cron."));
     labels.map(|label| format!("label {label} has no effect without {SCHEDULE}"))
-}
-
-/// The swarm level that a change needs. A cron label needs [`LEVEL`] only when it is newly added. At a lower level, the service would
-/// ignore its schedule and start at once.
-pub fn needed(state: &ClusterState, change: &Change) -> u32 {
-    let is_new = |new: &Labels, old: Option<&Labels>| {
-        let names = [SCHEDULE, ADOPTS, TIMEZONE];
-        names
-            .iter()
-            .any(|name| new.contains_key(*name) && !old.is_some_and(|old| old.contains_key(*name)))
-    };
-    let needs = match change {
-        Change::PlanTasks(c) => {
-            let mut steps = c.steps.iter();
-            steps.any(|step| matches!(step.action, Some(TaskAction::Run(_))))
-        }
-        Change::CreateService(c) => is_new(&c.spec.labels, None),
-        Change::UpdateService(c) => {
-            let old = state.services.get(&c.id).map(|service| &service.spec.labels);
-            !c.rollback && is_new(&c.spec.labels, old)
-        }
-        Change::UpdateCluster(UpdateCluster { spec: Some(spec), .. }) => {
-            let old = state.cluster.as_ref().map(|cluster| &cluster.spec.labels);
-            is_new(&spec.labels, old)
-        }
-        _ => false,
-    };
-    if needs { LEVEL } else { 1 }
 }
 
 /// Whether the service runs the swarm-cronjob image and is not scaled to zero.

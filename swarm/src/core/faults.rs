@@ -406,7 +406,7 @@ fn level_rises(state: &ClusterState, facts: &Facts) -> Option<Fault> {
     let left = level::due(state)? / 1_000_000_000 - facts.now;
     let (from, to, hours) = (state.level(), level::common(state), left.max(0) / 3600);
     let text = format!(
-        "the swarm's level rises from {from} to {to} by itself in {hours} h, and no node can go back to the previous version of Skep after that"
+        "the swarm's feature level rises from {from} to {to} by itself in {hours} h, and no node can go back to the previous version of Skep after that"
     );
     let remedy = "skep upgrade finish; or install the previous version on one node to wait longer";
     (left <= LEVEL_NOTICE_S).then(|| Fault::new("swarm", Finding::warning("level", text, remedy)))

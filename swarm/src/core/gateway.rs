@@ -17,13 +17,9 @@ use hosts::{Directory, stack_of};
 
 /// The service with this image is the gateway. Nodes build the image themselves.
 pub const IMAGE: &str = "skep-own:gateway";
-/// The swarm level that the gateway needs. Nodes with an older version of Skep do not know [`IMAGE`].
-pub const LEVEL: u32 = 3;
-/// If this gateway label is false, the gateway serves any service with router labels, even without `traefik.enable=true`. Gateways
-/// created by earlier versions lack this label and stay strict, so an upgrade exposes no additional service.
+/// If this gateway label is false, the gateway serves any service with router labels, even without `traefik.enable=true`. A gateway
+/// without this label is strict, so removing the label exposes no service.
 pub const STRICT: &str = "skep.gateway.strict";
-/// The swarm level from which [`STRICT`] has an effect. Gateways of earlier versions always require `traefik.enable=true`.
-pub const STRICT_LEVEL: u32 = 4;
 /// This label marks a secret that holds a gateway certificate and its private key.
 pub const CERTIFICATE: &str = "skep.gateway.certificate";
 /// This label marks a config that holds the key authorization for an ACME challenge (RFC 8555, 8.1). The label's value is the domain.
@@ -60,31 +56,10 @@ pub fn gateway(state: &ClusterState) -> Option<&Service> {
     state.services.marked(By::Gateway).next().map(|s| &**s)
 }
 
-/// The swarm level that a change needs. Only changes that involve the gateway need [`LEVEL`].
-pub fn needed(change: &Change) -> u32 {
-    let has_gateway = match change {
-        Change::CreateService(c) => is_gateway(&c.spec),
-        Change::UpdateService(c) => is_gateway(&c.spec),
-        Change::PlanTasks(c) => {
-            let mut steps = c.steps.iter();
-            steps.any(|step| matches!(step.action, Some(TaskAction::Connect(_))))
-        }
-        _ => false,
-    };
-    if has_gateway { LEVEL } else { 1 }
-}
-
-/// Returns the gateway's labels. Leaves out [`STRICT`] if the swarm's level is too low for that label.
-pub fn settings(state: &ClusterState, gateway: &ServiceSpec) -> Labels {
-    let mut labels = gateway.labels.clone();
-    labels.retain(|key, _| state.level() >= STRICT_LEVEL || !key.eq_ignore_ascii_case(STRICT));
-    labels
-}
-
 /// Whether Traefik labels need `traefik.enable=true` to take effect (see [`STRICT`]). Also true if the gateway is off.
 pub fn is_strict(state: &ClusterState) -> bool {
     let value = gateway(state).and_then(|gateway| label(&gateway.spec.labels, STRICT));
-    state.level() < STRICT_LEVEL || !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
+    !matches!(value, Some("0" | "f" | "F" | "false" | "FALSE" | "False"))
 }
 
 /// Whether a service's labels ask for a route. The gateway applies the same rules in `ingress/src/core/labels.rs`.
@@ -205,7 +180,7 @@ pub fn routes(state: &ClusterState) -> Items {
     if let Some(gateway) = gateway(state) {
         items.put(GatewayItem {
             service_id: gateway.id.clone(),
-            labels: settings(state, &gateway.spec),
+            labels: gateway.spec.labels.clone(),
             hosts: directory.of_gateway(&gateway.spec),
         });
     }

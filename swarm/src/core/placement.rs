@@ -8,10 +8,8 @@ use crate::model::*;
 pub const STRATEGY_LABEL: &str = "skep.placement.strategy";
 /// If this label is `true`, running tasks are moved when they are spread unevenly and another node has room.
 pub const REBALANCE_LABEL: &str = "skep.rebalance";
-/// If this label is `true`, a task stays on the node that holds the data of the task's local volumes.
+/// Unless this label is `false`, a task stays on the node that holds the data of the task's local volumes.
 pub const AFFINITY_LABEL: &str = "skep.volume.affinity";
-/// Services that are created from this swarm level on stay with their data, unless [`AFFINITY_LABEL`] is `false`.
-pub const AFFINITY_LEVEL: u32 = 5;
 /// If this label is `true`, a constraint that pins the service to one node gives way when the service's volumes move.
 pub const UNPIN_LABEL: &str = "skep.volume.unpin";
 
@@ -31,7 +29,7 @@ pub fn is_rebalanced(service: &Service) -> bool {
 
 /// Whether the service's tasks must stay on the nodes that hold their local volumes.
 pub fn stays_with_data(service: &Service) -> bool {
-    let is_asked = labels::flag(&service.spec.labels, AFFINITY_LABEL).unwrap_or(service.has_volume_affinity);
+    let is_asked = labels::flag(&service.spec.labels, AFFINITY_LABEL) != Some(false);
     is_asked && (has_local_data(&service.spec.task) || folders::named(&service.spec.labels).next().is_some())
 }
 

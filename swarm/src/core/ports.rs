@@ -1,12 +1,10 @@
 //! Limits the number of ports that the swarm can publish through the routing mesh. The managers refuse a service that would exceed the
-//! limit. An existing service may always keep its current number of ports. `core/apply/service.rs` checks for port conflicts.
+//! limit. `core/apply/service.rs` checks for port conflicts.
 
 use super::refusal::blocked;
 use super::state::ClusterState;
 use crate::model::*;
 
-/// The limit on published ports applies once the swarm has reached this feature level.
-pub const LEVEL: u32 = 4;
 /// The maximum number of published ports per protocol. The eBPF maps have room for this many (`MAX_PUBLISHED` in
 /// `ebpf/common/src/tables.rs`). The limit has a second reason. Each node reserves every published port, but needs free source ports
 /// for its own connections. A node has 28,232 source ports (`net.ipv4.ip_local_port_range`).
@@ -19,7 +17,7 @@ fn count(ports: &[PortConfig], protocol: Protocol) -> usize {
 
 /// Checks that the spec's published ports fit within the swarm's limit. `id` identifies the service, which need not exist yet.
 pub fn check_room(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<(), Refused> {
-    let Some(endpoint) = spec.endpoint.as_ref().filter(|_| state.level() >= LEVEL) else {
+    let Some(endpoint) = &spec.endpoint else {
         return Ok(());
     };
     for (protocol, name) in [(Protocol::Tcp, "TCP"), (Protocol::Udp, "UDP")] {
@@ -28,6 +26,7 @@ pub fn check_room(state: &ClusterState, spec: &ServiceSpec, id: &str) -> Result<
             .services
             .get(id)
             .map_or(0, |own| count(&own.ports, protocol));
+        // Most updates add no port, and need no scan of all services.
         if asked <= had {
             continue;
         }

@@ -10,7 +10,5 @@ pub mod due;
 pub mod items;
 pub mod labels;
 
-/// The swarm level that backups of volumes need.
-pub const LEVEL: u32 = 6;
 /// The schedule of a target that was set without one.
 pub const DEFAULT_SCHEDULE: &str = "0 3 * * *";

@@ -10,6 +10,3 @@ pub mod items;
 pub mod labels;
 pub mod lease;
 pub mod plan;
-
-/// The swarm level that copies of volumes need.
-pub const LEVEL: u32 = 6;

@@ -8,16 +8,6 @@ use super::template::{TemplateValues, expand};
 use super::{constraint, folders, placement};
 use crate::model::*;
 
-/// The swarm level that moves and their labels need.
-pub const LEVEL: u32 = 5;
-
-/// The swarm level that a service's labels need.
-pub fn needed(spec: &ServiceSpec) -> u32 {
-    let labels = [folders::LABEL, placement::UNPIN_LABEL];
-    let has_label = labels.iter().any(|label| spec.labels.contains_key(*label));
-    if has_label { LEVEL } else { 1 }
-}
-
 /// The service's current labels. If the service was removed, the labels that it had when the task was made.
 fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
     let service = state.services.get(&task.service_id);
@@ -27,7 +17,7 @@ fn labels_of<'a>(state: &'a ClusterState, task: &'a Task) -> &'a Labels {
 /// The labelled folders that the task mounts.
 pub fn folders_of<'a>(state: &'a ClusterState, task: &'a Task) -> impl Iterator<Item = &'a str> {
     let is_bound = |folder: &str| folders::bound(&task.spec).any(|source| folders::is_within(source, folder));
-    folders::named(labels_of(state, task)).filter(move |folder| state.level() >= LEVEL && is_bound(folder))
+    folders::named(labels_of(state, task)).filter(move |folder| is_bound(folder))
 }
 
 /// The task's mounts of named local volumes. Their sources may be templates.
@@ -89,8 +79,7 @@ pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
 /// Whether the node decides that the task's data is elsewhere. An `external` volume on NFS or with a plugin looks local in the spec.
 /// The node does not decide if the service asks for affinity by its label, or has labelled folders.
 pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
-    state.level() >= LEVEL
-        && !labels_of(state, task).contains_key(placement::AFFINITY_LABEL)
+    !labels_of(state, task).contains_key(placement::AFFINITY_LABEL)
         && folders_of(state, task).next().is_none()
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::cron::swarm_labels;
-use super::gateway::{is_exposed, is_gateway, is_strict, settings};
+use super::gateway::{is_exposed, is_gateway, is_strict};
 use super::ingress::address_of;
 use super::state::{ClusterState, serving};
 use crate::model::*;
@@ -154,7 +154,7 @@ pub fn items(state: &ClusterState) -> Items {
     }
     let is_strict = is_strict(state);
     for service in state.services.values() {
-        let labels = routes(state, &service.spec, is_strict);
+        let labels = routes(&service.spec, is_strict);
         if service.ports.is_empty() && labels.is_empty() {
             continue;
         }
@@ -191,16 +191,16 @@ fn names(spec: &ServiceSpec) -> Vec<String> {
 
 /// Returns the labels that determine the gateway's host names. These are a service's routes, or the settings of the gateway itself.
 /// Middleware labels are left out, because they may hold passwords and do not affect names.
-fn routes(state: &ClusterState, spec: &ServiceSpec, is_strict: bool) -> Labels {
+fn routes(spec: &ServiceSpec, is_strict: bool) -> Labels {
     let is_read = |key: &str| {
         let key = key.to_ascii_lowercase();
         let has_routes = key.starts_with("skep.http.") || key.starts_with("traefik.");
         (has_routes || key.starts_with("skep.gateway.")) && !key.contains("middlewares")
     };
-    let mut labels = match is_gateway(spec) {
-        true => settings(state, spec),
-        false if is_exposed(&spec.labels, is_strict) => spec.labels.clone(),
-        false => Labels::new(),
+    let mut labels = if is_gateway(spec) || is_exposed(&spec.labels, is_strict) {
+        spec.labels.clone()
+    } else {
+        Labels::new()
     };
     labels.retain(|key, _| is_read(key));
     labels

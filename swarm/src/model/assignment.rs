@@ -55,9 +55,9 @@ pub struct SwarmItem {
     /// `host:port` of every manager, so that a node finds one after any of them died.
     #[prost(string, repeated, tag = "7")]
     pub managers: Vec<String>,
-    /// The role that the node should have: 0 for a worker, else its Raft id as a manager. Absent if the managers have an earlier version.
-    #[prost(uint64, optional, tag = "8")]
-    pub raft_id: Option<u64>,
+    /// The role that the node should have: 0 for a worker, else its Raft id as a manager.
+    #[prost(uint64, tag = "8")]
+    pub raft_id: u64,
     /// SHA-256 of the PEM of the roots that nodes trust now. A node that has other roots renews its certificate.
     #[prost(bytes = "vec", tag = "9")]
     pub trust_digest: Vec<u8>,
@@ -76,7 +76,7 @@ pub struct SwarmItem {
     /// A second key whose probes are accepted. Empty if there is no second key.
     #[prost(bytes = "vec", tag = "14")]
     pub other_probe_key: Vec<u8>,
-    /// The swarm's level. 0 if the managers have an earlier version that does not send the level.
+    /// The swarm's feature level.
     #[prost(uint32, tag = "15")]
     pub level: u32,
     /// Absent: nodes serve no metrics.
@@ -114,9 +114,6 @@ pub struct PeerItem {
     /// The peer's WireGuard keys, newest last. Empty unless the peer shares an encrypted network with the node that gets this item.
     #[prost(message, repeated, tag = "7")]
     pub tunnel_keys: Vec<TunnelKey>,
-    /// The newest level that the peer's version of Skep knows. 0 if the managers have an earlier version that does not send it.
-    #[prost(uint32, tag = "8")]
-    pub newest_level: u32,
     /// The addresses at which clients reach the node, from its label `skep.dns.address`. If empty, clients use `underlay`.
     #[prost(message, repeated, tag = "9")]
     pub client_addresses: Vec<Address>,

@@ -110,10 +110,8 @@ pub enum Change {
     RemoveJoinToken(RemoveJoinToken),
     #[prost(message, tag = "29")]
     TurnProbeKey(TurnProbeKey),
-    /// Needs level 3, like [`TaskAction::Run`].
     #[prost(message, tag = "31")]
     RunService(RunService),
-    /// Needs level 5.
     #[prost(message, tag = "50")]
     ImportService(Box<ImportService>),
     #[prost(message, tag = "44")]
@@ -124,7 +122,6 @@ pub enum Change {
     ReportMove(ReportMove),
     #[prost(message, tag = "43")]
     ForgetVolume(ForgetVolume),
-    /// Needs level 6, like the following commands.
     #[prost(message, tag = "60")]
     SetBackupTarget(Box<SetBackupTarget>),
     #[prost(message, tag = "61")]
@@ -261,7 +258,6 @@ pub struct ReportNode {
     pub leaves: bool,
     #[prost(int64, optional, tag = "14")]
     pub clock_ahead_s: Option<i64>,
-    /// Needs level 2.
     #[prost(bool, optional, tag = "15")]
     pub is_cut_off: Option<bool>,
 }
@@ -382,7 +378,6 @@ pub enum TaskAction {
     /// Rejects a task whose node no longer meets its constraints or lacks its resources.
     #[prost(string, tag = "9")]
     Evict(String),
-    /// Needs level 3.
     #[prost(message, tag = "10")]
     Connect(ConnectTask),
     #[prost(message, tag = "11")]

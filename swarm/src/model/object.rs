@@ -187,10 +187,10 @@ pub struct Node {
     /// The id of the [`JoinToken`] that the node joined with. Empty for the worker or manager token.
     #[prost(string, tag = "22")]
     pub join_token: String,
-    /// Overlay networks do not work between this node and most of the nodes that it tests. Since level 2.
+    /// Overlay networks do not work between this node and most of the nodes that it tests.
     #[prost(bool, tag = "23")]
     pub is_cut_off: bool,
-    /// The node's role in the Docker swarm that it came from, until its host has joined and opened a session. Since level 4.
+    /// The node's role in the Docker swarm that it came from, until its host has joined and opened a session.
     #[prost(enumeration = "Role", optional, tag = "24")]
     pub awaited_as: Option<i32>,
 }
@@ -306,13 +306,9 @@ pub struct Service {
     /// Raft index of the last change that a user asked for.
     #[prost(uint64, tag = "12")]
     pub asked_version: u64,
-    /// Set while the service has a schedule. Such a service has a `job` in every mode. Since level 3.
+    /// Set while the service has a schedule. Such a service has a `job` in every mode.
     #[prost(message, optional, tag = "13")]
     pub cron: Option<CronStatus>,
-    /// The value of `skep.volume.affinity` while the spec has no such label. True for services that came from Docker Swarm (since
-    /// level 4), and for all services that were created at level 5 or later.
-    #[prost(bool, tag = "14")]
-    pub has_volume_affinity: bool,
     /// The names in the service's route labels that have resolved inside its stack. See `core/gateway/bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
@@ -451,10 +447,10 @@ pub struct Task {
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
-    /// The task's data has left the node where the task ran, and is now on `volume_node`. Since level 5.
+    /// The task's data has left the node where the task ran, and is now on `volume_node`.
     #[prost(bool, tag = "40")]
     pub is_data_moved: bool,
-    /// The task's volumes look local in its spec, but its node has found that their data is elsewhere. Since level 5.
+    /// The task's volumes look local in its spec, but its node has found that their data is elsewhere.
     #[prost(bool, tag = "41")]
     pub is_data_elsewhere: bool,
 }

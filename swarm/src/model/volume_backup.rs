@@ -1,5 +1,5 @@
 //! The stored records of backups of volumes: the target, the jobs that nodes carry out, and each volume's last backup. Also the
-//! commands that change them, and what nodes are told. `core/volume_backups.rs` has the rules. Everything here needs level 6.
+//! commands that change them, and what nodes are told. `core/volume_backups.rs` has the rules.
 //!
 //! A *volume* is the name of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
 
@@ -254,7 +254,7 @@ pub struct VolumeJobItem {
     pub job: VolumeJob,
     #[prost(string, tag = "2")]
     pub node_name: String,
-    /// For a backup: the volumes under whose names other nodes may have other data. Tag 3 must not be used again.
+    /// For a backup: the volumes under whose names other nodes may have other data.
     #[prost(string, repeated, tag = "7")]
     pub per_node: Vec<String>,
     /// For a backup: the label `skep.volume.before`, by service id.
@@ -282,7 +282,7 @@ pub struct Fill {
     #[prost(string, tag = "1")]
     pub volume: String,
     /// The writing task's volumes whose names stand for no other node's data. Another node's backup belongs to the task only if it has
-    /// one of them. Tag 2 must not be used again.
+    /// one of them.
     #[prost(string, repeated, tag = "4")]
     pub unique: Vec<String>,
     /// A task has run with the volume on this node. If the volume exists and is empty, its program has left it so.

@@ -1,5 +1,5 @@
 //! The stored records of copies of volumes on other nodes, and of the leases for automatic fail-over. Also the commands that change
-//! them, and what nodes are told. `core/volume_copies.rs` has the rules. Everything here needs level 6.
+//! them, and what nodes are told. `core/volume_copies.rs` has the rules.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,5 +1,4 @@
 //! The stored record of `skep volume move`, its commands, and what the two nodes are told. `core/plan/moves.rs` describes the steps.
-//! Everything here needs level 5.
 //!
 //! A *volume* is the name of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
 
@@ -85,7 +84,7 @@ pub struct VolumeMove {
     /// When the move was decided; 0 before that.
     #[prost(int64, tag = "12")]
     pub decided_at: Timestamp,
-    /// Set for a fail-over: the source is down, and the data comes from the target's copy. Needs level 6.
+    /// Set for a fail-over: the source is down, and the data comes from the target's copy.
     #[prost(message, optional, tag = "13")]
     pub copy: Option<CopyInstant>,
 }

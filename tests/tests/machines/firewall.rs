@@ -23,7 +23,7 @@ pub fn the_doctor_opens_the_ports_that_firewalld_closes(stage: &Stage) -> Result
     // Docker speaks only to a firewalld that runs when it starts, and the installation restarts it.
     machine.sh("systemctl enable --now firewalld")?;
     machine.sh(OWN_SOCKET)?;
-    let said = install(machine, "/root/skep-before.deb")?;
+    let said = install(machine, "/root/skep.deb")?;
     expect_way_to_the_socket(machine, &said)?;
     ensure!(said.contains("error firewall-ports"), "{said}");
     let closed = findings(machine)?;

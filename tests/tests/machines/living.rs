@@ -85,7 +85,7 @@ fn three_lines_make_a_swarm(stage: &Stage) -> Result<()> {
     let said = stage.machines.on_all(|machine| match machine.number() {
         1 => Ok(String::new()),
         _ => machine
-            .run(&["sh", "-c", PROVISION, "provision.sh", "/root/skep-before.deb"])?
+            .run(&["sh", "-c", PROVISION, "provision.sh", "/root/skep.deb"])?
             .ok(),
     })?;
     let around = "clients that use tcp://127.0.0.1:2375 reach the Docker Engine, not Skep";
@@ -183,31 +183,31 @@ pub fn wait_for_level(machine: &Machine, text: &str) -> Result<()> {
 }
 
 fn upgrades_stop_nothing(stage: &Stage) -> Result<()> {
-    wait_for_level(stage.machine(1), "level 5, the newest that its nodes know")?;
+    wait_for_level(stage.machine(1), "level 1, the newest that its nodes know")?;
     under_load(stage, || {
+        install(stage.machine(3), "/root/skep-next.deb")?;
         install(stage.machine(3), "/root/skep.deb")?;
-        install(stage.machine(3), "/root/skep-before.deb")?;
         swarm::wait_for_nodes(stage.machine(1), 3, PATIENCE)?;
         // All at the same time, as unattended-upgrades does it.
         stage
             .machines
-            .on_all(|machine| install(machine, "/root/skep.deb"))?;
+            .on_all(|machine| install(machine, "/root/skep-next.deb"))?;
         swarm::wait_for_nodes(stage.machine(1), 3, PATIENCE)?;
         Ok(())
     })?;
-    wait_for_level(stage.machine(2), "level 5; every node knows level 6")
+    wait_for_level(stage.machine(2), "level 1; every node knows level 2")
 }
 
 fn a_finished_upgrade_cannot_be_undone(stage: &Stage) -> Result<()> {
     let machine = stage.machine(2);
     machine.sh("skep upgrade finish")?;
-    wait_for_level(machine, "level 6, the newest that its nodes know")?;
+    wait_for_level(machine, "level 2, the newest that its nodes know")?;
     under_load(stage, || {
-        let refused = install(machine, "/root/skep-before.deb");
+        let refused = install(machine, "/root/skep.deb");
         let Err(error) = refused else {
             bail!("the older version was installed")
         };
-        ensure!(format!("{error:#}").contains("level 6"), "{error:#}");
+        ensure!(format!("{error:#}").contains("level 2"), "{error:#}");
         machine.sh("docker node ls && systemctl is-active skep")?;
         Ok(())
     })

@@ -3,8 +3,8 @@
 //! Skep is removed (`moving` again). `skep migrate run` is tested at the same time, on a fourth machine (`in_place`) and on
 //! three more (`hosts`). If the kernel has IPVS, two machines then move with Docker's routing mesh (`mesh`).
 //!
-//! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as an older version,
-//! and supports only the previous feature level (docs/upgrade.md). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package,
+//! `cargo xtask test machines` builds two packages. One is this version. The other is the same program labelled as the next version,
+//! and supports the test-only feature level (`level::TEST_ONLY`). Once a release exists, `SKEP_PACKAGE_RELEASED` names its package,
 //! and `released` runs last.
 
 mod firewall;
@@ -98,14 +98,14 @@ fn boot(memory: &[u64]) -> Result<Machines> {
         let path = std::env::var_os(name).with_context(|| format!("{name} names no package"))?;
         Ok(PathBuf::from(path))
     };
-    let (package, package_before) = (package("SKEP_PACKAGE")?, package("SKEP_PACKAGE_BEFORE")?);
+    let (package, package_next) = (package("SKEP_PACKAGE")?, package("SKEP_PACKAGE_NEXT")?);
     let machines = {
         let _turn = ONE_AT_A_TIME.lock();
         Machines::boot(memory)?
     };
     machines.on_all(|machine| {
         machine.put(&package, "/root/skep.deb")?;
-        machine.put(&package_before, "/root/skep-before.deb")
+        machine.put(&package_next, "/root/skep-next.deb")
     })?;
     Ok(machines)
 }

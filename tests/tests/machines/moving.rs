@@ -88,7 +88,7 @@ fn installation_leaves_dockers_own_swarm_alone(stage: &Stage) -> Result<()> {
     machine.sh(DATABASE)?;
     passwords(machine, "swarm")?;
     let before = task(machine)?;
-    let said = install(machine, "/root/skep-before.deb")?;
+    let said = install(machine, "/root/skep.deb")?;
     ensure!(
         said.contains("is in Swarm mode")
             && said.contains("deletes all services")

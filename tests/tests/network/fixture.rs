@@ -31,7 +31,7 @@ const ITEMS: [&str; 9] = [
     "attachment a4 ingress 10.255.0.11/16",
 ];
 
-/// Rules of version 0.1.0, which node 1 finds when it starts. `tunnel` has become a word of nft.
+/// Stale rules that node 1 finds when it starts. Newer versions of nft cannot name this chain, because `tunnel` is a keyword there.
 const OLD_RULES: &str =
     "table inet skep { chain tunnel { type filter hook output priority raw; policy accept; }; }";
 

@@ -117,7 +117,7 @@ fn main() -> ExitCode {
 fn every_version_of_nft_takes_the_rules(fixture: &Fixture) -> Result<()> {
     fixture.tell("rules")?;
     let table = fixture.sh("nft list table inet skep")?;
-    ensure!(!table.contains("chain tunnel"), "of the version before: {table}");
+    ensure!(!table.contains("chain tunnel"), "a stale chain is left: {table}");
     Ok(())
 }
 

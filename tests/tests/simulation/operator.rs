@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skep_control::Membership;
-use skep_swarm::core::level::NEWEST;
+use skep_swarm::core::level::TEST_ONLY;
 use tokio::time::sleep;
 
 use crate::checks;
@@ -60,17 +60,17 @@ pub async fn change(world: &World, host: HostId) {
     tracing::info!(host, "OPERATOR is done");
 }
 
-/// Installs the newest version on one host after the other, and raises the swarm's level.
+/// Installs the simulated next version on one host after the other, and raises the swarm's level.
 pub async fn upgrade(world: &World) {
     for host in &world.hosts {
         sleep(world.millis(0..3000)).await;
         let _troubled = host.troubled.lock().await;
         tracing::info!(host = host.id, "OPERATOR upgrades a host");
-        host.newest_level.store(NEWEST, Ordering::Relaxed);
+        host.newest_level.store(TEST_ONLY, Ordering::Relaxed);
         host.stop().await;
         host.start();
     }
-    while checks::newest_state().level() < NEWEST {
+    while checks::newest_state().level() < TEST_ONLY {
         drop(world.ask("POST /skep/upgrade/finish", &Value::Null).await);
         sleep(RETRY).await;
     }

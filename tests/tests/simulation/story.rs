@@ -86,7 +86,7 @@ impl Story {
         if let Some(host) = aged {
             world.hosts[host].keep(YESTERDAY);
         }
-        if world.plan.is_old {
+        if world.plan.has_upgrade {
             let world = world.clone();
             self.work.spawn(async move { operator::upgrade(&world).await });
         }

@@ -24,8 +24,8 @@ const WORKERS: usize = 2;
 #[derive(Debug)]
 pub struct Plan {
     pub managers: usize,
-    /// The swarm begins with the version before the newest level.
-    pub is_old: bool,
+    /// The operator upgrades the swarm to the test-only feature level.
+    pub has_upgrade: bool,
     pub heartbeat_s: u64,
     /// A packet takes less than this, without faults.
     pub latency_ms: u64,
@@ -67,13 +67,13 @@ impl World {
     pub fn new(mut chance: Chance) -> World {
         let plan = Plan {
             managers: *chance.pick(&[3, 3, 3, 3, 5, 5, 7]),
-            is_old: chance.one_in(4),
+            has_upgrade: chance.one_in(4),
             heartbeat_s: *chance.pick(&[1, 2, 5]),
             latency_ms: *chance.pick(&[2, 2, 10, 40]),
             disk_ms: *chance.pick(&[1, 5, 30]),
             purges: chance.one_in(2),
         };
-        let hosts = (0..plan.managers + WORKERS).map(|id| Host::new(id, NEWEST - u32::from(plan.is_old)));
+        let hosts = (0..plan.managers + WORKERS).map(|id| Host::new(id, NEWEST));
         World {
             hosts: hosts.collect(),
             plan,

@@ -161,7 +161,7 @@ fn a_router_is_enough_unless_the_gateway_is_strict(stage: &Stage) -> Result<()> 
     );
     on(&["--strict"])?;
     stage.wait_for(URL, 404)?;
-    // A gateway of an earlier version has no such setting. It stays strict, whatever else is changed.
+    // A gateway without this label stays strict, whatever else is changed.
     stage.docker(&[
         "service",
         "update",

@@ -28,7 +28,7 @@ pub fn command(program: &Path, tests: &str) -> Result<String> {
     let files = [
         (testbox::PREBUILT, testbox),
         ("SKEP_PACKAGE", package::now()),
-        ("SKEP_PACKAGE_BEFORE", package::before()),
+        ("SKEP_PACKAGE_NEXT", package::next()),
     ];
     let files = files.map(|(name, path)| format!("{name}={}", quote(&path.to_string_lossy())));
     Ok(format!(

@@ -7,7 +7,7 @@ use skep_ingress::core::report::{Report, Row};
 use skep_ingress::core::settings::Settings;
 use skep_ingress::core::table::Table;
 use skep_ingress::feed::Labels;
-use skep_swarm::core::gateway::{STRICT, STRICT_LEVEL};
+use skep_swarm::core::gateway::STRICT;
 
 use super::routes::Page;
 
@@ -16,16 +16,11 @@ pub const CONSTRAINT: &str = "skep.gateway.constraint";
 /// Adds the settings of a new gateway to those that the user gave.
 ///
 /// # Errors
-/// A setting is unknown or invalid, or needs a later level of the swarm.
+/// A setting is unknown or invalid.
 pub fn complete(settings: &mut Labels, page: &Page) -> anyhow::Result<()> {
-    let (read, problems) = Settings::read(settings);
+    let (_, problems) = Settings::read(settings);
     if let Some(problem) = problems.first() {
         bail!("{}: {}", problem.label, problem.text);
-    }
-    if !read.is_strict && !page.may_be_lenient {
-        bail!(
-            "--strict=false needs level {STRICT_LEVEL} of the swarm: install the new version on every node, then run 'skep upgrade finish'"
-        );
     }
     if let Some(default) = page.feed.settings.get(STRICT).filter(|_| !page.is_on) {
         settings.entry(STRICT.to_string()).or_insert(default.clone());
@@ -97,25 +92,4 @@ pub fn opened(before: &Report, after: &Report) -> Option<String> {
 fn implied(report: &Report) -> BTreeSet<&str> {
     let rows = report.routers.iter().filter(|row| row.implied && row.is_there());
     rows.map(|row| row.service.as_str()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use skep_ingress::feed::Feed;
-
-    use super::*;
-
-    #[test]
-    fn a_gateway_that_is_not_strict_needs_the_swarm_s_level() {
-        let page = |may_be_lenient| Page {
-            is_on: true,
-            may_be_lenient,
-            saved_spec: None,
-            feed: Feed::default(),
-        };
-        let mut settings = Labels::from([(STRICT.to_string(), "false".to_string())]);
-        let error = complete(&mut settings, &page(false)).unwrap_err();
-        assert!(error.to_string().contains("skep upgrade finish"), "{error}");
-        complete(&mut settings, &page(true)).unwrap();
-    }
 }

@@ -56,9 +56,6 @@ pub enum MiddlewareCommand {
 #[derive(Deserialize)]
 pub struct Page {
     pub is_on: bool,
-    /// The swarm's level allows a gateway that is not strict.
-    #[serde(default)]
-    pub may_be_lenient: bool,
     /// The spec that the gateway's service had when it was switched off.
     pub saved_spec: Option<Value>,
     #[serde(flatten)]
@@ -70,9 +67,7 @@ impl Page {
     pub fn reset(&mut self) {
         self.saved_spec = None;
         self.feed.settings.clear();
-        if self.may_be_lenient {
-            self.feed.settings.insert(STRICT.to_string(), "false".to_string());
-        }
+        self.feed.settings.insert(STRICT.to_string(), "false".to_string());
     }
 }
 

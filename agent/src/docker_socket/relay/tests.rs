@@ -31,9 +31,9 @@ fn relay(dir: &TempDir, patience: Duration) {
 async fn ask(dir: &TempDir, request: &str) -> String {
     let mut client = UnixStream::connect(dir.path().join("docker")).await.unwrap();
     client.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    client.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut answer = Vec::new();
+    client.read_to_end(&mut answer).await.unwrap();
+    String::from_utf8_lossy(&answer).into_owned()
 }
 
 #[tokio::test]
@@ -76,8 +76,12 @@ async fn requests_wait_for_an_agent_that_restarts() {
         answer = &mut waiting => panic!("{answer}"),
         () = sleep(PAUSE * 2) => {}
     }
-    let _agent = serve(&dir.path().join("agent"), "agent ");
-    assert_eq!(waiting.await, format!("agent {request}"));
+    let _agent = serve(&relay_socket(&dir.path().join("agent")), "agent ");
+    let answer = waiting.await;
+    assert!(
+        answer.starts_with("agent ") && answer.ends_with(request),
+        "{answer}"
+    );
 }
 
 #[tokio::test]

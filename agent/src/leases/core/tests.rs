@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use skep_sim::Chance;
 use skep_swarm::core::state::ClusterState;
-use skep_swarm::core::volume_copies::{LEVEL, failover, items, labels, plan};
+use skep_swarm::core::volume_copies::{failover, items, labels, plan};
 use skep_swarm::model::*;
 
 use super::message::Message;
@@ -77,10 +77,7 @@ fn name(number: usize) -> String {
 
 /// The service `db` runs on the source, with the volume `data`.
 fn swarm(nodes: usize) -> ClusterState {
-    let cluster = Cluster {
-        level: LEVEL,
-        ..Cluster::default()
-    };
+    let cluster = Cluster { ..Cluster::default() };
     let mut state = ClusterState {
         cluster: Some(cluster.into()),
         ..ClusterState::default()
@@ -96,7 +93,6 @@ fn swarm(nodes: usize) -> ClusterState {
     }
     let mut service = Service {
         id: "db".into(),
-        has_volume_affinity: true,
         ..Service::default()
     };
     service.spec.labels.insert(labels::FAILOVER.into(), "20s".into());

@@ -186,7 +186,7 @@ async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
     let demote = async {
         tokio::task::yield_now().await;
         let worker = SwarmItem {
-            raft_id: Some(0),
+            raft_id: 0,
             ..SwarmItem::default()
         };
         view.desired

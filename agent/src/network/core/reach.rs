@@ -20,8 +20,6 @@ use self::frame::{Test, Way, Word};
 use self::words::{Fault, Kind};
 use crate::network::core::tunnel::encrypted_mtu;
 
-/// A node answers connectivity tests only if its Skep version supports at least this feature level.
-const LEVEL: u32 = 2;
 /// How long a newly joined node may stay silent before a fault is reported. This time is added to the 5 s that the probes need.
 const SILENCE_OF_NEW: Duration = Duration::from_secs(2);
 /// How long to wait before reporting a fault when an established node is silent. Its agent may be restarting, or its host may be dead.
@@ -100,9 +98,6 @@ impl Reach {
             .filter(is_up)
             .map(|peer| (peer.index, peer))
             .collect();
-        let own = items.peers.values().find(|peer| peer.index == self.own);
-        let knows_tests = |peer: &PeerItem| peer.newest_level >= LEVEL;
-        let may_test = own.is_some_and(knows_tests);
         let nodes: BTreeSet<u32> = up.keys().copied().chain([self.own]).collect();
         let chosen = partners(self.own, &nodes, &managers(items));
         let near = neighbours(self.own, &nodes);
@@ -125,10 +120,6 @@ impl Reach {
                 tunnel: None,
             });
             (partner.address, partner.mtu) = (address, mtu.min(peer.mtu));
-            if !may_test || !knows_tests(peer) {
-                (partner.plain, partner.tunnel) = (None, None);
-                continue;
-            }
             let rest = if near.contains(&peer.index) { OFTEN } else { SELDOM };
             let is_old = partner.since.is_none();
             let plain = partner.plain.get_or_insert_with(|| Check::new(now, rest, is_old));

@@ -53,13 +53,11 @@ pub struct DriverRecords {
     /// The local Docker networks that stand for overlays, by the Engine's network id.
     pub twins: BTreeMap<String, TwinRecord>,
     /// Maps the Engine's network id to the swarm's network id, for swarm networks that another driver has created on this node.
-    #[serde(default)]
     pub parts: BTreeMap<String, String>,
     /// The container endpoints, by the Engine's endpoint id.
     pub endpoints: BTreeMap<String, EndpointRecord>,
     /// The number that was most recently assigned to a container.
     pub last_container: u32,
-    #[serde(default)]
     pub bridges: Bridges,
 }
 
@@ -83,13 +81,10 @@ pub struct TwinRecord {
     pub gateway: Ipv4Addr,
     pub internal: bool,
     /// The network's other subnets, in CIDR notation.
-    #[serde(default)]
     pub more_subnets: Vec<String>,
     /// The network's MTU option as the user wrote it.
-    #[serde(default)]
     pub mtu: Option<String>,
     /// The gateway of the first IPv6 subnet.
-    #[serde(default)]
     pub gateway_v6: Option<Ipv6Addr>,
 }
 
@@ -98,18 +93,14 @@ pub struct EndpointRecord {
     /// The Engine's id of the endpoint's network.
     pub twin: String,
     pub address: Ipv4Addr,
-    #[serde(default)]
     pub address_v6: Option<Ipv6Addr>,
     /// Whether the container's replies to IPv6 clients of published ports leave through this network.
-    #[serde(default)]
     pub outward_v6: bool,
     /// Whether the container's default route leads through another driver's network.
-    #[serde(default)]
     pub leaves_elsewhere: bool,
     /// This is `Some` between Docker's Join and Leave calls for the endpoint.
     pub joined: Option<JoinRecord>,
     /// The ports that the container publishes with `docker run -p`.
-    #[serde(default)]
     pub ports: Vec<PortRecord>,
 }
 

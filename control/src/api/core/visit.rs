@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_swarm::core::state::{ClusterState, is_wanted};
-use skep_swarm::model::{Items, Node, Task, TaskState, Timestamp};
+use skep_swarm::model::{Items, Task, TaskState, Timestamp};
 
 use super::change::Event;
 
-/// The first level whose nodes open connections for such requests.
-const LEVEL: u32 = 3;
 /// As many digits as `docker ps` shows. Shorter ones could be a container's name, such as `cafe`, which scripts stop on every host.
 const ID_DIGITS: usize = 12;
 /// Of the ids of tasks and nodes.
@@ -100,11 +98,6 @@ pub fn own_name(items: &Items, node_id: &str, reference: &str) -> Option<String>
         )
     });
     found.map(|task| task.name(node_id))
-}
-
-/// Whether a node's version of Skep can do its part, as one that runs the task or as the leader.
-pub fn is_able(node: &Node) -> bool {
-    node.newest_level >= LEVEL
 }
 
 /// Whether a request about a container is answered for clients on other nodes. `action`: what stands behind the container's id.

@@ -1,7 +1,7 @@
 //! Tests the API requests for ingress addresses, and the labels with which a service asks for such an address.
 
 use serde_json::{Value, json};
-use skep_swarm::model::{Change, Dsr, NodeDescription, RaiseLevel, ReportNode};
+use skep_swarm::model::{Change, Dsr, NodeDescription, ReportNode};
 
 use super::cli::docker;
 use super::swarm_stub::{DaemonStub, NODE};
@@ -276,12 +276,6 @@ async fn who_may_connect_is_asked_and_set() {
     let served = manager().await;
     let everybody = json!({"allow": ["all"], "services": []});
     assert_eq!(served.get(ALLOW).await, everybody);
-    served.swarm.commit(Change::ReportNode(ReportNode {
-        id: NODE.to_string(),
-        newest_level: Some(2),
-        ..ReportNode::default()
-    }));
-    served.swarm.commit(Change::RaiseLevel(RaiseLevel { level: 2 }));
     let set = |text: &str| served.call("POST", ALLOW, Some(json!({"allow": text})));
     let (status, answer) = set("10.0.0.0/8, 192.168.1.7").await;
     let expected = json!({"allow": ["10.0.0.0/8", "192.168.1.7/32"], "services": []});
@@ -295,10 +289,7 @@ async fn who_may_connect_is_asked_and_set() {
     let label = ["skep.ingress.allow=all", "busybox"];
     docker(&served, &[&create[..], &label].concat()).await.unwrap();
     let services = &served.get(ALLOW).await["services"];
-    assert_eq!(
-        services,
-        &json!([{"service": "db", "allow": ["all"], "ignored": null}])
-    );
+    assert_eq!(services, &json!([{"service": "db", "allow": ["all"]}]));
     assert_eq!(set("all").await.1["allow"], json!(["all"]));
     assert!(
         served

@@ -51,7 +51,7 @@ impl<'a> Asked<'a> {
         let (answers, silent) = self.everywhere("/volumes").await;
         let measured = answers.iter().map(|(node, answer)| async move {
             let users = Users::on(self.state, &node.id);
-            // A node with an older version of Skep tells no sizes.
+            // If the node cannot measure its volumes, they are listed without sizes.
             let stock = self.whole_stock(node, &users).await.ok();
             volumes::rows(self.state, node, &users, answer, stock.as_ref())
         });

@@ -5,7 +5,6 @@ use futures_util::{StreamExt, stream};
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use serde::{Deserialize, Serialize};
-use skep_swarm::core::level;
 use skep_swarm::core::moves::Users;
 use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::model::id::object_id;
@@ -55,8 +54,6 @@ fn conflict(text: String) -> ApiError {
 
 async fn propose(asked: &Asked<'_>, request: MoveRequest) -> Result<Proposal, ApiError> {
     let state = asked.state;
-    level::check(state, &Change::StartMoves(StartMoves::default()))
-        .map_err(|refused| conflict(refused.message))?;
     let volume = request
         .volume
         .as_deref()

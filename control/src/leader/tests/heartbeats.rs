@@ -210,14 +210,6 @@ async fn a_node_is_recorded_as_cut_off_until_it_reaches_the_others_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_swarm_at_level_one_is_not_told_of_nodes_that_are_cut_off() {
-    let (leader, _c) = with_a_node_cut_off();
-    leader.log.edit_cluster(|cluster| cluster.level = 1);
-    pass(10).await;
-    assert_eq!(leader.log.proposals(), 0);
-}
-
-#[tokio::test(start_paused = true)]
 async fn nodes_that_fall_silent_together_do_not_wait_for_each_others_commit() {
     let leader = watching(&["a", "b", "c"]);
     leader.log.answers.lock().extend((0..3).map(|_| Answer::Late(3)));

@@ -71,12 +71,7 @@ impl Managers for Dialed {
         };
         let mut client = DispatcherClient::new(channel.clone());
         let answer = timely(ASK_TIMEOUT, Nothing {}, |request| client.leader(request)).await;
-        let leader = match answer {
-            Ok(answer) => answer.leader,
-            // A manager of an older version cannot say who leads. The node then leaves a silent leader, as nodes of that version do.
-            Err(status) if status.code() == tonic::Code::Unimplemented => String::new(),
-            Err(_) => return None,
-        };
+        let leader = answer.ok()?.leader;
         *self.kept.lock() = Some((address.to_string(), channel));
         Some(leader)
     }

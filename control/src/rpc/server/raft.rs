@@ -33,14 +33,14 @@ fn speaks_as(caller: &Subject, raft_id: u64) -> Result<(), Status> {
 impl Desk {
     /// A manager that was away may still count an earlier Raft id of this node. This member has none of that member's log, so its
     /// answer must not count in that member's place.
-    fn is_meant(&self, to: Option<u64>) -> Result<(), Status> {
+    fn is_meant(&self, to: u64) -> Result<(), Status> {
         let own = self.group.raft_id();
-        match to {
-            Some(to) if to != own => Err(Status::failed_precondition(format!(
-                "the request is for Raft member {to}, but this node is member {own} now"
-            ))),
-            _ => Ok(()),
+        if to == own {
+            return Ok(());
         }
+        Err(Status::failed_precondition(format!(
+            "the request is for Raft member {to}, but this node is member {own} now"
+        )))
     }
 }
 

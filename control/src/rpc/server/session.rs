@@ -80,12 +80,7 @@ impl Dispatcher for Desk {
         if let Some(seen) = &hello.seen {
             hear_node(&self.proposer, &node_id, seen).await;
         }
-        let held = hello.held.take();
-        let cut = if hello.joins_pieces {
-            pieces::cut
-        } else {
-            |word| vec![word]
-        };
+        let held = std::mem::take(&mut hello.held);
         let opened = self.lead.dispatcher.open(&node_id, source, hello);
         let opened = opened.map_err(|copied| Status::already_exists(copied.to_string()))?;
         let Some(mut session) = opened else {
@@ -118,7 +113,7 @@ impl Dispatcher for Desk {
         // The welcome must come first.
         let welcome = tokio_stream::iter(session.words.recv().await);
         let in_parts =
-            move |word| tokio_stream::iter(contents::split(word, held.as_ref()).into_iter().flat_map(cut));
+            move |word| tokio_stream::iter(contents::split(word, &held).into_iter().flat_map(pieces::cut));
         let parts = futures_util::StreamExt::flat_map(ReceiverStream::new(session.words), in_parts);
         let later = parts.merge(ReceiverStream::new(session.orders));
         let answers = welcome.chain(later).map(|word| Ok(say(word)));

@@ -31,6 +31,7 @@ async fn append(as_node: &Identity, speaks_as: u64, to: &Node) -> Result<AppendR
         prev: Some(last.into()),
         entries: vec![(&entry).into()],
         commit: Some(log_id.into()),
+        to: to.running.raft_id,
         ..AppendRequest::default()
     };
     let trust = Trust::Member(credentials(as_node, Vec::new()));

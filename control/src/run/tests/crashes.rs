@@ -11,12 +11,7 @@ use skep_sim_kernel::{block_on, isolate};
 use super::*;
 
 async fn init_on(disk: &SimDisk) -> RunningManager {
-    init_at(disk, level::NEWEST).await
-}
-
-async fn init_at(disk: &SimDisk, newest_level: u32) -> RunningManager {
     let params = InitParams {
-        newest_level,
         address: "127.0.0.1".to_string(),
         ..init_again()
     };

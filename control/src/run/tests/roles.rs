@@ -262,7 +262,7 @@ async fn a_manager_does_not_answer_for_another_raft_id_of_its_node() {
     );
     let mut client = one.running.group().peers().raft(member).unwrap();
     let vote = crate::raft::types::Vote::new_committed(one.term(), one.running.raft_id).into();
-    for (to, is_answered) in [(Some(own), true), (None, true), (Some(own + 1), false)] {
+    for (to, is_answered) in [(own, true), (0, false), (own + 1, false)] {
         let append = AppendRequest {
             vote,
             to,

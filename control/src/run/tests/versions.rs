@@ -1,14 +1,13 @@
 //! Tests a swarm with managers of two Skep versions. All managers must derive the same state from the log. Raising the swarm's level
 //! (the version of its rules) must stop only a manager that does not know the new level.
 
-use skep_swarm::core::address::LOW_VNI_LEVEL;
 use skep_swarm::core::snapshot::encode;
 
 use super::*;
 
 /// The newest levels of the two versions in this swarm.
-const LATER: u32 = LOW_VNI_LEVEL;
-const EARLIER: u32 = LATER - 1;
+const LATER: u32 = level::TEST_ONLY;
+const EARLIER: u32 = level::NEWEST;
 
 async fn joined(node: &Node, newest_level: u32) -> Result<Node, JoinError> {
     let (directory, listen) = (tempfile::tempdir().unwrap(), free_address());
@@ -60,14 +59,13 @@ async fn raise(node: &Node, level: u32) -> Result<Applied, ControlError> {
         .await
 }
 
-/// Creates a network with a VNI that only the later level allows.
-async fn create_low_vni(node: &Node) -> Result<Applied, ControlError> {
+/// Creates a network that only the later level allows.
+async fn use_new_feature(node: &Node) -> Result<Applied, ControlError> {
     let create = CreateNetwork {
         id: object_id(rand::random()),
         spec: NetworkSpec {
-            name: "low".to_string(),
+            name: level::TEST_ONLY_NETWORK.to_string(),
             driver: "overlay".to_string(),
-            options: [(VNI_OPTION.to_string(), "257".to_string())].into(),
             ..Default::default()
         },
     };
@@ -95,12 +93,12 @@ async fn two_versions_work_in_one_swarm() {
     let two = joined(&one, LATER).await.unwrap();
     let three = joined(&one, LATER).await.unwrap();
     two.write("before").await.unwrap();
-    let early = create_low_vni(&two).await;
+    let early = use_new_feature(&two).await;
     assert!(
         early
             .unwrap_err()
             .to_string()
-            .contains(&format!("needs level {LATER}"))
+            .contains(&format!("needs feature level {LATER}"))
     );
     let held_back = raise(&two, LATER).await.unwrap_err().to_string();
     assert!(held_back.ends_with(&one.running.identity.node_id), "{held_back}");
@@ -111,7 +109,7 @@ async fn two_versions_work_in_one_swarm() {
     let one = restarted(one, LATER).await;
     report_version(&one, LATER).await;
     raise(&three, LATER).await.unwrap();
-    create_low_vni(&one).await.unwrap();
+    use_new_feature(&one).await.unwrap();
     let two = restarted(two, LATER).await;
     let four = joined(&one, LATER).await.unwrap();
     agree(&[&one, &two, &three, &four]).await;

@@ -89,20 +89,6 @@ fn forged_packets_do_not_spoil_a_handshake() {
 }
 
 #[test]
-fn flows_of_the_version_before_go_on() {
-    let mut half_open = value(0, SEEN);
-    client(&mut half_open, TCP_ACK, CLIENT);
-    assert!(is_open(&half_open));
-
-    let mut flow = value(SEEN, SEEN);
-    client(&mut flow, TCP_RST, 0);
-    assert!(is_open(&flow), "no number is known");
-    task(&mut flow, TCP_ACK, CLIENT);
-    client(&mut flow, TCP_RST, CLIENT);
-    assert!(is_over(&flow));
-}
-
-#[test]
 fn a_flow_that_one_side_has_closed_lives_for_minutes() {
     let (mut by_client, mut by_task) = (open(), open());
     client(&mut by_client, TCP_FIN | TCP_ACK, CLIENT.wrapping_add(500));
@@ -123,8 +109,7 @@ fn a_flow_that_one_side_has_closed_lives_for_minutes() {
 fn an_unexpected_fin_counts_when_the_task_closes() {
     let mut wary = open();
     client(&mut wary, TCP_RST, 1 << 30);
-    let of_the_version_before = value(SEEN, SEEN);
-    for (mut flow, ahead) in [(open(), 4 * AHEAD), (wary, 100), (of_the_version_before, 0)] {
+    for (mut flow, ahead) in [(open(), 4 * AHEAD), (wary, 100)] {
         let end = CLIENT.wrapping_add(ahead);
         client(&mut flow, TCP_FIN | TCP_ACK, end);
         task(&mut flow, TCP_ACK, end.wrapping_add(1));

@@ -44,6 +44,6 @@ impl Before {
 
     /// Where its flows are, if this build can read them.
     pub fn flows(&self) -> Option<&PathBuf> {
-        flows::is_alike(self.layout).then_some(&self.pins)
+        flows::is_readable(self.layout).then_some(&self.pins)
     }
 }

@@ -17,7 +17,7 @@ use crate::io::{bpffs, clsact, device, object};
 pub fn placed(pins: &Path) -> Result<Vec<Placed>, AttachError> {
     Ok(bpffs::list(pins)?
         .iter()
-        .filter_map(|name| Placed::parse(name, pins.join(name).is_dir()))
+        .filter_map(|name| Placed::parse(name))
         .collect())
 }
 

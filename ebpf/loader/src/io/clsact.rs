@@ -24,11 +24,7 @@ const PRIORITY: u16 = 1;
 /// that one of another layout stands beside it until it is told to go; the kernel asks the newer one first. Others count
 /// from 1: with a handle of their range we would replace somebody else's filter.
 fn handle(pins: &Path) -> TcHandle {
-    // Layouts 1 and 2 had the "p" there.
-    let last = match bpffs::version(pins) {
-        None | Some(0..=2) => 0x70,
-        Some(layout) => (layout & 0xff) as u16,
-    };
+    let last = bpffs::version(pins).map_or(0, |layout| (layout & 0xff) as u16);
     TcHandle::new(0x736b, 0x6500 | last)
 }
 
@@ -98,12 +94,6 @@ pub fn detach(pins: &Path, placed: Placed) -> Result<(), AttachError> {
         }
     }
     bpffs::remove_directory(&placed.path(pins))?;
-    // As layouts 1 and 2 named it.
-    let older = format!("link_{}_{}", place.program.name(), place.ifindex);
-    let older = pins.join(older);
-    if older.is_dir() {
-        bpffs::remove_directory(&older)?;
-    }
     Ok(())
 }
 

@@ -15,9 +15,6 @@ pub const ESTABLISHED: &str = "FLOWS";
 const BUSY: &str = "HALF_OPEN_BUSY";
 /// In the order of [`HalfOpen`], and then [`BUSY`].
 pub const HALF_OPEN: [&str; 4] = ["HALF_OPEN", "HALF_OPEN_UDP", "HALF_OPEN_VIP", BUSY];
-/// Layouts whose entries mean the same, byte for byte. A layout with other flows gets a converter in [`take`], and one in
-/// `flows::adopt` of the programs.
-const ALIKE: std::ops::RangeInclusive<u32> = 1..=LAYOUT;
 
 /// One of the tables.
 #[derive(Debug)]
@@ -111,9 +108,10 @@ impl Pressure {
     }
 }
 
-/// Whether flows of this layout can be taken over.
-pub fn is_alike(layout: u32) -> bool {
-    ALIKE.contains(&layout)
+/// Whether this build can read the flows of a layout. A new layout must add its predecessor here. If the flow entries have changed, it
+/// also needs a converter in [`take`], and one in `flows::adopt` of the programs.
+pub fn is_readable(layout: u32) -> bool {
+    layout == LAYOUT
 }
 
 /// What came of flows that were copied.
@@ -130,9 +128,7 @@ pub struct Taken {
 pub fn take(from: &Path, established: &FlowTable, half_open: &HalfOpenTables) -> Result<Taken, RawMapError> {
     let mut taken = Taken::default();
     let [.., busy] = &half_open.0;
-    // Up to layout 6, there was only one table of half-open flows.
-    let others = HALF_OPEN.into_iter().filter(|name| from.join(name).exists());
-    for name in [ESTABLISHED].into_iter().chain(others) {
+    for name in [ESTABLISHED].into_iter().chain(HALF_OPEN) {
         let mut flows: Vec<(FlowKey, FlowValue)> = Vec::new();
         FlowTable::open(from, name)?.walk(|key, value| flows.push((key, value)))?;
         for (key, value) in &flows {

@@ -144,9 +144,7 @@ pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
             loader.map_pin_path(map, before.join(old));
         }
         for (map, old) in HALF_OPEN_BEFORE.into_iter().zip(HALF_OPEN) {
-            // Up to layout 6, one table had all kinds.
-            let own = Some(before.join(old)).filter(|path| path.exists());
-            loader.map_pin_path(map, own.unwrap_or_else(|| before.join(HALF_OPEN[0])));
+            loader.map_pin_path(map, before.join(old));
         }
     }
     let loaded = loader.load(&bytes);

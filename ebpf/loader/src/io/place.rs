@@ -39,7 +39,7 @@ pub struct Placed {
 }
 
 impl Placed {
-    /// Name of the pin, or of the note about a filter. Layouts 1 and 2 named notes as pins are.
+    /// Name of the pin, or of the note about a filter.
     fn file_name(self) -> String {
         let kind = match self.hook {
             Hook::Tcx => "link",
@@ -52,17 +52,18 @@ impl Placed {
         pins.join(self.file_name())
     }
 
-    pub fn parse(name: &str, is_directory: bool) -> Option<Self> {
-        let name = name
-            .strip_prefix("link_")
-            .or_else(|| name.strip_prefix("filter_"))?;
+    pub fn parse(name: &str) -> Option<Self> {
+        let (hook, name) = match name.split_once('_')? {
+            ("link", rest) => (Hook::Tcx, rest),
+            ("filter", rest) => (Hook::Clsact, rest),
+            _ => return None,
+        };
         let (program, ifindex) = name.rsplit_once('_')?;
         let program = *Program::ALL.iter().find(|p| p.name() == program)?;
         let place = Place {
             program,
             ifindex: ifindex.parse().ok()?,
         };
-        let hook = if is_directory { Hook::Clsact } else { Hook::Tcx };
         Some(Self { place, hook })
     }
 }
@@ -113,12 +114,10 @@ mod tests {
                 };
                 let placed = Placed { place, hook };
                 let name = placed.file_name();
-                assert_eq!(Placed::parse(&name, hook == Hook::Clsact), Some(placed));
+                assert_eq!(Placed::parse(&name), Some(placed));
             }
         }
-        let note = Placed::parse("link_from_host_7", true).expect("a note of layout 2");
-        assert_eq!(note.hook, Hook::Clsact);
-        assert_eq!(Placed::parse("FLOWS", false), None);
-        assert_eq!(Placed::parse("link_from_nowhere_3", false), None);
+        assert_eq!(Placed::parse("FLOWS"), None);
+        assert_eq!(Placed::parse("link_from_nowhere_3"), None);
     }
 }

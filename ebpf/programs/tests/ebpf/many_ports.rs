@@ -191,7 +191,7 @@ fn in_as_many_services(lab: &mut Lab) {
     assert_eq!(sync(lab), SyncReport::default());
 }
 
-/// Nodes of earlier versions have a table for every port. The whole row must be equal: each node in it dies in turn.
+/// One node may store a table that another node computes. The whole row must be equal: each node in it dies in turn.
 fn computed_rows_are_those_of_tables(lab: &mut Lab) {
     let mut entry = service(FIRST, 2_000_000, 5);
     entry.rows_log2 = 6;

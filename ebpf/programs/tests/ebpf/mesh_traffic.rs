@@ -119,7 +119,7 @@ fn a_dead_node_is_passed_over_and_flows_survive_a_new_agent() {
     // Another agent takes over: programs are replaced, maps and flows stay. One of another version was here once.
     for node in &mut lab.nodes {
         drop(node.datapath.take());
-        std::fs::create_dir_all(node.config.pin_dir.join("v0/link_from_uplink_9")).expect("leftovers");
+        std::fs::create_dir_all(node.config.pin_dir.join("v0/filter_from_uplink_9")).expect("leftovers");
         node.open();
     }
     let reports = lab.sync();

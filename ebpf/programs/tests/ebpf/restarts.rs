@@ -240,11 +240,6 @@ fn quiet_flows_are_taken_along_and_those_of_a_layout_nobody_knows_end() {
         assert_eq!(before, streams.len() as u64);
         kill_all(&mut lab);
         for node in &mut lab.nodes {
-            // Layout 6 had none of these tables.
-            for name in ["HALF_OPEN_UDP", "HALF_OPEN_VIP", "HALF_OPEN_BUSY"] {
-                let pin = node.config.pin_dir.join(format!("v{}/{name}", node.build.layout));
-                std::fs::remove_file(pin).expect("unpin");
-            }
             node.build.layout += 1;
         }
         start_all(&mut lab);

@@ -27,7 +27,6 @@ pub struct HostRules {
     /// The output of `iptables-save -t nat`.
     pub nat: String,
     /// The names of the options on the command line of dockerd.
-    #[serde(default)]
     pub dockerd_flags: BTreeSet<String>,
 }
 

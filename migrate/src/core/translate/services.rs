@@ -66,7 +66,6 @@ impl Builder<'_> {
         if let Some(mut service) = self.state.services.edit(&id) {
             service.meta.created_at = old.created_at;
             service.previous_spec = previous_spec;
-            service.has_volume_affinity = true;
         }
         Ok(())
     }

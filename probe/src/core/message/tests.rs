@@ -234,7 +234,7 @@ fn the_layout_does_not_move() {
 }
 
 #[test]
-fn the_former_version_is_ignored() {
+fn another_version_is_ignored() {
     let mut body = head();
     body[3] = 1;
     let tag = hmac::sign(&key(1), &body);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::entry::{Answer, At};
-use crate::core::cron::{ADOPTS, LEVEL, asked, is_swarm_cronjob, swarm_labels};
+use crate::core::cron::{ADOPTS, asked, is_swarm_cronjob, swarm_labels};
 use crate::core::refusal::{blocked, not_found};
 use crate::core::state::*;
 use crate::model::*;
@@ -107,7 +107,7 @@ fn trim(cron: &mut CronStatus, kept: u32) {
 /// Updates the service's cron status to match the service's labels and the swarm's labels. `before` is the previous schedule.
 pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, service: &mut Service) {
     let swarm = swarm_labels(state);
-    let now = asked(&swarm, &service.spec.labels).filter(|_| state.level() >= LEVEL);
+    let now = asked(&swarm, &service.spec.labels);
     match &mut service.cron {
         _ if now.is_none() => {
             service.cron = None;
@@ -126,7 +126,7 @@ pub(super) fn settle(state: &ClusterState, at: At, before: Option<[&str; 2]>, se
     }
 }
 
-/// Updates the cron status of all services. Call this after the swarm's labels or level have changed.
+/// Updates the cron status of all services. Call this after the swarm's labels have changed.
 pub(super) fn settle_all(state: &mut ClusterState, at: At, before: &Labels) {
     for id in state.services.keys().cloned().collect::<Vec<_>>() {
         let Some(known) = state.services.get(&id).cloned() else {
@@ -143,7 +143,7 @@ pub(super) fn settle_all(state: &mut ClusterState, at: At, before: &Labels) {
 
 /// Refuses `skep cron on` while swarm-cronjob runs, because both would start the same jobs.
 pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), Refused> {
-    let is_on = labels.contains_key(ADOPTS) && state.level() >= LEVEL;
+    let is_on = labels.contains_key(ADOPTS);
     let mut services = state.services.values().filter(|_| is_on);
     match services.find(|service| is_swarm_cronjob(&service.spec)) {
         Some(service) => Err(blocked(format!(
@@ -156,7 +156,7 @@ pub(super) fn check_swarm(state: &ClusterState, labels: &Labels) -> Result<(), R
 
 /// While `skep cron on` is in effect, refuses any service that runs swarm-cronjob.
 pub(super) fn check_service(state: &ClusterState, spec: &ServiceSpec) -> Result<(), Refused> {
-    let is_on = swarm_labels(state).contains_key(ADOPTS) && state.level() >= LEVEL;
+    let is_on = swarm_labels(state).contains_key(ADOPTS);
     if is_on && is_swarm_cronjob(spec) {
         return Err(blocked(format!(
             "the swarm starts these jobs itself, so service {} must not: leave it out, or run 'skep cron off'",

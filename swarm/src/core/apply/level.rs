@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 
-use super::cron;
 use super::entry::{Answer, At};
-use crate::core::cron::swarm_labels;
 use crate::core::level;
 use crate::core::refusal::blocked;
 use crate::core::state::ClusterState;
@@ -18,7 +16,7 @@ pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
     let behind = level::behind(state, c.level);
     if !behind.is_empty() {
         return Err(blocked(format!(
-            "level {} needs a newer version of Skep on: {}",
+            "feature level {} needs a newer version of Skep on: {}",
             c.level,
             behind.join(", ")
         )));
@@ -30,7 +28,6 @@ pub fn raise(state: &mut ClusterState, at: At, c: &RaiseLevel) -> Answer {
         at.touch(&mut cluster.meta);
     }
     note(state, at);
-    cron::settle_all(state, at, &swarm_labels(state));
     Ok(Applied::default())
 }
 

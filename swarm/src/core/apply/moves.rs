@@ -1,7 +1,6 @@
 //! Stores moves of volumes, their phases and the reports of their nodes. Records where moved volumes are. `core/plan/moves.rs` makes
 //! the decisions. This file checks again that no writer is left before the last pass, and that the copy is complete before it counts.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::entry::{Answer, At};
@@ -193,17 +192,8 @@ fn tasks_of(state: &ClusterState, of: &VolumeMove) -> Vec<Arc<Task>> {
         .collect()
 }
 
-/// Ties the volumes' services to their data. This matters for services from before level 5, and for services that are yet to come.
+/// Records where the volumes are, so that waiting tasks and future services find their data.
 fn hold(state: &mut ClusterState, of: &VolumeMove) {
-    let services: BTreeSet<String> = tasks_of(state, of)
-        .iter()
-        .map(|task| task.service_id.clone())
-        .collect();
-    for id in services {
-        if let Some(mut service) = state.services.edit(&id).filter(|s| !s.has_volume_affinity) {
-            service.has_volume_affinity = true;
-        }
-    }
     for volume in &of.volumes {
         let home = VolumeHome {
             volume: volume.clone(),
@@ -273,9 +263,6 @@ fn switch(state: &mut ClusterState, at: At, of: &VolumeMove) {
 /// Records where the volumes of a task are that has begun to run. If a volume of the same name is recorded elsewhere, that name now
 /// stands for several volumes.
 pub fn note_run(state: &mut ClusterState, task: &Task) {
-    if state.level() < volumes::LEVEL {
-        return;
-    }
     let own = volumes::own_of(state, task);
     for volume in volumes::of_task(state, task) {
         let is_own = own.contains(&volume) && task.job_iteration.is_none();

@@ -10,13 +10,13 @@ use super::entry::{Answer, At, in_sequence};
 use super::{cron, ingress, retire};
 use crate::core::address::{self, AddressBook, Family};
 use crate::core::cron::{asked, swarm_labels};
+use crate::core::gateway;
 use crate::core::gateway::bindings;
 use crate::core::ingress::{address_of, scope_of};
 use crate::core::payload::check_references;
 use crate::core::ports::check_room;
 use crate::core::refusal::{blocked, exists, invalid, not_found, refuse};
 use crate::core::state::*;
-use crate::core::{gateway, placement};
 use crate::model::*;
 use crate::planted::{Bug, is_planted};
 
@@ -25,12 +25,8 @@ const ROWS_LOG2: u32 = 12;
 /// Selects 64-bit rendezvous hashing of the task id.
 const ROWS_ALGORITHM: u32 = 1;
 
-/// From this swarm level on, an automatic rollback counts as a change of the spec. A client that read the service before the rollback
-/// must read it again. This keeps the client from saving the failed spec by accident.
-const ROLLBACK_IN_SEQUENCE: u32 = 4;
-
 pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
-    let is_second = gateway::is_gateway(&c.spec) && state.level() >= gateway::LEVEL;
+    let is_second = gateway::is_gateway(&c.spec);
     if let Some(first) = gateway::gateway(state).filter(|_| is_second) {
         return Err(exists("gateway", &first.spec.name));
     }
@@ -65,7 +61,6 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
             last_execution: at.now,
         }),
         cron: None,
-        has_volume_affinity: state.level() >= placement::AFFINITY_LEVEL,
         bound_names: Vec::new(),
     };
     cron::settle(state, at, None, &mut service);
@@ -101,7 +96,7 @@ pub fn update(state: &mut ClusterState, at: At, c: &UpdateService) -> Answer {
     if spec.name != old.spec.name {
         return Err(refuse(Code::Unimplemented, "renaming services is not supported"));
     }
-    if gateway::is_gateway(&spec) != gateway::is_gateway(&old.spec) && state.level() >= gateway::LEVEL {
+    if gateway::is_gateway(&spec) != gateway::is_gateway(&old.spec) {
         let message =
             "a service cannot become the gateway, nor the other way round: use 'skep gateway on' and 'off'";
         return Err(refuse(Code::Unimplemented, message));
@@ -162,7 +157,8 @@ pub(super) fn turned_back(state: &mut ClusterState, at: At, old: &Service, next:
     match spec.and_then(|spec| with_spec(state, at, &next, spec)) {
         Ok(mut service) => {
             service.previous_spec = None;
-            if state.level() >= ROLLBACK_IN_SEQUENCE && !is_planted(Bug::FailedSpecReturns) {
+            // A client that read the service before the rollback must read it again, so that it cannot save the failed spec.
+            if !is_planted(Bug::FailedSpecReturns) {
                 service.asked_version = at.index;
             }
             service.update_progress = None;

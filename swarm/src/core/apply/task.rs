@@ -422,7 +422,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
         let container = task.status.container.take();
         task.status = told.clone();
         task.status.container = task.status.container.or(container);
-        // Managers of older versions do not store this part of a report.
+        // The flag is stored on the task, because later reports replace the status.
         let is_data_elsewhere = std::mem::take(&mut task.status.is_data_elsewhere);
         if told.state == TaskState::Running as i32 && task.ran_at == 0 {
             task.ran_at = at.now;

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::world::*;
 use crate::core::allow::{LABEL, own};
 use crate::core::assign::assign;
-use crate::core::level;
 use crate::model::*;
 
 pub fn limited(name: &str, published: u32, mode: PublishMode, text: Option<&str>) -> ServiceSpec {
@@ -44,25 +43,12 @@ pub fn set_default(text: &str) -> Change {
     })
 }
 
-/// Checks that the swarm's feature level allows the change, and then applies the change, as a manager does.
+/// Applies the change. The error is the reason of a refusal.
 pub fn ask(world: &mut World, change: Change) -> Result<(), String> {
-    level::check(&world.state, &change).map_err(|refused| refused.message)?;
     match world.apply(change).refused {
         Some(refused) => Err(refused.message),
         None => Ok(()),
     }
-}
-
-pub fn raise(world: &mut World, level: u32) {
-    for id in world.state.nodes.keys().cloned().collect::<Vec<_>>() {
-        world.apply(Change::ReportNode(ReportNode {
-            id,
-            newest_level: Some(level),
-            ..Default::default()
-        }));
-    }
-    let applied = world.apply(Change::RaiseLevel(RaiseLevel { level }));
-    assert_eq!(applied.refused, None);
 }
 
 /// Returns the client networks that may connect to the service, as node `n1` receives them.
@@ -76,31 +62,19 @@ fn told(world: &World, service: &str) -> String {
         .join(",")
 }
 
-pub fn swarm(level: u32) -> World {
+pub fn swarm() -> World {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
-    raise(&mut world, level);
     world
 }
 
 #[test]
-fn before_its_level_nobody_is_kept_out() {
-    let mut world = swarm(1);
+fn an_update_with_an_invalid_label_is_refused() {
+    let mut world = swarm();
     let mesh = PublishMode::Ingress;
     let new = create(limited("web", 80, mesh, Some("10.0.0.0/8")));
-    let error = ask(&mut world, new.clone()).unwrap_err();
-    assert!(error.starts_with("this needs level 2 of the swarm"), "{error}");
-    let error = ask(&mut world, set_default("10.0.0.0/8")).unwrap_err();
-    assert!(error.starts_with("this needs level 2 of the swarm"), "{error}");
-    // A manager with an older version of Skep applies the change without checking the label.
-    assert_eq!(world.apply(new).refused, None);
-    assert_eq!((told(&world, "web"), own(&world.state).len()), (String::new(), 0));
-    // The service can still be updated, as long as the label does not change.
-    let same = update(&world, limited("web", 80, mesh, Some("10.0.0.0/8")));
-    assert_eq!(ask(&mut world, same), Ok(()));
-    let other = update(&world, limited("web", 80, mesh, Some("10.0.0.0/9")));
-    assert!(ask(&mut world, other).is_err());
-    raise(&mut world, 2);
+    assert_eq!(ask(&mut world, new), Ok(()));
+    assert_eq!(own(&world.state).len(), 1);
     assert_eq!(told(&world, "web"), "10.0.0.0/8");
     let odd = update(&world, limited("web", 80, mesh, Some("odd")));
     let error = ask(&mut world, odd).unwrap_err();
@@ -112,7 +86,7 @@ fn before_its_level_nobody_is_kept_out() {
 
 #[test]
 fn a_services_own_label_comes_before_the_default() {
-    let mut world = swarm(2);
+    let mut world = swarm();
     let mesh = PublishMode::Ingress;
     for (name, port, label) in [
         ("free", 80, Some("all")),
@@ -132,7 +106,7 @@ fn a_services_own_label_comes_before_the_default() {
 
 #[test]
 fn ports_of_the_host_are_limited_with_their_task() {
-    let mut world = swarm(2);
+    let mut world = swarm();
     let host = PublishMode::Host;
     let spec = limited("db", 5432, host, Some("10.0.0.0/8"));
     assert_eq!(ask(&mut world, create(spec.clone())), Ok(()));
@@ -154,7 +128,7 @@ fn ports_of_the_host_are_limited_with_their_task() {
 
 #[test]
 fn too_many_networks_are_refused() {
-    let mut world = swarm(2);
+    let mut world = swarm();
     let many = |n: u32| {
         let networks = (0..1024).map(|at| format!("10.{n}.{}.{}", at >> 8, at & 255));
         networks.collect::<Vec<_>>().join(",")

@@ -335,7 +335,6 @@ fn mode_bytes() {
 fn cron_bytes() {
     let mut world = World::new();
     world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
-    std::sync::Arc::make_mut(world.state.cluster.as_mut().unwrap()).level = cron::LEVEL;
     let start = world.log.len();
     let mut spec = service_spec("dump", 0);
     spec.labels.insert(cron::SCHEDULE.into(), "@every 60s".into());

@@ -1,12 +1,9 @@
 //! Tests scheduled services during leader failures. Each scheduled time must get exactly one run, even if several leaders plan it.
 
-use std::sync::Arc;
-
 use proptest::prelude::*;
 
 use super::world::*;
-use crate::core::cron::{ADOPTS, LEVEL, SCHEDULE};
-use crate::core::level::check;
+use crate::core::cron::{ADOPTS, SCHEDULE};
 use crate::core::plan::{Plan, Rest};
 use crate::model::*;
 
@@ -61,7 +58,6 @@ proptest! {
     fn every_tick_has_one_run_though_a_hundred_leaders_die(fates in fates()) {
         let mut world = World::new();
         world.apply(Change::CreateNode(CreateNode { node: node("n1") }));
-        Arc::make_mut(world.state.cluster.as_mut().expect("a swarm")).level = LEVEL;
         let mut spec = service_spec("job", 0);
         spec.labels.insert(SCHEDULE.to_string(), "* * * * *".to_string());
         spec.labels.insert("skep.cron.history".to_string(), "200".to_string());
@@ -86,34 +82,8 @@ proptest! {
 }
 
 #[test]
-fn an_earlier_swarm_takes_no_schedule() {
-    let mut world = World::new();
-    let at = |world: &mut World, level: u32| {
-        Arc::make_mut(world.state.cluster.as_mut().expect("a swarm")).level = level;
-    };
-    let create = |label: &str| {
-        let mut spec = service_spec("job", 0);
-        spec.labels.insert(label.to_string(), "@daily".to_string());
-        Change::CreateService(CreateService {
-            id: "job".into(),
-            spec,
-        })
-    };
-    at(&mut world, LEVEL - 1);
-    let refused = check(&world.state, &create(SCHEDULE)).unwrap_err();
-    assert!(refused.message.contains("skep upgrade finish"), "{refused:?}");
-    // The labels of swarm-cronjob are accepted at any feature level. They have no effect until a user enables them, and enabling them
-    // needs the new level.
-    assert_eq!(check(&world.state, &create("swarm.cronjob.schedule")), Ok(()));
-    assert!(check(&world.state, &Change::RunService(RunService::default())).is_err());
-    at(&mut world, LEVEL);
-    assert_eq!(check(&world.state, &create(SCHEDULE)), Ok(()));
-}
-
-#[test]
 fn jobs_are_started_by_the_swarm_or_by_swarm_cronjob() {
     let mut world = World::new();
-    Arc::make_mut(world.state.cluster.as_mut().expect("a swarm")).level = LEVEL;
     let create = || {
         let mut spec = service_spec("cronjob", 1);
         spec.task.container.image = "crazymax/swarm-cronjob".to_string();

@@ -11,13 +11,9 @@ const ROUTER: (&str, &str) = ("traefik.http.routers.web.rule", "Host(`a`)");
 const HOST: &str = "000000000000000000000host";
 
 /// Builds a swarm whose gateway is not in strict mode.
-fn swarm(level: u32) -> ClusterState {
-    let cluster = Cluster {
-        level,
-        ..Cluster::default()
-    };
+fn swarm() -> ClusterState {
     let mut state = ClusterState {
-        cluster: Some(Arc::new(cluster)),
+        cluster: Some(Arc::default()),
         ..ClusterState::default()
     };
     add(&mut state, "gate", &[], &[(STRICT, "false")])
@@ -87,7 +83,7 @@ fn ask(state: &mut ClusterState, service: &str, host: &str) -> String {
 
 #[test]
 fn a_name_belongs_to_the_networks_and_the_stack_of_its_label() {
-    let state = &mut swarm(4);
+    let state = &mut swarm();
     add(state, "a_web", &["public", "a_back"], &[ROUTER]);
     add(state, "a_auth", &["a_back", "public"], &[]);
     add(state, "b_web", &["public", "b_back"], &[ROUTER]);
@@ -108,7 +104,7 @@ fn a_name_belongs_to_the_networks_and_the_stack_of_its_label() {
 
 #[test]
 fn no_other_stack_captures_a_name_outside_of_the_swarm() {
-    let state = &mut swarm(4);
+    let state = &mut swarm();
     add(state, "a_web", &["a_back"], &[ROUTER]);
     add(state, "b_login.example.com", &["b_back"], &[]);
     for name in ["login.example.com", "192.0.2.1", "nas"] {
@@ -140,7 +136,7 @@ fn no_other_stack_captures_a_name_outside_of_the_swarm() {
 
 #[test]
 fn the_full_name_of_a_service_means_that_service() {
-    let state = &mut swarm(3);
+    let state = &mut swarm();
     add(state, "a_web", &["public"], &[("traefik.enable", "true")]);
     add(state, "sso_auth", &["sso_back"], &[]);
     assert_eq!(ask(state, "a_web", "sso_auth"), "sso_auth on sso_back");
@@ -164,7 +160,7 @@ fn the_full_name_of_a_service_means_that_service() {
 
 #[test]
 fn the_gateway_s_own_labels_name_any_service_in_full() {
-    let state = &mut swarm(4);
+    let state = &mut swarm();
     add(state, "a_auth", &["a_back"], &[ROUTER]);
     add(state, "b_auth", &["b_back"], &[]);
     assert_eq!(ask(state, "gate", "auth"), "a_auth on a_back");
@@ -188,16 +184,15 @@ fn a_router_is_enough_only_where_the_gateway_says_so() {
         let is_told = routes(&state).gateways["gate"].labels.contains_key(STRICT);
         (Vec::from_iter(routed(&state)).join(" "), is_told)
     };
-    assert_eq!(networks(swarm(4)), ("enabled implied".into(), true));
-    assert_eq!(networks(swarm(3)), ("enabled".into(), false));
-    let mut upgraded = swarm(4);
-    upgraded.services.edit("gate").unwrap().spec.labels.clear();
-    assert_eq!(networks(upgraded), ("enabled".into(), false));
+    assert_eq!(networks(swarm()), ("enabled implied".into(), true));
+    let mut unlabelled = swarm();
+    unlabelled.services.edit("gate").unwrap().spec.labels.clear();
+    assert_eq!(networks(unlabelled), ("enabled".into(), false));
 }
 
 #[test]
 fn a_route_to_the_host_never_leads_into_the_mesh() {
-    let state = &mut swarm(4);
+    let state = &mut swarm();
     add(state, "plex", &[HOST], &[("skep.http.port", "80")]);
     let obstacle = |state: &ClusterState| routes(state).exposed["plex"].on_host.clone().unwrap().obstacle;
     assert_eq!(obstacle(state), "");
@@ -211,7 +206,7 @@ fn a_route_to_the_host_never_leads_into_the_mesh() {
 #[test]
 fn a_host_name_stays_bound_to_its_stack() {
     for host in ["auth", "tasks.auth", "auth.public", "a_auth"] {
-        let state = &mut swarm(4);
+        let state = &mut swarm();
         add(state, "b_auth", &["public"], &[]);
         let deploy = |state: &mut ClusterState, name: &str, host: &str| {
             add(state, name, &["public"], &[ROUTER]);
@@ -235,7 +230,7 @@ fn a_host_name_stays_bound_to_its_stack() {
 
 #[test]
 fn middlewares_and_load_balancers_are_bound_where_they_resolve_first() {
-    let state = &mut swarm(4);
+    let state = &mut swarm();
     let own = [
         ROUTER,
         ("traefik.http.middlewares.own.compress", "true"),

@@ -4,7 +4,6 @@
 //! The invariant: a container only ever writes to a copy that has all earlier writes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use proptest::prelude::*;
 
@@ -13,7 +12,6 @@ use super::world::*;
 use crate::core::placement::UNPIN_LABEL;
 use crate::core::snapshot::{decode, encode};
 use crate::core::state::*;
-use crate::core::volumes::LEVEL;
 use crate::model::*;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -101,12 +99,8 @@ fn spec_of(number: usize) -> ServiceSpec {
 impl Trial {
     fn new() -> Trial {
         let mut world = World::new();
-        Arc::make_mut(world.state.cluster.as_mut().unwrap()).level = LEVEL;
         for id in NODES {
-            let node = Node {
-                newest_level: LEVEL,
-                ..node(id)
-            };
+            let node = Node { ..node(id) };
             assert_eq!(world.apply(Change::CreateNode(CreateNode { node })).refused, None);
         }
         let hosts = NODES.map(|id| (id, Host::default())).into();

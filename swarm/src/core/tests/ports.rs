@@ -1,5 +1,4 @@
-//! Tests the swarm's limit on published ports. A service may always keep the ports that it already has. Also tests client affinity,
-//! which sends a client to the same task every time.
+//! Tests the swarm's limit on published ports. Also tests client affinity, which sends a client to the same task every time.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -7,7 +6,7 @@ use std::sync::Arc;
 
 use prost::Message;
 
-use super::allow::{ask, create, limited, raise, set_default, swarm, update};
+use super::allow::{ask, create, limited, set_default, swarm, update};
 use super::world::*;
 use crate::core::assign::assign;
 use crate::core::{affinity, gateway};
@@ -32,7 +31,7 @@ fn change(world: &mut World, spec: ServiceSpec) -> Result<(), String> {
 
 #[test]
 fn ports_are_refused_where_no_room_is_left() {
-    let mut world = swarm(4);
+    let mut world = swarm();
     let udp = |name, numbers| range(name, Protocol::Udp, numbers);
     ask(&mut world, create(udp("one", 10_000..20_000))).unwrap();
     ask(&mut world, create(udp("two", 20_000..30_000))).unwrap();
@@ -53,19 +52,8 @@ fn ports_are_refused_where_no_room_is_left() {
 }
 
 #[test]
-fn a_service_from_before_the_limit_keeps_its_ports() {
-    let mut world = swarm(3);
-    let mut spec = range("wide", Protocol::Tcp, 1..25_001);
-    ask(&mut world, create(spec.clone())).unwrap();
-    raise(&mut world, 4);
-    spec.task.container.image = "newer".to_string();
-    change(&mut world, spec).unwrap();
-    assert_eq!(world.state.services["wide"].ports.len(), 25_000);
-}
-
-#[test]
 fn ten_thousand_services_fit_into_a_message() {
-    let mut world = swarm(4);
+    let mut world = swarm();
     let one = |name: &str, port| limited(name, port, PublishMode::Ingress, None);
     ask(&mut world, create(one("first", 1))).unwrap();
     // Insert copies of the service directly into the state. `apply` would be slow, because it scans all services for each new one.
@@ -95,8 +83,8 @@ fn ten_thousand_services_fit_into_a_message() {
 }
 
 #[test]
-fn the_gateway_keeps_a_client_at_one_task_once_all_nodes_can() {
-    let mut world = swarm(3);
+fn the_gateway_keeps_a_client_at_one_task() {
+    let mut world = swarm();
     let spec = |name: &str, port, affinity: Option<&str>| {
         let mut spec = limited(name, port, PublishMode::Ingress, None);
         let label = affinity.map(|text| (affinity::LABEL.to_string(), text.to_string()));
@@ -112,10 +100,6 @@ fn the_gateway_keeps_a_client_at_one_task_once_all_nodes_can() {
     };
     ask(&mut world, create(spec("gateway", 80, None))).unwrap();
     ask(&mut world, create(spec("web", 81, Some("none")))).unwrap();
-    let error = change(&mut world, spec("web", 81, Some("client"))).unwrap_err();
-    assert!(error.contains("needs level 4"), "{error}");
-    assert_eq!(by_client(&world), [false, false]);
-    raise(&mut world, 4);
     assert_eq!(by_client(&world), [true, false]);
     for (affinity, is_by_client) in [(None, false), (Some("client"), true)] {
         let mut behind = spec("gateway", 80, affinity);

@@ -137,11 +137,6 @@ fn answer(world: &mut World, line: &str) -> String {
             world.report(name, state);
             String::new()
         }
-        ["level", level] => {
-            let cluster = world.state.cluster.as_mut().expect("a swarm");
-            std::sync::Arc::make_mut(cluster).level = level.parse().expect("level");
-            String::new()
-        }
         ["advance", seconds] => {
             world.now += seconds.parse::<i64>().expect("seconds") * SECOND;
             String::new()
@@ -322,7 +317,6 @@ fn node_command(world: &mut World, verb: &str, name: &str, words: &[&str]) -> St
     let change = match verb {
         "add" => {
             let mut node = node(name);
-            node.newest_level = world.state.level();
             for (option, value) in options(words) {
                 match (option, value.split_once('=')) {
                     ("label", Some((k, v))) => {

@@ -1,8 +1,6 @@
 //! Tests version conflicts. An update carries the object version that the user last saw, and is refused if another user's update came
 //! first. A status report from a node does not cause a conflict.
 
-use std::sync::Arc;
-
 use super::world::*;
 use crate::model::*;
 
@@ -37,33 +35,30 @@ fn only_users_are_in_each_other_s_way() {
 
 #[test]
 fn a_service_that_was_rolled_back_meanwhile_cannot_be_saved() {
-    for (level, refusal) in [(3, None), (4, Some("update out of sequence"))] {
-        let mut world = World::new();
-        Arc::make_mut(world.state.cluster.as_mut().unwrap()).level = level;
-        let (id, spec) = ("s1".to_string(), service_spec("web", 1));
-        world.apply(Change::CreateService(CreateService { id: id.clone(), spec }));
-        let save = |version| {
-            Change::UpdateService(UpdateService {
-                id: id.clone(),
-                version,
-                spec: service_spec("web", 2),
-                rollback: false,
-            })
-        };
-        assert_eq!(
-            world.apply(save(world.state.services[&id].meta.version)).refused,
-            None
-        );
-        let seen = world.state.services[&id].meta.version;
-        let action = Some(TaskAction::UpdateStatus(SetUpdateStatus {
-            service_id: id.clone(),
-            rollback: true,
-            ..Default::default()
-        }));
-        let steps = vec![TaskStep { action }];
-        world.apply(Change::PlanTasks(PlanTasks { steps }));
-        assert_eq!(world.state.services[&id].spec, service_spec("web", 1));
-        let refused = world.apply(save(seen)).refused.map(|refused| refused.message);
-        assert_eq!(refused.as_deref(), refusal, "level {level}");
-    }
+    let mut world = World::new();
+    let (id, spec) = ("s1".to_string(), service_spec("web", 1));
+    world.apply(Change::CreateService(CreateService { id: id.clone(), spec }));
+    let save = |version| {
+        Change::UpdateService(UpdateService {
+            id: id.clone(),
+            version,
+            spec: service_spec("web", 2),
+            rollback: false,
+        })
+    };
+    assert_eq!(
+        world.apply(save(world.state.services[&id].meta.version)).refused,
+        None
+    );
+    let seen = world.state.services[&id].meta.version;
+    let action = Some(TaskAction::UpdateStatus(SetUpdateStatus {
+        service_id: id.clone(),
+        rollback: true,
+        ..Default::default()
+    }));
+    let steps = vec![TaskStep { action }];
+    world.apply(Change::PlanTasks(PlanTasks { steps }));
+    assert_eq!(world.state.services[&id].spec, service_spec("web", 1));
+    let refused = world.apply(save(seen)).refused.map(|refused| refused.message);
+    assert_eq!(refused.as_deref(), Some("update out of sequence"));
 }

@@ -1,13 +1,12 @@
 //! Tests when backups are due and late, what nodes are told, and how a restore stops and starts tasks.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use super::world::{World, node, service_spec};
 use crate::core::faults::{Facts, find};
 use crate::core::snapshot;
 use crate::core::volume_backups::cover::Cover;
-use crate::core::volume_backups::{LEVEL, due, labels};
+use crate::core::volume_backups::{due, labels};
 use crate::model::VolumeJobKind::{Backup, Prune, Restore};
 use crate::model::VolumeJobPhase::{Done, Failed, Swapping, Working};
 use crate::model::*;
@@ -21,7 +20,6 @@ pub fn accept(world: &mut World, change: Change) {
 /// The node `n1`, and a target.
 fn world() -> World {
     let mut world = World::new();
-    Arc::make_mut(world.state.cluster.as_mut().unwrap()).level = LEVEL;
     add_node(&mut world, "n1");
     let target = BackupTarget {
         repository: RepositoryItem {
@@ -41,10 +39,7 @@ fn world() -> World {
 }
 
 pub fn add_node(world: &mut World, id: &str) {
-    let node = Node {
-        newest_level: LEVEL,
-        ..node(id)
-    };
+    let node = Node { ..node(id) };
     accept(world, Change::CreateNode(CreateNode { node }));
 }
 

@@ -9,7 +9,7 @@ use crate::core::assign::assign;
 use crate::core::faults::{Facts, find};
 use crate::core::snapshot;
 use crate::core::state::is_wanted;
-use crate::core::volume_copies::{LEVEL, cover, failover, labels, plan};
+use crate::core::volume_copies::{cover, failover, labels, plan};
 use crate::model::*;
 
 const MINUTE: Nanos = 60 * SECOND;
@@ -17,7 +17,6 @@ const MINUTE: Nanos = 60 * SECOND;
 /// `db` runs on n1, and n2 has a whole copy of its two volumes.
 fn world(change: impl FnOnce(&mut ServiceSpec)) -> World {
     let mut world = World::new();
-    Arc::make_mut(world.state.cluster.as_mut().unwrap()).level = LEVEL;
     add_node(&mut world, "n1");
     create(&mut world, "db", &["data", "log"], change);
     world.settle();

@@ -2,10 +2,10 @@
 
 use super::script::run;
 
-/// Runs a script at level 5, in which `db` has run on `n1` before `n2` joined. Returns the output of the last command.
+/// Runs a script in which `db` has run on `n1` before `n2` joined. Returns the output of the last command.
 fn after(options: &str, script: &str) -> String {
     let begin = format!(
-        "level 5;node add n1;service create db {options};settle;node add n2;service create load --constraint node.hostname==n1;settle"
+        "node add n1;service create db {options};settle;node add n2;service create load --constraint node.hostname==n1;settle"
     );
     let transcript = run(&format!("{begin};{script}").replace(';', "\n"));
     let output = transcript

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{LEVEL, labels};
+use super::labels;
 use crate::core::moves::{Group, Users};
 use crate::core::placement::AFFINITY_LABEL;
 use crate::core::state::ClusterState;
@@ -144,9 +144,6 @@ fn obstacle(
     group: &Group,
     users: &[(&Service, &Task)],
 ) -> Option<String> {
-    if state.level() < LEVEL {
-        return Some(format!("copies need level {LEVEL} ('skep upgrade finish')"));
-    }
     let writes = |task: &Task| !volumes::written_by(state, task).is_empty();
     let of_user = |(service, task): &(&Service, &Task)| {
         let name = &service.spec.name;

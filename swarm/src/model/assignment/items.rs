@@ -31,7 +31,7 @@ pub struct Assignments {
     pub results_in: u64,
     #[prost(message, required, tag = "4")]
     pub changes: ItemChanges,
-    /// Stands for the peers in the resulting set. The node repeats the last digest when it opens a session. Older versions send none.
+    /// Stands for the peers in the resulting set. The node repeats the last digest when it opens a session.
     #[prost(bytes, tag = "5")]
     pub peers_digest: Vec<u8>,
     /// The changes of this COMPLETE set apply to [`Items::kept_peers`] instead of an empty set. The leader knew the node's digest.

@@ -23,7 +23,6 @@ fn items(count: u32) -> Items {
             hostname: format!("host{index}"),
             ready: true,
             mtu: 1450,
-            newest_level: LEVEL,
             ..PeerItem::default()
         })
     });
@@ -246,13 +245,10 @@ fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
 }
 
 #[test]
-fn a_node_of_an_earlier_version_is_not_tested_and_one_that_is_down_not_blamed() {
+fn a_node_that_is_down_is_not_blamed() {
     let mut net = Net::new(2);
-    let mut older = net.items.clone();
-    older.peers.get_mut("id2").unwrap().newest_level = 1;
-    net.nodes[0].set(&older, &Ways::new(), 1450, net.now);
     net.run(seconds(10), |_, _, _| true);
-    assert!(net.findings(1).is_empty() && !net.findings(2).is_empty());
+    assert!(!net.findings(2).is_empty());
     let mut down = net.items.clone();
     down.peers.get_mut("id1").unwrap().ready = false;
     net.nodes[1].set(&down, &Ways::new(), 1450, net.now);

@@ -4,7 +4,6 @@ use futures_util::future::join_all;
 use skep_sim::{Chance, Crash, Image};
 
 use super::*;
-use crate::raft::batch;
 
 const WRITERS: usize = 40;
 
@@ -25,21 +24,17 @@ async fn all_at_once(running: &RunningManager, changes: Vec<Change>) -> Vec<Resu
 }
 
 #[skep_sim_kernel::test]
-async fn concurrent_writers_share_their_fsyncs_from_level_5_on() {
-    let mut syncs = Vec::new();
-    for newest_level in [batch::LEVEL - 1, batch::LEVEL] {
-        let disk = SimDisk::new(Image::default());
-        let running = init_at(&disk, newest_level).await;
-        let before = disk.syncs();
-        let changes = (0..WRITERS).map(|number| network(&format!("n{number}")));
-        for answer in all_at_once(&running, changes.collect()).await {
-            answer.unwrap();
-        }
-        syncs.push(disk.syncs() - before);
-        running.stop().await;
+async fn concurrent_writers_share_their_fsyncs() {
+    let disk = SimDisk::new(Image::default());
+    let running = init_on(&disk).await;
+    let before = disk.syncs();
+    let changes = (0..WRITERS).map(|number| network(&format!("n{number}")));
+    for answer in all_at_once(&running, changes.collect()).await {
+        answer.unwrap();
     }
-    println!("fsyncs for {WRITERS} writers: {syncs:?}");
-    assert!(syncs[0] >= 2 * WRITERS && syncs[1] <= WRITERS / 2, "{syncs:?}");
+    let syncs = disk.syncs() - before;
+    running.stop().await;
+    assert!(syncs <= WRITERS / 2, "{syncs} fsyncs for {WRITERS} writers");
 }
 
 #[skep_sim_kernel::test]
