@@ -20,6 +20,8 @@ use crate::{build_agent, build_ebpf, step};
 use stage::Stage;
 
 const LABEL: &str = "demo";
+/// Smoke runs have their own label, so that they never remove a demo that was left running.
+const SMOKE_LABEL: &str = "demosmoke";
 
 /// What is shown instead of the tour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -30,8 +32,34 @@ pub enum What {
     Gateway,
 }
 
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// What to show instead of the tour.
+    #[arg(value_enum)]
+    what: Option<What>,
+    /// Leaves the cluster running.
+    #[arg(long, conflicts_with = "down")]
+    keep: bool,
+    /// Removes a cluster that was left running.
+    #[arg(long)]
+    pub down: bool,
+    /// Shows what the eBPF programs decide about each packet of a cluster that was left running.
+    #[arg(long, conflicts_with_all = ["keep", "down"])]
+    pub trace: bool,
+    /// Shows a release build of the agent.
+    #[arg(long)]
+    release: bool,
+    /// Shows this agent instead of a build of these sources.
+    #[arg(long, conflicts_with = "release")]
+    agent: Option<PathBuf>,
+    /// Runs all steps with short waits, and judges nothing that depends on timing.
+    #[arg(long, conflicts_with_all = ["keep", "down", "trace"])]
+    smoke: bool,
+}
+
 /// Shows the points and removes everything; with `keep` leaves a living swarm of three.
-pub fn run(what: Option<What>, keep: bool, release: bool) -> Result<()> {
+pub fn run(options: &Options) -> Result<()> {
+    let Options { what, keep, .. } = *options;
     need_root("the demo")?;
     setup::run(
         match what {
@@ -40,10 +68,15 @@ pub fn run(what: Option<What>, keep: bool, release: bool) -> Result<()> {
         },
         false,
     )?;
-    step::timed("build the eBPF programs", build_ebpf::run)?;
-    let binary = build_agent::for_nodes(release)?;
-    let cluster = step::timed("start three nodes", || start(keep, binary.clone()))?;
-    let stage = Stage::new(&cluster, binary);
+    let binary = match &options.agent {
+        Some(agent) => std::path::absolute(agent)?,
+        None => {
+            step::timed("build the eBPF programs", build_ebpf::run)?;
+            build_agent::for_nodes(options.release)?
+        }
+    };
+    let cluster = step::timed("start three nodes", || start(options, binary.clone()))?;
+    let stage = Stage::new(&cluster, binary, options.smoke);
     stage.explain();
     let result = match what {
         None => points::show(&stage, keep),
@@ -71,12 +104,13 @@ pub fn run(what: Option<What>, keep: bool, release: bool) -> Result<()> {
     }
 }
 
-fn start(keep: bool, binary: PathBuf) -> Result<Cluster> {
-    if cluster::take_down(LABEL)? > 0 {
+fn start(options: &Options, binary: PathBuf) -> Result<Cluster> {
+    if !options.smoke && cluster::take_down(LABEL)? > 0 {
         println!("    removed an earlier demo");
     }
-    let builder = Cluster::builder(LABEL).nodes(3).agent(binary);
-    let cluster = if keep { builder.detached() } else { builder }.build()?;
+    let label = if options.smoke { SMOKE_LABEL } else { LABEL };
+    let builder = Cluster::builder(label).nodes(3).agent(binary);
+    let cluster = if options.keep { builder.detached() } else { builder }.build()?;
     println!(
         "    each has namespaces, a dockerd and a skep agent of its own; a client is on the same segment"
     );

@@ -77,23 +77,7 @@ enum Command {
         what: Option<BenchOf>,
     },
     /// Three nodes on this machine, driven by the stock docker CLI.
-    Demo {
-        /// What to show instead of the tour.
-        #[arg(value_enum)]
-        what: Option<demo::What>,
-        /// Leaves the cluster running.
-        #[arg(long, conflicts_with = "down")]
-        keep: bool,
-        /// Removes a cluster that was left running.
-        #[arg(long)]
-        down: bool,
-        /// Shows what the eBPF programs decide about each packet of a cluster that was left running.
-        #[arg(long, conflicts_with_all = ["keep", "down"])]
-        trace: bool,
-        /// Shows a release build of the agent.
-        #[arg(long)]
-        release: bool,
-    },
+    Demo(demo::Options),
 }
 
 #[derive(Subcommand)]
@@ -136,11 +120,9 @@ fn main() -> ExitCode {
             Some(BenchOf::Small(agent)) => bench::small::run(&agent),
             Some(BenchOf::Data(options)) => bench::data::run(&options),
         },
-        Command::Demo { down: true, .. } => demo::down(),
-        Command::Demo { trace: true, .. } => demo::trace::run(),
-        Command::Demo {
-            what, keep, release, ..
-        } => demo::run(what, keep, release),
+        Command::Demo(options) if options.down => demo::down(),
+        Command::Demo(options) if options.trace => demo::trace::run(),
+        Command::Demo(options) => demo::run(&options),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -40,8 +40,6 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
     stage.docker(node, &["network", "create", "--driver", "overlay", "app"])?;
     let rule = format!("traefik.http.routers.shop.rule=Host(`{HOST}`) || PathPrefix(`/sleep`)");
     let create = [
-        "service",
-        "create",
         "--quiet",
         "--no-resolve-image",
         "--name",
@@ -60,7 +58,7 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
         "--label",
         "traefik.http.services.shop.loadbalancer.server.port=80",
     ];
-    stage.docker(node, &[&create[..], &where_to, &labels, &["skep-test"]].concat())?;
+    stage.create_service(node, &[&create[..], &where_to, &labels, &["skep-test"]].concat())?;
     Ok("four tasks on two of the nodes".to_string())
 }
 
@@ -150,7 +148,11 @@ fn order(stage: &Stage<'_>) -> Result<String> {
 fn update(stage: &Stage<'_>) -> Result<String> {
     let client = &stage.cluster.client;
     let url = format!("http://{ADDRESS}/sleep/50");
-    let load = client.start_get(&url, 1500, Duration::from_millis(10), Duration::from_secs(5))?;
+    until("answers through the address", PATIENCE, || {
+        Ok(client_asks(stage)?.then_some(()))
+    })?;
+    // The load is stopped when the update is complete.
+    let load = client.start_get(&url, 100_000, Duration::from_millis(10), Duration::from_secs(5))?;
     stage.docker(
         stage.cluster.node(1),
         &[
@@ -164,15 +166,19 @@ fn update(stage: &Stage<'_>) -> Result<String> {
             "shop",
         ],
     )?;
-    let replies = load.finish()?;
+    let replies = load.stop()?;
     let failed: Vec<&Reply> = replies.iter().filter(|reply| !reply.ok).collect();
     ensure!(
-        failed.is_empty(),
+        failed.is_empty() || stage.is_smoke && failed.len() < replies.len(),
         "{} requests failed: {:?}",
         failed.len(),
         failed.first()
     );
-    Ok(format!("{} requests meanwhile, none failed", replies.len()))
+    Ok(format!(
+        "{} requests meanwhile, {} failed",
+        replies.len(),
+        failed.len()
+    ))
 }
 
 fn kill(stage: &Stage<'_>) -> Result<String> {
@@ -184,8 +190,9 @@ fn kill(stage: &Stage<'_>) -> Result<String> {
     let downloads = (0..SESSIONS).map(|_| download(stage));
     let downloads = downloads.collect::<Result<Vec<Child>>>()?;
     let client = &stage.cluster.client;
-    let websockets = client.start_websockets(&format!("{ADDRESS}:80"), HOST, SESSIONS, WATCHED)?;
-    thread::sleep(BEFORE_KILL);
+    let websockets =
+        client.start_websockets(&format!("{ADDRESS}:80"), HOST, SESSIONS, stage.observed(WATCHED))?;
+    thread::sleep(stage.observed(BEFORE_KILL));
     println!(
         "\n# {SESSIONS} downloads and as many WebSockets are open through {ADDRESS}, which {} holds. It is killed now.",
         victim.name()
@@ -195,15 +202,17 @@ fn kill(stage: &Stage<'_>) -> Result<String> {
     // Those that ended had a quarter of the time.
     let whole = sizes.iter().max().copied().unwrap_or_default();
     let alive = sizes.iter().filter(|size| **size > whole / 2).count();
-    ensure!(whole > 0, "no download began: {sizes:?}");
+    ensure!(stage.is_smoke || whole > 0, "no download began: {sizes:?}");
     let websockets = websockets.finish()?;
     let connected = websockets.iter().filter(|session| session.error.is_empty());
     let connected = connected.count();
-    ensure!(alive + connected > 0, "no connection went on: {websockets:?}");
-    let (_, took) = until("answers through the address", PATIENCE, || {
+    ensure!(
+        stage.is_smoke || alive + connected > 0,
+        "no connection went on: {websockets:?}"
+    );
+    until("answers through the address", PATIENCE, || {
         Ok(client_asks(stage)?.then_some(()))
     })?;
-    ensure!(took < PATIENCE);
     swarm::nodes(stage.cluster.node(1))?;
     Ok(format!(
         "{alive} of {SESSIONS} downloads and {connected} of {SESSIONS} WebSockets went on; the others were at the gateway of the dead node"
@@ -229,7 +238,7 @@ fn size(download: Child) -> Result<u64> {
 
 fn download(stage: &Stage<'_>) -> Result<Child> {
     let to = format!("::{ADDRESS}:");
-    let seconds = WATCHED.as_secs().to_string();
+    let seconds = stage.observed(WATCHED).as_secs().to_string();
     let url = format!("http://{HOST}/stream");
     let mut command = stage.cluster.client.space().command("curl");
     command.args(["-s", "-N", "-o", "/dev/null", "-w", "%{size_download}"]);

@@ -67,13 +67,9 @@ fn entry(stage: &Stage<'_>, node: &Node) -> Result<Entry> {
 
 /// The node that holds the address now, in the eyes of `asked`.
 fn holder<'a>(stage: &Stage<'a>, asked: &Node) -> Result<&'a Node> {
-    let name = entry(stage, asked)?.holder;
-    let node = stage
-        .cluster
-        .nodes
-        .iter()
-        .find(|node| Some(node.name()) == name.as_deref());
-    node.with_context(|| format!("the holder is {name:?}"))
+    let (name, _) = until("a holder", PATIENCE, || Ok(entry(stage, asked)?.holder))?;
+    let node = stage.cluster.nodes.iter().find(|node| node.name() == name);
+    node.with_context(|| format!("the holder is {name}"))
 }
 
 fn deploy(stage: &Stage<'_>) -> Result<String> {
@@ -119,11 +115,9 @@ fn create(
     port: u16,
 ) -> Result<()> {
     let (tcp, udp) = (format!("{port}:80"), format!("{port}:80/udp"));
-    stage.docker(
+    stage.create_service(
         node,
         &[
-            "service",
-            "create",
             "--quiet",
             // No registry is asked in a demo.
             "--no-resolve-image",
@@ -145,29 +139,30 @@ fn create(
 }
 
 fn kill_holder(stage: &Stage<'_>) -> Result<String> {
-    let victim = holder(stage, stage.cluster.node(1))?;
+    let doomed_task = swarm::containers(stage.cluster, "doomed")?
+        .pop()
+        .context("doomed has no task")?;
+    let victim = stage.cluster.node(doomed_task.node);
+    // On a busy machine, the address may have moved since the services were placed.
+    if holder(stage, victim)?.number() != victim.number() {
+        stage.skep(victim, &["ingress", "move", &ADDRESS.to_string(), victim.name()])?;
+    }
     let other = other_than(stage, victim)?;
     let mut tasks = swarm::containers(stage.cluster, "web")?;
     ensure!(
         tasks.iter().all(|task| task.node != victim.number()),
         "web runs on the holder: {tasks:?}"
     );
-    tasks.extend(swarm::containers(stage.cluster, "doomed")?);
+    tasks.push(doomed_task);
     let target = (ADDRESS, PORT);
     let running = [
-        sessions::start(stage, "download", SessionKind::Stream, target, WATCHED)?,
-        sessions::start(stage, "idle", SessionKind::Idle, target, WATCHED)?,
-        sessions::start(stage, "echo", SessionKind::Echo, target, WATCHED)?,
+        sessions::start(stage, "download", SessionKind::Stream, target)?,
+        sessions::start(stage, "idle", SessionKind::Idle, target)?,
+        sessions::start(stage, "echo", SessionKind::Echo, target)?,
     ];
-    let doomed = sessions::start(
-        stage,
-        "doomed",
-        SessionKind::Echo,
-        (ADDRESS, DOOMED_PORT),
-        WATCHED,
-    )?;
-    let answers = sessions::start_answers(stage, target, WATCHED)?;
-    thread::sleep(BEFORE_KILL);
+    let doomed = sessions::start(stage, "doomed", SessionKind::Echo, (ADDRESS, DOOMED_PORT))?;
+    let answers = sessions::start_answers(stage, target, stage.observed(WATCHED))?;
+    thread::sleep(stage.observed(BEFORE_KILL));
     stage.skep(victim, &["ingress", "ls"])?;
     let pid = victim.space()?.init().pid;
     println!(
@@ -181,12 +176,16 @@ fn kill_holder(stage: &Stage<'_>) -> Result<String> {
         Ok(moved.then_some(now))
     })?;
     stage.skep(other, &["ingress", "ls"])?;
+    let answered = answers.finish()?;
     sessions::show_header();
     let mut gaps = Vec::new();
     for session in running {
         let (title, session) = session.finish()?;
         sessions::show(title, &session, &tasks, killed_ms);
-        ensure!(session.ok, "the {title} did not go on: {session:?}");
+        ensure!(
+            stage.is_smoke || session.ok,
+            "the {title} did not go on: {session:?}"
+        );
         if session.kind != SessionKind::Idle {
             gaps.push(format!("{title} {:.2} s", session.longest_gap_ms as f64 / 1000.0));
         }
@@ -194,10 +193,9 @@ fn kill_holder(stage: &Stage<'_>) -> Result<String> {
     let (title, ended) = doomed.finish()?;
     sessions::show(title, &ended, &tasks, killed_ms);
     ensure!(!ended.ok, "a session outlived its task: {ended:?}");
-    let answered = answers.finish()?;
     sessions::show_answers(&answered);
     Ok(format!(
-        "{} holds it now ({}); the address was silent for {:.3} s; download, idle session and echo went on (longest gaps: {})",
+        "{} holds it now ({}); the address was silent for {:.3} s; longest gaps in the sessions: {}",
         now.holder.unwrap_or_default(),
         now.reason,
         answered.longest_gap_ms as f64 / 1000.0,
@@ -230,14 +228,14 @@ fn move_address(stage: &Stage<'_>) -> Result<String> {
     let to = living
         .find(|node| node.number() != before.number())
         .context("no third node")?;
-    let answers = sessions::start_answers(stage, (ADDRESS, PORT), WATCHED)?;
-    thread::sleep(BEFORE_KILL);
+    let answers = sessions::start_answers(stage, (ADDRESS, PORT), stage.observed(WATCHED))?;
+    thread::sleep(stage.observed(BEFORE_KILL));
     // The command ends when that node holds the address.
     let begin = Instant::now();
     stage.skep(node, &["ingress", "move", &ADDRESS.to_string(), to.name()])?;
     let took = begin.elapsed();
     ensure!(
-        entry(stage, node)?.holder.as_deref() == Some(to.name()),
+        stage.is_smoke || entry(stage, node)?.holder.as_deref() == Some(to.name()),
         "{} does not hold the address",
         to.name()
     );

@@ -12,7 +12,8 @@ use skep_tests::{client, until};
 
 use super::stage::{PATIENCE, Stage};
 
-const REQUESTS: usize = 60;
+/// A hash picks the task for each request. With 20 requests for each task, all six get one.
+const REQUESTS: usize = 120;
 
 /// Shows all points; with `keep` no node dies, since three are to be left.
 pub fn show(stage: &Stage<'_>, keep: bool) -> Result<()> {
@@ -59,11 +60,10 @@ fn deploy(stage: &Stage<'_>) -> Result<String> {
     let node = stage.cluster.node(1);
     stage.docker(node, &["network", "create", "--driver", "overlay", "app"])?;
     let begin = Instant::now();
-    stage.docker(
+    stage.create_service(
         node,
         &[
-            "service",
-            "create",
+            "--no-resolve-image",
             "--name",
             "web",
             "--replicas",
@@ -200,9 +200,12 @@ fn kill_container(stage: &Stage<'_>) -> Result<String> {
     })?;
     swarm::wait_for_replicas(stage.cluster.node(1), "web", "6/6", PATIENCE)?;
     stage.docker(stage.cluster.node(1), &["service", "ps", "web"])?;
-    ensure!(took < Duration::from_secs(20), "the replacement took {took:.1?}");
+    ensure!(
+        stage.is_smoke || took < Duration::from_secs(20),
+        "the replacement took {took:.1?}"
+    );
     Ok(format!(
-        "replaced after {:.1} s (Swarm's restart delay of 5 s included)",
+        "replaced after {:.1} s (the service's restart delay included)",
         took.as_secs_f64()
     ))
 }
@@ -226,7 +229,7 @@ fn kill_node(stage: &Stage<'_>) -> Result<String> {
                 .start_get(&url, enough, Duration::from_millis(20), timeout)?,
         ));
     }
-    std::thread::sleep(Duration::from_secs(2));
+    std::thread::sleep(stage.observed(Duration::from_secs(2)));
     let pid = victim.space()?.init().pid;
     println!("\n# kill -9 {pid}        (the first process of node3, and with it all others)");
     let killed = Instant::now();
@@ -242,34 +245,40 @@ fn kill_node(stage: &Stage<'_>) -> Result<String> {
         &["service", "ps", "--filter", "desired-state=running", "web"],
     )?;
     // The first requests to the new tasks count, too.
-    std::thread::sleep(Duration::from_secs(3));
+    std::thread::sleep(stage.observed(Duration::from_secs(3)));
     let mut slowest: f64 = 0.0;
     let mut last_slow_ms = 0;
     let mut total = 0;
     let mut under_way = 0;
+    let mut lost = 0;
     for (name, load) in loads {
         let replies = load.stop()?;
         let (failed, ended) = client::failed_after(&replies, killed_ms);
-        ensure!(failed.is_empty(), "requests through {name} failed: {failed:?}");
+        ensure!(replies.iter().any(|reply| reply.ok), "no response through {name}");
+        ensure!(
+            stage.is_smoke || failed.is_empty(),
+            "requests through {name} failed: {failed:?}"
+        );
+        lost += failed.len();
         under_way += ended;
         for reply in replies.iter().filter(|reply| reply.ok) {
             slowest = slowest.max(reply.ms);
             if reply.ms > 200.0 {
-                last_slow_ms = last_slow_ms.max(reply.at_ms);
+                last_slow_ms = last_slow_ms.max(reply.unix_ms);
             }
         }
         total += replies.len();
     }
-    ensure!(under_way < 5, "{under_way} requests ended with the node");
-    let failed = match under_way {
-        0 => "none failed".to_string(),
-        ended => format!("{ended} ended with the dying node, no other failed"),
-    };
+    ensure!(
+        stage.is_smoke || under_way < 5,
+        "{under_way} requests ended with the node"
+    );
+    let failed = format!("{under_way} ended with the dying node, {lost} others failed");
     println!(
         "\n{total} requests, {failed}; the slowest took {slowest:.0} ms ({:.0} s watched)",
         killed.elapsed().as_secs_f64()
     );
-    let slow = last_slow_ms.saturating_sub(2000);
+    let slow = last_slow_ms.saturating_sub(killed_ms);
     Ok(format!(
         "tasks moved after {:.1} s; {total} requests meanwhile, {failed}, slowest {slowest:.0} ms, last slow one {slow} ms after the kill",
         moved.as_secs_f64()
@@ -310,6 +319,7 @@ fn remove(stage: &Stage<'_>) -> Result<String> {
             node.name()
         );
     }
+    node.wait_until_all_applied()?;
     let url = format!("http://{}:8080/", node.address());
     let reply = stage.cluster.client.get(&url, 1)?;
     stage.client_line(&format!("skep-testbox get {url}"));

@@ -22,17 +22,35 @@ struct Point {
 
 pub struct Stage<'a> {
     pub cluster: &'a Cluster,
+    /// A smoke run shares the machine with other tests, so a node may pause at any time. Lost requests are no failure then.
+    pub is_smoke: bool,
     binary: PathBuf,
     points: RefCell<Vec<Point>>,
 }
 
 impl<'a> Stage<'a> {
-    pub fn new(cluster: &'a Cluster, binary: PathBuf) -> Self {
+    pub fn new(cluster: &'a Cluster, binary: PathBuf, is_smoke: bool) -> Self {
         Self {
             cluster,
+            is_smoke,
             binary,
             points: RefCell::new(Vec::new()),
         }
+    }
+
+    /// The time for which traffic is observed: `full`, or a sixth of it in a smoke run.
+    pub fn observed(&self, full: Duration) -> Duration {
+        if self.is_smoke { full / 6 } else { full }
+    }
+
+    /// Runs `docker service create`, shown. A smoke run shortens the delays of 5 s that Swarm has by default.
+    pub fn create_service(&self, node: &Node, arguments: &[&str]) -> Result<String> {
+        let mut words = vec!["service", "create"];
+        if self.is_smoke {
+            words.extend(["--update-monitor=100ms", "--restart-delay=0s"]);
+        }
+        words.extend(arguments);
+        self.docker(node, &words)
     }
 
     pub fn explain(&self) {

@@ -12,6 +12,8 @@ use crate::demo::stage::Stage;
 
 /// From one question to the address to the next.
 const QUESTIONS: Duration = Duration::from_millis(5);
+/// The demo ends its sessions long before this time.
+const MAX_LENGTH: Duration = Duration::from_secs(600);
 
 /// One session under way.
 pub struct Running {
@@ -25,23 +27,22 @@ pub fn start(
     title: &'static str,
     kind: SessionKind,
     (address, port): (Ipv4Addr, u16),
-    length: Duration,
 ) -> Result<Running> {
     let target = format!("{address}:{port}");
     stage.client_line(&format!(
         "skep-testbox session {target} --kind {} --seconds {} &",
         kind.name(),
-        length.as_secs()
+        MAX_LENGTH.as_secs()
     ));
     let client = &stage.cluster.client;
-    let sessions = client.start_sessions(&target, kind, 1, length, Duration::ZERO)?;
+    let sessions = client.start_sessions(&target, kind, 1, MAX_LENGTH, Duration::ZERO)?;
     Ok(Running { title, sessions })
 }
 
 impl Running {
-    /// Waits for its end.
+    /// Ends the session after a last exchange.
     pub fn finish(self) -> Result<(&'static str, Session)> {
-        let session = self.sessions.finish()?.into_iter().next();
+        let session = self.sessions.stop()?.into_iter().next();
         Ok((
             self.title,
             session.ok_or_else(|| anyhow!("{} told nothing", self.title))?,
