@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, ResponseCode};
 use hickory_proto::rr::RData;
+use hickory_server::zone_handler::Catalog;
 use skep_fuzz::{Format, Run, Target, reach};
 
+use crate::catalog;
 use crate::core::cache::Cache;
 use crate::core::message::{
-    MAX_QUERY, Request, Step, Transport, UDP_PAYLOAD, ask_by_tcp, respond, respond_outside, says_malformed,
+    MAX_QUERY, Request, Step, Transport, UDP_PAYLOAD, ask_by_tcp, respond, says_malformed,
 };
 use crate::core::replies::Replies;
 use crate::table::{Client, Table, Zone};
@@ -59,7 +61,9 @@ fn fuzzing_finds_a_planted_bug() {
 }
 
 fn start() -> Run {
-    let (table, zones) = (Arc::new(table()), zones());
+    let table = Arc::new(table());
+    let catalog = catalog::build(zones());
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let query = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x07example\x03com\0\0\x01\0\x01";
     let Step::Forward(request) = respond(&table, OPEN, query, Transport::Udp, 0) else {
         panic!("example.com is forwarded");
@@ -67,7 +71,7 @@ fn start() -> Run {
     Box::new(move |input| {
         let input = &input[..input.len().min(MAX_QUERY)];
         ask_from_inside(&table, input);
-        ask_from_outside(&zones, input);
+        runtime.block_on(ask_from_outside(&catalog, input));
         let answer = Message::from_vec(input).ok();
         if let Some(answer) = answer.filter(|answer| answer.metadata.message_type == MessageType::Response) {
             pass_on(&request, query, &answer);
@@ -151,8 +155,8 @@ fn ask_from_inside(table: &Arc<Table>, query: &[u8]) {
     }
 }
 
-fn ask_from_outside(zones: &Zones, query: &[u8]) {
-    if let Some(bytes) = respond_outside(zones, query, Transport::Udp, 1) {
+async fn ask_from_outside(catalog: &Catalog, query: &[u8]) {
+    if let Some(bytes) = catalog::respond(catalog, STRANGER, query, Transport::Udp).await {
         let reply = check_reply(query, &bytes, Transport::Udp);
         assert!(
             !reply.metadata.recursion_available,

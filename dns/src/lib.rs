@@ -12,10 +12,10 @@
 //! There are two tasks, one for UDP and one for TCP, each with a limited number of child tasks. Both
 //! read the table from a watch channel. A [`Handle`] serves more sockets, which the agent opens on the loopback of each container.
 //!
-//! This crate uses hickory only for the message format. Hickory's server starts one task per datagram, accepts unlimited connections
-//! and logs each query. Hickory's resolver keeps only the records of an upstream answer. Skep's own server and forwarder are short,
-//! and their limits are easy to see.
+//! hickory-server answers outside clients (`catalog.rs`), behind Skep's own listeners, which give each client a fair share. Queries of
+//! containers use only hickory's message format, because their names depend on the client and belong to no zone.
 
+mod catalog;
 pub mod core;
 mod counts;
 #[cfg(test)]

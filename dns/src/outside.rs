@@ -12,12 +12,14 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use hickory_server::zone_handler::Catalog;
 use rustls::ServerConfig;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
 
+use crate::catalog;
 pub use crate::io::outside::Busy;
 use crate::io::outside::{Answers, Sockets};
 use crate::zones::Zones;
@@ -42,7 +44,7 @@ pub struct Outside {
 
 struct Channels {
     addresses: watch::Sender<BTreeSet<IpAddr>>,
-    zones: watch::Sender<Arc<Zones>>,
+    catalog: watch::Sender<Arc<Catalog>>,
 }
 
 impl Outside {
@@ -53,11 +55,11 @@ impl Outside {
     pub fn start(tls: Arc<ServerConfig>) -> io::Result<Outside> {
         let channels = Channels {
             addresses: watch::Sender::default(),
-            zones: watch::Sender::default(),
+            catalog: watch::Sender::default(),
         };
         let (standing, seen) = watch::channel(Standing::default());
         let mut keeper = Keeper {
-            answers: Arc::new(Answers::new(channels.zones.subscribe())),
+            answers: Arc::new(Answers::new(channels.catalog.subscribe())),
             tls,
             servers: BTreeMap::new(),
             standing,
@@ -78,7 +80,7 @@ impl Outside {
     /// From now on it answers this, and on these addresses.
     pub fn tell(&self, addresses: BTreeSet<IpAddr>, zones: Zones) {
         if let Some(channels) = &self.channels {
-            channels.zones.send_replace(Arc::new(zones));
+            channels.catalog.send_replace(Arc::new(catalog::build(zones)));
             channels.addresses.send_if_modified(|old| {
                 let is_new = *old != addresses;
                 *old = addresses;

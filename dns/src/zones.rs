@@ -1,5 +1,5 @@
 //! The swarm's DNS zones, which give outside clients the names and ports of services. All nodes serve these zones.
-//! `agent/src/core/zones.rs` fills them, and `core/authority.rs` answers from them. Names for containers are in `table.rs`.
+//! `agent/src/core/zones.rs` fills them, and `catalog.rs` answers from them. Names for containers are in `table.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ pub const SERVER: &str = "skep-dns";
 
 /// The zones by name: in lower case, without a dot at the end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Zones(BTreeMap<String, Names>);
+pub struct Zones(pub(crate) BTreeMap<String, Names>);
 
 /// Names of a zone, without the zone's own: `web`, and nothing for the zone itself.
 pub type Names = BTreeMap<String, Entry>;
@@ -56,16 +56,9 @@ impl Zones {
         known.ports.dedup();
     }
 
-    /// The zone that a name lies in, and the name without the zone's. `name`: in lower case, without a dot at the end.
-    pub fn find<'a, 'n>(&'a self, name: &'n str) -> Option<(&'a str, &'a Names, &'n str)> {
-        let dots = name
-            .match_indices('.')
-            .map(|(dot, _)| (&name[..dot], &name[dot + 1..]));
-        let mut splits = std::iter::once(("", name)).chain(dots);
-        splits.find_map(|(front, zone)| {
-            let (zone, names) = self.0.get_key_value(zone)?;
-            Some((zone.as_str(), names, front))
-        })
+    /// `name` is in lower case, and relative to the zone.
+    pub fn get(&self, zone: &str, name: &str) -> Option<&Entry> {
+        self.0.get(zone)?.get(name)
     }
 
     pub fn is_empty(&self) -> bool {

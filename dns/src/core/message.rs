@@ -1,5 +1,5 @@
 //! Parses a DNS query and writes the reply. Sets error codes such as REFUSED or NOTIMP, and truncates replies that are too large for
-//! UDP. `answer.rs` chooses the addresses for containers, and `authority.rs` chooses them for outside clients.
+//! UDP. `answer.rs` chooses the addresses for containers. Valid queries of outside clients go to `../catalog.rs`.
 
 use std::net::IpAddr;
 
@@ -8,9 +8,7 @@ use hickory_proto::rr::rdata::{A, AAAA, PTR};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
 use super::answer::{Answer, Kind, Question, TTL_S, answer};
-use super::authority;
 use crate::table::Table;
-use crate::zones::Zones;
 
 /// Bytes of a UDP reply that no path fragments (DNS flag day 2020), and what we offer to others.
 pub const UDP_PAYLOAD: u16 = 1232;
@@ -41,13 +39,13 @@ pub struct Request {
     metadata: Metadata,
     query: Query,
     has_edns: bool,
-    limit: usize,
+    limit: u16,
     /// Whether this server asks others for the client.
     recurses: bool,
 }
 
 /// Reads a query. The error is the reply to a query that cannot be answered, or `None` for a message that is no query.
-fn read(bytes: &[u8], transport: Transport, recurses: bool) -> Result<Request, Option<Vec<u8>>> {
+pub(crate) fn read(bytes: &[u8], transport: Transport, recurses: bool) -> Result<Request, Option<Vec<u8>>> {
     let header = bytes.first_chunk::<HEADER_LEN>().ok_or(None)?;
     if header[2] & 0x80 != 0 {
         return Err(None);
@@ -73,19 +71,11 @@ fn read(bytes: &[u8], transport: Transport, recurses: bool) -> Result<Request, O
     Err(Some(request.refuse(code)))
 }
 
-/// Answers a client outside of the swarm from its zones. `None`: the message is no query.
-pub fn respond_outside(zones: &Zones, bytes: &[u8], transport: Transport, turn: u64) -> Option<Vec<u8>> {
-    let request = match read(bytes, transport, false) {
-        Ok(request) => request,
-        Err(reply) => return reply,
-    };
-    let reply = authority::answer(zones, request.query.name(), request.query.query_type(), turn);
-    let mut message = request.response(reply.code);
-    message.metadata.authoritative = matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain);
-    message.answers = reply.answers;
-    message.authorities = reply.authorities;
-    message.additionals = reply.additionals;
-    Some(request.encode(message))
+/// The EDNS record of all messages that this server sends.
+pub(crate) fn edns() -> Edns {
+    let mut edns = Edns::new();
+    edns.set_max_payload(UDP_PAYLOAD);
+    edns
 }
 
 /// A reply that only says "ask by TCP", and is no longer than the query. `None`: the query cannot be answered by TCP either, or its
@@ -163,9 +153,13 @@ impl Request {
             metadata: message.metadata,
             query,
             has_edns: message.edns.is_some(),
-            limit: usize::from(limit),
+            limit,
             recurses,
         })
+    }
+
+    pub(crate) fn max_response_size(&self) -> u16 {
+        self.limit
     }
 
     pub fn query(&self) -> &Query {
@@ -180,9 +174,7 @@ impl Request {
         let mut query = self.query.clone();
         query.set_name(name);
         message.add_query(query);
-        let mut edns = Edns::new();
-        edns.set_max_payload(UDP_PAYLOAD);
-        message.set_edns(edns);
+        message.set_edns(edns());
         message
     }
 
@@ -239,9 +231,7 @@ impl Request {
         message.metadata.response_code = code;
         message.add_query(self.query.clone());
         if self.has_edns {
-            let mut edns = Edns::new();
-            edns.set_max_payload(UDP_PAYLOAD);
-            message.set_edns(edns);
+            message.set_edns(edns());
         }
         message
     }
@@ -253,7 +243,7 @@ impl Request {
             let Ok(bytes) = message.to_vec() else {
                 return self.server_failure();
             };
-            if bytes.len() <= self.limit {
+            if bytes.len() <= usize::from(self.limit) {
                 return bytes;
             }
             if !message.additionals.is_empty() {
@@ -266,7 +256,7 @@ impl Request {
                 let count = message.answers.len();
                 message
                     .answers
-                    .truncate((count * self.limit / bytes.len()).min(count - 1));
+                    .truncate((count * usize::from(self.limit) / bytes.len()).min(count - 1));
                 message.metadata.truncation = true;
             }
         }

@@ -1,13 +1,13 @@
 //! The sockets for clients outside of the swarm: UDP and TCP on port 53, and TLS on port 853 (RFC 7858). Limits the number of
-//! connections, and reports ports that are in use. `core/authority.rs` makes the answers, and `core/quota.rs` limits their rate.
+//! connections, and reports ports that are in use. `catalog.rs` makes the answers, and `core/quota.rs` limits their rate.
 
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use hickory_server::zone_handler::Catalog;
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use skep_plumbing::{accept, chain};
@@ -24,9 +24,9 @@ use tracing::{debug, warn};
 use super::frames::{IDLE, read_query, write_reply};
 use super::send_buffer;
 use super::udp::{BATCH, ERROR_PAUSE, send};
-use crate::core::message::{MAX_QUERY, Transport, ask_by_tcp, respond_outside, says_malformed};
+use crate::catalog;
+use crate::core::message::{MAX_QUERY, Transport, ask_by_tcp, says_malformed};
 use crate::core::quota::{Quota, Verdict};
-use crate::zones::Zones;
 
 #[cfg(test)]
 mod tests;
@@ -129,8 +129,7 @@ fn bind(address: SocketAddr, kind: Type) -> io::Result<Socket> {
 async fn datagrams(socket: UdpSocket, answers: Arc<Answers>) -> Infallible {
     let mut buffer = vec![0; MAX_QUERY];
     loop {
-        let ready = socket.readable().await;
-        if let Err(error) = ready.and_then(|()| batch(&socket, &answers, &mut buffer)) {
+        if let Err(error) = batch(&socket, &answers, &mut buffer).await {
             warn!(error = %chain(&error), "receive a DNS query from outside");
             sleep(ERROR_PAUSE).await;
         }
@@ -139,13 +138,14 @@ async fn datagrams(socket: UdpSocket, answers: Arc<Answers>) -> Infallible {
     }
 }
 
-fn batch(socket: &UdpSocket, answers: &Answers, buffer: &mut [u8]) -> io::Result<()> {
+async fn batch(socket: &UdpSocket, answers: &Answers, buffer: &mut [u8]) -> io::Result<()> {
+    socket.readable().await?;
     for _ in 0..BATCH {
         let (length, client) = match socket.try_recv_from(buffer) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             received => received?,
         };
-        if let Some(reply) = answers.to_datagram(client, &buffer[..length]) {
+        if let Some(reply) = answers.to_datagram(client, &buffer[..length]).await {
             send(socket, client, &reply);
         }
     }
@@ -193,7 +193,7 @@ impl Connection<'_> {
         loop {
             let query = read_query(&mut stream).await?;
             self.wait_for_quota(1).await;
-            let reply = self.answers.reply(&query, Transport::Tcp);
+            let reply = self.answers.reply(self.client, &query, Transport::Tcp).await;
             let reply = reply.ok_or(ErrorKind::InvalidData)?;
             self.place.renew();
             write_reply(&mut stream, &reply).await?;
@@ -212,21 +212,19 @@ impl Connection<'_> {
 
 /// What all sockets share.
 pub struct Answers {
-    zones: watch::Receiver<Arc<Zones>>,
+    catalog: watch::Receiver<Arc<Catalog>>,
     quota: Mutex<Quota>,
     places: Places,
     started: Instant,
-    turn: AtomicU64,
 }
 
 impl Answers {
-    pub fn new(zones: watch::Receiver<Arc<Zones>>) -> Answers {
+    pub fn new(catalog: watch::Receiver<Arc<Catalog>>) -> Answers {
         Answers {
-            zones,
+            catalog,
             quota: Mutex::default(),
             places: Places::new(CONNECTIONS),
             started: Instant::now(),
-            turn: AtomicU64::new(0),
         }
     }
 
@@ -236,10 +234,10 @@ impl Answers {
             .spend(client.into(), questions, self.started.elapsed())
     }
 
-    fn to_datagram(&self, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
+    async fn to_datagram(&self, client: SocketAddr, query: &[u8]) -> Option<Vec<u8>> {
         let verdict = self.quota.lock().ask(client.ip().into(), self.started.elapsed());
         let reply = match verdict {
-            Verdict::Answer => self.reply(query, Transport::Udp)?,
+            Verdict::Answer => self.reply(client.ip(), query, Transport::Udp).await?,
             Verdict::SayLess => ask_by_tcp(query)?,
             Verdict::Ignore => return None,
         };
@@ -248,13 +246,8 @@ impl Answers {
         (!may_loop).then_some(reply)
     }
 
-    fn reply(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let zones = self.zones.borrow().clone();
-        respond_outside(
-            &zones,
-            query,
-            transport,
-            self.turn.fetch_add(1, Ordering::Relaxed),
-        )
+    async fn reply(&self, client: IpAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let catalog = self.catalog.borrow().clone();
+        catalog::respond(&catalog, client, query, transport).await
     }
 }

@@ -62,10 +62,7 @@ fn entry(items: &Items, alive: &[(u32, bool)], hosts: &[&str], name: &str) -> Op
         own: &["192.0.2.2".parse().unwrap(), "2001:db8::2".parse().unwrap()],
         hosts: &hosts.iter().map(ToString::to_string).collect(),
     };
-    let full = format!("{name}.{ZONE}");
-    let zones = zones(&scene);
-    let (_, names, front) = zones.find(&full)?;
-    names.get(front).cloned()
+    zones(&scene).get(ZONE, name).cloned()
 }
 
 fn addresses(items: &Items, alive: &[(u32, bool)], name: &str) -> Vec<String> {

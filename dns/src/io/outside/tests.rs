@@ -9,7 +9,7 @@ use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::zones::Entry;
+use crate::zones::{Entry, Zones};
 
 const ZONE: &str = "swarm.example.lan";
 const CLIENT: [u8; 4] = [127, 0, 9, 1];
@@ -22,7 +22,7 @@ fn answers() -> Arc<Answers> {
         ..Entry::default()
     };
     zones.add(ZONE, "web", entry);
-    Arc::new(Answers::new(watch::channel(Arc::new(zones)).1))
+    Arc::new(Answers::new(watch::channel(Arc::new(catalog::build(zones))).1))
 }
 
 fn question() -> Vec<u8> {
@@ -42,6 +42,15 @@ fn is_the_answer(reply: &[u8]) -> bool {
 async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> bool {
     write_reply(stream, &question()).await.unwrap();
     is_the_answer(&read_query(stream).await.unwrap())
+}
+
+/// Sends a datagram `count` times, and returns the responses.
+async fn flood(answers: &Answers, client: SocketAddr, datagram: &[u8], count: usize) -> Vec<Vec<u8>> {
+    let mut responses = Vec::new();
+    for _ in 0..count {
+        responses.extend(answers.to_datagram(client, datagram).await);
+    }
+    responses
 }
 
 async fn connect(client: [u8; 4], server: SocketAddr) -> TcpStream {
@@ -101,7 +110,7 @@ async fn a_client_is_answered_by_tcp_however_many_datagrams_bear_its_address() {
     let answers = answers();
     let client = SocketAddr::from((CLIENT, 4000));
     let question = question();
-    let replies = (0..1200).filter_map(|_| answers.to_datagram(client, &question));
+    let replies = flood(&answers, client, &question, 1200).await.into_iter();
     let (whole, short): (Vec<_>, Vec<_>) = replies.partition(|reply| is_the_answer(reply));
     assert_eq!((whole.len(), short.len()), (1000, 100));
     assert!(Message::from_vec(&short[0]).unwrap().metadata.truncation);
@@ -127,11 +136,15 @@ async fn a_client_is_answered_by_tcp_however_many_datagrams_bear_its_address() {
 #[tokio::test(start_paused = true)]
 async fn no_datagram_starts_a_loop_or_escapes_the_quota() {
     let answers = answers();
-    let from = |port, bytes: &[u8]| answers.to_datagram((CLIENT, port).into(), bytes);
-    let error = from(4000, &[0; 12]).unwrap();
+    let from = async |port: u16, bytes: &[u8]| answers.to_datagram((CLIENT, port).into(), bytes).await;
+    let error = from(4000, &[0; 12]).await.unwrap();
     assert!(says_malformed(&error));
-    assert_eq!(from(4000, &error), None, "a reply is answered");
-    assert_eq!(from(19, b"0123456789:;<=>?@ABCDEFG"), None, "chargen is answered");
-    assert!(is_the_answer(&from(53, &question()).unwrap()));
-    assert!((0..3000).filter_map(|_| from(4000, &[0; 12])).count() < 1000);
+    assert_eq!(from(4000, &error).await, None, "a reply is answered");
+    assert_eq!(
+        from(19, b"0123456789:;<=>?@ABCDEFG").await,
+        None,
+        "chargen is answered"
+    );
+    assert!(is_the_answer(&from(53, &question()).await.unwrap()));
+    assert!(flood(&answers, (CLIENT, 4000).into(), &[0; 12], 3000).await.len() < 1000);
 }
