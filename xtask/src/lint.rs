@@ -1,9 +1,11 @@
 //! `cargo xtask lint`: checks formatting, clippy and the licences of dependencies. Also checks the project's own rules
-//! (`lint/tidy.rs`), crate dependencies (`lint/arrows.rs`), import cycles (`lint/circles.rs`), and security advisories
-//! (`advisories.rs`). It works offline after `setup`.
+//! (`lint/tidy.rs`), crate dependencies (`lint/arrows.rs`), import cycles (`lint/circles.rs`), required packages
+//! (`lint/required.rs`), and security advisories (`advisories.rs`). It works offline after `setup`.
 
 mod arrows;
 mod circles;
+mod modules;
+mod required;
 mod tidy;
 
 use anyhow::{Result, bail};
@@ -37,6 +39,7 @@ fn check_sources() -> Vec<Result<()>> {
     vec![
         step::timed("tidy", tidy::run),
         step::timed("arrows", arrows::run),
+        step::timed("required packages", required::run),
         step::timed("advisories", advisories::check),
         step::timed("circles", || {
             circles::run(skep_tests::workspace(), &files::tracked()?)

@@ -2,14 +2,12 @@
 //!
 //! File A imports file B if A names something that B defines. `mod child;`, re-exports and tests do not count.
 
-mod modules;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 
-use self::modules::Imports;
+use super::modules::{self, Imports};
 
 /// `files`: all files of the repository, relative to `folder`.
 pub fn run(folder: &Path, files: &[String]) -> Result<()> {

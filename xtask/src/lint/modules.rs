@@ -14,13 +14,11 @@ pub type Imports = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 type Path = Vec<String>;
 
 /// Returns the text of a file.
-type Read<'a> = &'a dyn Fn(&str) -> Result<String>;
+pub type Read<'a> = &'a dyn Fn(&str) -> Result<String>;
 
 /// Reads the crate whose first file is `root`.
 pub fn imports(root: &str, read: Read) -> Result<Imports> {
-    let mut modules = Modules::default();
-    let folder = root.rsplit_once('/').map_or("", |(folder, _)| folder);
-    modules.add(Vec::new(), root, folder, &parse(root, read)?, read)?;
+    let modules = Modules::read(root, read)?;
     let mut imports = Imports::new();
     for (place, module) in &modules.0 {
         for path in &module.named {
@@ -33,6 +31,19 @@ pub fn imports(root: &str, read: Read) -> Result<Imports> {
         }
     }
     Ok(imports)
+}
+
+/// The first segments of all paths in a crate, outside its tests. They include the names of the crates that it uses.
+pub fn path_roots(root: &str, read: Read) -> Result<BTreeSet<String>> {
+    let modules = Modules::read(root, read)?;
+    let paths = modules.0.values().flat_map(|module| {
+        module
+            .named
+            .iter()
+            .filter(|path| path.len() > 1)
+            .chain(&module.globs)
+    });
+    Ok(paths.filter_map(|path| path.first().cloned()).collect())
 }
 
 fn parse(file: &str, read: Read) -> Result<Vec<Item>> {
@@ -63,6 +74,13 @@ enum Target {
 }
 
 impl Modules {
+    fn read(root: &str, read: Read) -> Result<Modules> {
+        let mut modules = Modules::default();
+        let folder = root.rsplit_once('/').map_or("", |(folder, _)| folder);
+        modules.add(Vec::new(), root, folder, &parse(root, read)?, read)?;
+        Ok(modules)
+    }
+
     /// `folder`: where the files of child modules are.
     fn add(&mut self, place: Path, file: &str, folder: &str, items: &[Item], read: Read) -> Result<()> {
         let mut module = Module {
