@@ -50,11 +50,17 @@ pub fn run(agent: &Agent) -> Result<()> {
     cluster
         .node(1)
         .docker_ok(&["network", "create", "-d", "overlay", "app"])?;
-    for round in 1..=ROUNDS {
-        step::timed(&format!("round {round} of {ROUNDS}"), || deploy(&cluster))?;
+    let rounds = if agent.smoke { 1 } else { ROUNDS };
+    for round in 1..=rounds {
+        step::timed(&format!("round {round} of {rounds}"), || deploy(&cluster))?;
     }
     create(&cluster, true)?;
-    programs(&cluster)?;
+    if agent.smoke {
+        // The kernel's eBPF statistics stay off, because that setting applies to the whole machine.
+        under_load(&cluster, 5)?;
+    } else {
+        programs(&cluster)?;
+    }
     for node in &cluster.nodes {
         println!(
             "agent of {}: PSS {:.1} MiB",
@@ -151,16 +157,16 @@ fn replace(cluster: &Cluster) -> Result<Duration> {
 fn programs(cluster: &Cluster) -> Result<()> {
     let before = fs::read_to_string(STATISTICS).with_context(|| format!("read {STATISTICS}"))?;
     fs::write(STATISTICS, "1")?;
-    let result = under_load(cluster);
+    let result = under_load(cluster, 500);
     fs::write(STATISTICS, before)?;
     result
 }
 
-fn under_load(cluster: &Cluster) -> Result<()> {
+fn under_load(cluster: &Cluster, requests: usize) -> Result<()> {
     for node in &cluster.nodes {
         cluster
             .client
-            .get(&format!("http://{}:8080/", node.address()), 500)?;
+            .get(&format!("http://{}:8080/", node.address()), requests)?;
     }
     let node = cluster.node(1);
     println!("program           xlated   jited  verified      runs   ns/run   (node1)");

@@ -1,5 +1,5 @@
 //! Chooses the agent binary for a benchmark. The default is a release build of these sources, and `--debug` selects a debug build.
-//! `--agent` names another binary, such as an older build to compare with.
+//! `--agent` names another binary, such as an older build to compare with. `--smoke` only checks that the benchmark works.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -16,6 +16,9 @@ pub struct Agent {
     /// This agent instead of a build of these sources.
     #[arg(long, conflicts_with = "debug")]
     agent: Option<PathBuf>,
+    /// Only checks that the benchmark works, at the smallest size and with a debug build.
+    #[arg(long)]
+    pub smoke: bool,
 }
 
 impl Agent {
@@ -26,7 +29,7 @@ impl Agent {
             Some(agent) => Ok(std::path::absolute(agent)?),
             None => {
                 build_ebpf::run()?;
-                build_agent::for_nodes(!self.debug)
+                build_agent::for_nodes(!self.debug && !self.smoke)
             }
         }
     }
@@ -37,7 +40,7 @@ impl fmt::Display for Agent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.agent {
             Some(path) => write!(f, "The agent is {}, given with --agent.", path.display()),
-            None if self.debug => write!(f, "The agent is a debug build."),
+            None if self.debug || self.smoke => write!(f, "The agent is a debug build."),
             None => write!(f, "The agent is a release build."),
         }
     }

@@ -7,6 +7,7 @@ mod figures;
 mod overload;
 mod report;
 mod side;
+mod size;
 mod work;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use anyhow::{Result, ensure};
 use self::figures::{Figure, Measure};
 use self::report::Row;
 use self::side::Side;
+use self::size::Size;
 use super::agent::Agent;
 use crate::setup::{self, Purpose, need_root};
 use crate::step;
@@ -24,13 +26,13 @@ use crate::step;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// How often everything is measured, on each side in turn.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 5, default_value_if("smoke", "true", "1"))]
     rounds: usize,
-    /// These figures instead of all; any part of a name.
+    /// These figures instead of all; any part of a name. Without it, a smoke run skips those that are slow at any size.
     #[arg(long = "only")]
     only: Vec<String>,
     /// How many seconds the CPU is overloaded.
-    #[arg(long, default_value_t = 120)]
+    #[arg(long, default_value_t = size::FULL.overload.as_secs(), default_value_if("smoke", "true", "0"))]
     overload: u64,
     #[command(flatten)]
     agent: Agent,
@@ -40,7 +42,10 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     need_root("measuring")?;
     let wanted = |figure: &&Figure| {
-        options.only.is_empty() || options.only.iter().any(|part| figure.name.contains(part))
+        if options.only.is_empty() {
+            return !(options.agent.smoke && figure.is_slow);
+        }
+        options.only.iter().any(|part| figure.name.contains(part))
     };
     let figures: Vec<&Figure> = figures::ALL.iter().filter(wanted).collect();
     ensure!(
@@ -50,9 +55,17 @@ pub fn run(options: &Options) -> Result<()> {
     );
     setup::run(Purpose::BENCH, false)?;
     let binary = options.agent.binary()?;
-    let load = Duration::from_secs(options.overload);
-    let swarm = step::timed("start three nodes of Docker Swarm", || Side::swarm(load))?;
-    let skep = step::timed("start three nodes of Skep", || Side::skep(binary, load))?;
+    let size = if options.agent.smoke {
+        size::SMOKE
+    } else {
+        size::FULL
+    };
+    let size = Size {
+        overload: Duration::from_secs(options.overload),
+        ..size
+    };
+    let swarm = step::timed("start three nodes of Docker Swarm", || Side::swarm(size))?;
+    let skep = step::timed("start three nodes of Skep", || Side::skep(binary, size))?;
     let mut rows = Vec::new();
     let result = measure(options.rounds, &figures, [&swarm, &skep], &mut rows);
     report::of_rows(&figures, &rows).show(&options.agent)?;

@@ -20,21 +20,22 @@ use crate::setup::{self, Purpose, need_root};
 use crate::step;
 
 const PAUSE: Duration = Duration::from_millis(100);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The service notes when it starts and ends. After SIGTERM, it waits for the file `go`.
 const PROGRAM: &str = "now() { adjtimex | awk '/tv_sec/ { s = $2 } /tv_usec/ { printf \"%s.%06d\\n\", s, $2 }'; }
-now >> /db/times; trap 'until [ -e /db/go ]; do sleep 0.05; done; now >> /db/times; exit' TERM; sleep 1000000 & wait";
+trap 'until [ -e /db/go ]; do sleep 0.05; done; now >> /db/times; exit' TERM; now >> /db/times; sleep 1000000 & wait";
 
 /// What to measure.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// The size of the data in MB. The disk needs room for three times as much.
-    #[arg(long, default_value_t = 10_000)]
+    #[arg(long, default_value_t = 10_000, default_value_if("smoke", "true", "4"))]
     megabytes: u64,
     /// The file systems to measure on.
-    #[arg(long = "file-system", default_values = ["ext4", "xfs"])]
+    #[arg(long = "file-system", default_values = ["ext4", "xfs"], default_value_if("smoke", "true", "xfs"))]
     file_systems: Vec<String>,
     /// The seconds between two copies.
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 60, default_value_if("smoke", "true", "1"))]
     every: u64,
     /// Leaves rsync out.
     #[arg(long)]
@@ -88,7 +89,10 @@ pub fn run(options: &Options) -> Result<()> {
         }
         rows.push(format!("{system}|a restart in place|-|{restart:.2} s|-"));
         let copy = step::timed("keep a copy with Skep", || {
-            sh(source, &format!("rm -r {FOLDER}.moved-*; sync; fstrim /srv"))?;
+            sh(
+                source,
+                &format!("rm -r {FOLDER}.moved-*; sync -f /srv; fstrim /srv"),
+            )?;
             let container = swarm::containers(&cluster, "db")?
                 .pop()
                 .context("the service does not run")?;
@@ -153,11 +157,15 @@ fn with_rsync(source: &Node, target: &Node, megabytes: u64) -> Result<Figures> {
 /// Also returns the silence of a restart without a move, in seconds.
 fn with_skep(source: &Node, target: &Node, megabytes: u64) -> Result<(Figures, f64)> {
     let create = format!(
-        "service create --quiet --no-resolve-image --name db --stop-grace-period 30m --mount type=bind,src={FOLDER},dst=/db \
+        "service create --quiet --detach --no-resolve-image --name db --stop-grace-period 30m --mount type=bind,src={FOLDER},dst=/db \
          --label skep.volume.folders={FOLDER} --label skep.volume.unpin=true --constraint node.hostname=={} busybox sh -c",
         source.name()
     );
     source.docker_ok(&create.split(' ').chain([PROGRAM]).collect::<Vec<_>>())?;
+    swarm::wait_for_replicas(source, "db", "1/1", START_TIMEOUT)?;
+    wait::until("the service's signal handler", START_TIMEOUT, || {
+        sh(source, &format!("test -s {FOLDER}/times")).map(Some)
+    })?;
     source.skep(&[
         "volume",
         "move",
@@ -197,7 +205,7 @@ fn wait_for_phase(node: &Node, phase: &str) -> Result<(u64, Duration)> {
 
 /// Waits for the service's start with this number (from 1), and returns the seconds since the end before it.
 fn silence_before_start(node: &Node, start: usize) -> Result<f64> {
-    let (silence, _) = wait::every(PAUSE, "a start of the service", Duration::from_secs(120), || {
+    let (silence, _) = wait::every(PAUSE, "a start of the service", START_TIMEOUT, || {
         let text = sh(node, &format!("cat {FOLDER}/times"))?.stdout;
         let times: Vec<f64> = text.lines().map(str::parse).collect::<Result<_, _>>()?;
         Ok(times.get(2 * start - 2).map(|began| began - times[2 * start - 3]))

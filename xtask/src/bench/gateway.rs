@@ -28,7 +28,7 @@ use crate::step;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// How often everything is measured, with each proxy in turn.
-    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 6, default_value_if("smoke", "true", "1"), value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// How long each figure is measured each time.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=60))]
@@ -52,12 +52,14 @@ impl Options {
         if self.alone {
             return Peers::None;
         }
-        traefik::program().map(Peers::All).unwrap_or_else(|error| {
-            let note = format!("Traefik is left out: {error:#}.");
-            step::say(&note);
-            notes.push(note);
-            Peers::WithoutTraefik
-        })
+        traefik::program(!self.agent.smoke)
+            .map(Peers::All)
+            .unwrap_or_else(|error| {
+                let note = format!("Traefik is left out: {error:#}.");
+                step::say(&note);
+                notes.push(note);
+                Peers::WithoutTraefik
+            })
     }
 
     fn check(&self) -> Result<()> {
@@ -82,7 +84,7 @@ pub fn run(options: &Options) -> Result<()> {
     let (mut rows, mut notes) = (Vec::new(), Vec::new());
     let peers = options.peers(&mut notes);
     let places = step::timed(&format!("start {}", peers.sides().join(", ")), || {
-        Places::start(&binary, &peers)
+        Places::start(&binary, &peers, options.agent.smoke)
     })?;
     let result = measure(options, &places, &mut rows, &mut notes);
     let mut report = report::of_rows(&rows);
@@ -92,11 +94,12 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>, notes: &mut Vec<String>) -> Result<()> {
+    let smoke = options.agent.smoke;
     if [report::IDLE, report::CONNECTIONS, report::ROUTES]
         .iter()
         .any(|figure| options.wants(figure))
     {
-        let (count, note) = memory::connections()?;
+        let (count, note) = memory::connections(smoke)?;
         notes.push(note);
         rows.extend(step::timed("memory", || memory::measure(places, count))?);
     }
@@ -104,13 +107,13 @@ fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>, notes: &mut 
     // Half load is half of what the first work shows.
     let wanted = |work: &&Work| options.wants(work.name) || wants_latency && work.name == work::KEPT;
     let works: Vec<&Work> = work::ALL.iter().filter(wanted).collect();
-    let _awake = Awake::start(&testbox::build()?)?;
+    let _awake = (!smoke).then(|| Awake::start(&testbox::build()?)).transpose()?;
     let begin = Instant::now();
     let mut rates = SIDES.map(|_| Vec::new());
     for round in 0..options.rounds {
         for work in &works {
-            for (at, side) in places.sides.iter().enumerate() {
-                let sample = places.run(work, at, options.seconds)?;
+            let samples = places.for_each_proxy(|at| places.run(work, at, options.seconds))?;
+            for (at, (side, sample)) in places.sides.iter().zip(samples).enumerate() {
                 rows.push(Row::new(work.name, side, sample.answers_per_cpu_second()));
                 if work.name == work::KEPT {
                     rates[at].push(sample.answers_per_second());
@@ -119,14 +122,14 @@ fn measure(options: &Options, places: &Places, rows: &mut Vec<Row>, notes: &mut 
         }
         if wants_latency {
             let rate = half_load(&rates);
-            for (at, side) in places.sides.iter().enumerate() {
-                let latency = places.latency(at, rate, options.seconds)?;
+            let latencies = places.for_each_proxy(|at| places.latency(at, rate, options.seconds))?;
+            for (side, latency) in places.sides.iter().zip(latencies) {
                 rows.push(Row::new(report::P50, side, latency.p50));
                 rows.push(Row::new(report::P99, side, latency.p99));
             }
         }
         say(round + 1, options.rounds, begin.elapsed());
-        report::of_rows(rows).write()?;
+        report::of_rows(rows).write(smoke)?;
     }
     Ok(())
 }

@@ -25,15 +25,15 @@ use crate::step;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// Kills in each variant, and of keepalived in each round of variants.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, default_value_if("smoke", "true", "1"))]
     kills: usize,
     /// These variants instead of all.
-    #[arg(long = "variant", value_enum)]
+    #[arg(long = "variant", value_enum, default_value_if("smoke", "true", "plain"))]
     variants: Vec<Variant>,
     #[command(flatten)]
     agent: Agent,
     /// Seconds of stress-ng without a kill; 0 leaves out all that is measured under stress.
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 60, default_value_if("smoke", "true", "0"))]
     stress: u64,
     /// Kills under stress-ng.
     #[arg(long, default_value_t = 3)]
@@ -49,11 +49,14 @@ pub fn run(options: &Options) -> Result<()> {
     ensure!(options.kills > 0, "nothing to measure: --kills 0");
     setup::run(Purpose::BENCH, false)?;
     let binary = options.agent.binary()?;
-    let swarm = step::timed("start three nodes of Skep", || Swarm::start(&binary))?;
+    let smoke = options.agent.smoke;
+    let swarm = step::timed("start three nodes of Skep", || Swarm::start(&binary, smoke))?;
     let keepalived = if options.alone {
         None
     } else {
-        Some(step::timed("start three nodes of keepalived", Keepalived::start)?)
+        Some(step::timed("start three nodes of keepalived", || {
+            Keepalived::start(smoke)
+        })?)
     };
     let mut rows = Vec::new();
     let mut stressed = Value::Null;
@@ -89,7 +92,7 @@ fn measure(
             let done = round * variants.len() + place + 1;
             say(done, total, begin.elapsed(), &new);
             rows.extend(new);
-            report::of_rows(rows, stressed).write()?;
+            report::of_rows(rows, stressed).write(options.agent.smoke)?;
         }
     }
     drop(keepalived);

@@ -16,11 +16,10 @@ mod wireguard;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use skep_tests::testbox;
+use anyhow::{Context, Result, ensure};
 
 use self::contest::{Contest, Places};
-use self::place::Way;
+use self::place::{Testbox, Way};
 use self::report::{Measured, Row};
 use super::agent::Agent;
 use super::awake::Awake;
@@ -35,13 +34,13 @@ const QUICK_MS: u64 = 150;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// How often everything is measured, on each side in turn.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 10, default_value_if("smoke", "true", "1"), value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// How long each figure is measured each time.
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(20..=60_000))]
+    #[arg(long, default_value_t = 1000, default_value_if("smoke", "true", "20"), value_parser = clap::value_parser!(u64).range(20..=60_000))]
     ms: u64,
     /// Every figure within a few minutes; they say less.
-    #[arg(long, conflicts_with_all = ["rounds", "ms"])]
+    #[arg(long, conflicts_with_all = ["rounds", "ms", "smoke"])]
     quick: bool,
     /// These parts instead of all; any piece of a part's name.
     #[arg(long = "only")]
@@ -106,23 +105,31 @@ fn measure(
     binary: PathBuf,
     measured: &mut Measured,
 ) -> Result<()> {
+    let smoke = options.agent.smoke;
     // First, while nothing else runs.
     if options.wants(programs::NAME) {
-        measured.programs = step::timed("run the programs by themselves", programs::run)?;
+        measured.programs = step::timed("run the programs by themselves", || programs::run(smoke))?;
     }
     if options.wants(watching::NAME) {
-        measured.watching = step::timed("run them while somebody watches", watching::run)?;
+        measured.watching = step::timed("run them while somebody watches", || watching::run(smoke))?;
     }
     if contests.is_empty() && !options.wants(alone::NAME) {
         return Ok(());
     }
-    let places = Places::new(binary)?;
+    let testbox = Testbox::build(smoke)?;
+    let places = Places::new(binary, &testbox)?;
     let mut started = Vec::new();
     for contest in contests {
-        let ways: Result<Vec<Way>> = contest.sides.iter().map(|side| (side.way)(&places)).collect();
-        started.push((*contest, ways?));
+        let mut ways = Vec::new();
+        for side in contest.sides {
+            let way = (side.way)(&places)?;
+            way.wait_until_ready(&contest.works[0])
+                .with_context(|| format!("{}: {}", contest.name, side.name))?;
+            ways.push(way);
+        }
+        started.push((*contest, ways));
     }
-    let _awake = Awake::start(&testbox::build()?)?;
+    let _awake = (!smoke).then(|| Awake::start(&testbox.path)).transpose()?;
     let (rounds, begin) = (options.rounds(), Instant::now());
     let of_round: usize = contests.iter().map(|contest| contest.runs()).sum();
     let mut done = 0;
@@ -139,7 +146,7 @@ fn measure(
                 place::load_average()?,
             );
         }
-        report::of_all(contests, measured).write()?;
+        report::of_all(contests, measured).write(smoke)?;
     }
     if options.wants(alone::NAME) {
         measured.alone = places.skep.alone()?;

@@ -23,9 +23,9 @@ impl Report {
         Report { paragraphs, files }
     }
 
-    /// Writes the files, and returns their paths.
-    pub fn write(&self) -> Result<Vec<PathBuf>> {
-        let directory = skep_tests::target_dir().join("bench");
+    /// Writes the files, and returns their paths. A smoke run has its own folder, so it overwrites no real results.
+    pub fn write(&self, smoke: bool) -> Result<Vec<PathBuf>> {
+        let directory = skep_tests::target_dir().join(if smoke { "bench/smoke" } else { "bench" });
         fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
         let write = |(name, content): &(String, String)| {
             let path = directory.join(name);
@@ -35,10 +35,21 @@ impl Report {
         self.files.iter().map(write).collect()
     }
 
-    /// Prints which agent was measured, the tables and the notes. Then writes the files and prints their paths.
+    /// Prints which agent was measured, and then the report.
     pub fn show(&self, agent: &Agent) -> Result<()> {
-        println!("\n{agent}\n\n{}", self.paragraphs.join("\n\n"));
-        for path in self.write()? {
+        println!("\n{agent}");
+        self.print(agent.smoke)
+    }
+
+    /// Prints the tables and the notes. Then writes the files and prints their paths.
+    pub fn print(&self, smoke: bool) -> Result<()> {
+        println!("\n{}", self.paragraphs.join("\n\n"));
+        if smoke {
+            println!(
+                "\nThis was a smoke run. Its sizes are smaller than the tables say, so ignore the figures and the goals."
+            );
+        }
+        for path in self.write(smoke)? {
             println!("{}", path.display());
         }
         Ok(())

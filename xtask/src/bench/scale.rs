@@ -21,13 +21,18 @@ const UPDATES_PER_S: u32 = 50;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Options {
     /// The sizes of the swarms. Each has 30 tasks for each node.
-    #[arg(long, value_delimiter = ',', default_value = "250,1000,5000")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "250,1000,5000",
+        default_value_if("smoke", "true", "1")
+    )]
     nodes: Vec<u32>,
     /// For how many seconds services are updated.
-    #[arg(long, default_value_t = 600)]
+    #[arg(long, default_value_t = 600, default_value_if("smoke", "true", "1"))]
     seconds: u32,
     /// How many services are updated each second.
-    #[arg(long, default_value_t = UPDATES_PER_S)]
+    #[arg(long, default_value_t = UPDATES_PER_S, default_value_if("smoke", "true", "2"))]
     rate: u32,
     /// Lets all processes use all cores. By default, the managers get one half of the cores and the nodes get the other half.
     #[arg(long)]
@@ -35,6 +40,9 @@ pub struct Options {
     /// This build of `skep-scale` instead of a release build of these sources.
     #[arg(long)]
     program: Option<PathBuf>,
+    /// Only checks that the benchmark works, at the smallest size and with a debug build.
+    #[arg(long)]
+    smoke: bool,
 }
 
 /// One line of the table: a figure of a run, which may be divided by a second figure. Figures are named by JSON pointers.
@@ -114,33 +122,26 @@ const ROWS: &[Row] = &[
 
 /// Measures, prints a table, and writes target/bench/scale.json, also after an error.
 pub fn run(options: &Options) -> Result<()> {
-    let program = options.program.clone().map_or_else(build, Ok)?;
+    let program = options.program.clone().map_or_else(|| build(options.smoke), Ok)?;
     let mut runs = Vec::new();
     let result = options.nodes.iter().try_for_each(|nodes| {
         println!("{nodes} nodes");
         measure(&program, options, *nodes).map(|run| runs.push(run))
     });
-    let report = Report::new("scale", &json!(runs), vec![lay_out(&runs)]);
-    println!("\n{}", report.paragraphs.join("\n\n"));
-    for path in report.write()? {
-        println!("{}", path.display());
-    }
+    Report::new("scale", &json!(runs), vec![lay_out(&runs)]).print(options.smoke)?;
     result
 }
 
-fn build() -> Result<PathBuf> {
-    let mut cargo = step::cargo(&[
-        "build",
-        "--locked",
-        "--workspace",
-        "--release",
-        "--bin",
-        "skep-scale",
-    ]);
+fn build(debug: bool) -> Result<PathBuf> {
+    let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep-scale"]);
+    if !debug {
+        cargo.arg("--release");
+    }
     step::timed("build the benchmark", || {
         step::compile("build the benchmark", &mut cargo)
     })?;
-    Ok(skep_tests::target_dir().join("release/skep-scale"))
+    let profile = if debug { "debug" } else { "release" };
+    Ok(skep_tests::target_dir().join(profile).join("skep-scale"))
 }
 
 fn measure(program: &Path, options: &Options, nodes: u32) -> Result<Value> {
@@ -149,10 +150,10 @@ fn measure(program: &Path, options: &Options, nodes: u32) -> Result<Value> {
     fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
     let load = json!({
         "nodes": nodes,
-        "idle_s": 10,
+        "idle_s": if options.smoke { 0 } else { 10 },
         "updates_per_s": options.rate,
         "updates_s": options.seconds,
-        "is_pinned": !options.unpinned,
+        "is_pinned": !options.unpinned && !options.smoke,
         "folder": folder,
     });
     let output = Command::new(program)

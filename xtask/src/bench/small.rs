@@ -14,26 +14,45 @@ use super::usage;
 use crate::setup::{self, Purpose, need_root};
 use crate::step;
 
-const NODES: usize = 12;
-const MANAGERS: usize = 3;
-const STACKS: usize = 30;
 const PATIENCE: Duration = Duration::from_secs(300);
-/// The work of the deployment is over after this time.
-const SETTLE: Duration = Duration::from_secs(10);
-/// How long the swarm is left alone. The agent returns its unused memory once a minute.
-const IDLE: Duration = Duration::from_secs(60);
+
+struct Size {
+    nodes: usize,
+    managers: usize,
+    stacks: usize,
+    /// The work of the deployment is over after this time.
+    settle: Duration,
+    /// How long the swarm is left alone. The agent returns its unused memory once a minute.
+    idle: Duration,
+}
+
+const FULL: Size = Size {
+    nodes: 12,
+    managers: 3,
+    stacks: 30,
+    settle: Duration::from_secs(10),
+    idle: Duration::from_secs(60),
+};
+const SMOKE: Size = Size {
+    nodes: 2,
+    managers: 1,
+    stacks: 1,
+    settle: Duration::ZERO,
+    idle: Duration::from_millis(100),
+};
 
 /// Measures, prints a table, and writes target/bench/small.json.
 pub fn run(agent: &Agent) -> Result<()> {
     need_root("measuring")?;
     setup::run(Purpose::BENCH, false)?;
     let binary = agent.binary()?;
-    let nodes = || Cluster::builder("small").nodes(NODES);
+    let size = if agent.smoke { &SMOKE } else { &FULL };
+    let nodes = || Cluster::builder("small").nodes(size.nodes);
     let mut rows = step::timed("Docker Swarm", || {
-        measure("Docker Swarm", &nodes().without_agent().build()?)
+        measure("Docker Swarm", &nodes().without_agent().build()?, size)
     })?;
     rows.extend(step::timed("Skep", || {
-        measure("Skep", &nodes().agent(binary).build()?)
+        measure("Skep", &nodes().agent(binary).build()?, size)
     })?);
     let lines = rows.iter().map(|row| {
         let text = |key: &str| row[key].as_str().unwrap_or("-");
@@ -50,10 +69,10 @@ pub fn run(agent: &Agent) -> Result<()> {
 }
 
 /// Each stack is an overlay network and a service with two tasks.
-fn measure(side: &str, cluster: &Cluster) -> Result<Vec<Value>> {
-    swarm::form_with(cluster, MANAGERS)?;
+fn measure(side: &str, cluster: &Cluster, size: &Size) -> Result<Vec<Value>> {
+    swarm::form_with(cluster, size.managers)?;
     let first = cluster.node(1);
-    let names: Vec<String> = (0..STACKS).map(|number| format!("stack{number}")).collect();
+    let names: Vec<String> = (0..size.stacks).map(|number| format!("stack{number}")).collect();
     for name in &names {
         first.docker_ok(&["network", "create", "--driver", "overlay", name])?;
         let create = [
@@ -69,7 +88,7 @@ fn measure(side: &str, cluster: &Cluster) -> Result<Vec<Value>> {
     for name in &names {
         swarm::wait_for_replicas(first, name, "2/2", PATIENCE)?;
     }
-    sleep(SETTLE);
+    sleep(size.settle);
     let listed = swarm::nodes(first)?;
     let leads = |node: &&Node| {
         listed
@@ -77,7 +96,7 @@ fn measure(side: &str, cluster: &Cluster) -> Result<Vec<Value>> {
             .any(|[name, _, role]| name == node.name() && role == "Leader")
     };
     let leader = cluster.nodes.iter().find(leads).context("no manager leads")?;
-    let watched = [("leader", leader), ("worker", cluster.node(NODES))];
+    let watched = [("leader", leader), ("worker", cluster.node(size.nodes))];
     let mut rows: Vec<Value> = watched
         .iter()
         .map(|(role, _)| json!({"side": side, "role": role}))
@@ -90,7 +109,7 @@ fn measure(side: &str, cluster: &Cluster) -> Result<Vec<Value>> {
         }
     }
     let began = Instant::now();
-    sleep(IDLE);
+    sleep(size.idle);
     for (row, program, before, process) in processes {
         let percent = 100.0 * (usage::cpu_s(process)? - before) / began.elapsed().as_secs_f64();
         rows[row][format!("{program}_percent")] = percent.into();

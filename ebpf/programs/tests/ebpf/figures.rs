@@ -23,6 +23,7 @@ const PORTS: (u16, u16) = (1024, 65_023);
 /// So many flows are opened before they are established: the half-open ones must find room.
 const OPENED: u16 = 4096;
 const RUNS: u32 = 400_000;
+const SMOKE_RUNS: u32 = 100;
 const ROUNDS: usize = 7;
 /// Services beside those that are called.
 const SERVICES: [u16; 4] = [10, 100, 1000, 10_000];
@@ -46,6 +47,14 @@ const PORT_FAR: u16 = 81;
 const PORT_ESTABLISHED: u16 = 82;
 /// The port of the first of the other services.
 const PORT_OTHERS: u16 = 10_000;
+
+/// Returns `smoke` during `cargo xtask bench net --smoke`, and `full` otherwise.
+fn size<T>(full: T, smoke: T) -> T {
+    match std::env::var_os("SKEP_BENCH_SMOKE") {
+        Some(_) => smoke,
+        None => full,
+    }
+}
 
 /// Packets of one kind.
 struct Packets {
@@ -186,8 +195,8 @@ impl Bench {
 
     /// What a packet costs in the program itself.
     fn cost(&mut self, packets: &Packets) -> Price {
-        let own = self.run("nothing", packets, PORTS, RUNS);
-        let all = self.sent(packets, PORTS, RUNS);
+        let own = self.run("nothing", packets, PORTS, size(RUNS, SMOKE_RUNS));
+        let all = self.sent(packets, PORTS, size(RUNS, SMOKE_RUNS));
         all.beyond(&own)
     }
 
@@ -398,7 +407,8 @@ fn answers(lab: &Lab) -> [Packets; 2] {
 #[test]
 #[ignore = "a measurement of half a minute: `cargo xtask bench net` reads it"]
 fn what_a_packet_costs() {
-    let mut benches: Vec<Bench> = SERVICES.into_iter().map(Bench::new).collect();
+    let services = SERVICES.into_iter().take(size(SERVICES.len(), 1));
+    let mut benches: Vec<Bench> = services.map(Bench::new).collect();
     for bench in &mut benches {
         let (kinds, answers) = (kinds(&bench.lab), answers(&bench.lab));
         bench.establish(&kinds[2], &answers[0]);
@@ -406,7 +416,7 @@ fn what_a_packet_costs() {
         introduce(bench, &kinds[6]);
         bench.establish(&kinds[8], &accept(&bench.lab, PORT_ESTABLISHED));
     }
-    for round in 0..ROUNDS {
+    for round in 0..size(ROUNDS, 1) {
         for (bench, services) in benches.iter_mut().zip(SERVICES) {
             for packets in kinds(&bench.lab) {
                 let Price { ns, instructions } = bench.cost(&packets);
@@ -432,10 +442,10 @@ fn what_watching_costs() {
     bench.establish(&kinds[3], &answers[1]);
     introduce(&mut bench, &kinds[6]);
     for packets in &kinds {
-        for _ in 0..5 * ROUNDS {
-            let unwatched = bench.sent(packets, PORTS, WATCHED).ns;
+        for _ in 0..size(5 * ROUNDS, 1) {
+            let unwatched = bench.sent(packets, PORTS, size(WATCHED, SMOKE_RUNS)).ns;
             let watch = bench.lab.nodes[0].with(|d| d.watch()).expect("a watch");
-            let watched = bench.sent(packets, PORTS, WATCHED).ns;
+            let watched = bench.sent(packets, PORTS, size(WATCHED, SMOKE_RUNS)).ns;
             drop(watch);
             println!(
                 "{{\"packets\":\"{}\",\"unwatched\":{unwatched:.1},\"watched\":{watched:.1}}}",

@@ -3,17 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use serde_json::{Value, json};
-use skep_tests::Node;
+use anyhow::{Context, Result, bail};
+use serde_json::json;
+use skep_tests::{Node, wait};
 
 use super::api;
-use super::side::{Side, until};
+use super::side::{PATIENCE, Side, until};
 
-const REPLICAS: usize = 6;
-const CUT: Duration = Duration::from_secs(60);
-/// How long writes go on after a link is back.
-const AFTERWARDS: Duration = Duration::from_secs(40);
 /// Between two writes.
 const PACE: Duration = Duration::from_millis(200);
 
@@ -70,12 +66,12 @@ pub fn leader_to_write(side: &Side) -> Result<f64> {
 
 fn killed_to_running(side: &Side, pick: fn(&Side) -> Result<&Node>) -> Result<f64> {
     side.whole()?;
-    side.create("web", REPLICAS)?;
-    side.settled("web", REPLICAS, Instant::now())?;
+    side.create("web", side.size.replicas)?;
+    side.settled("web", side.size.replicas, Instant::now())?;
     let victim = pick(side)?;
     let begin = kill(victim)?;
     let took = until("its tasks elsewhere", begin, || {
-        Ok(side.running("web")?.len() == REPLICAS)
+        Ok(side.running("web")?.len() == side.size.replicas)
     })?;
     side.whole()?;
     clean(side)?;
@@ -96,12 +92,12 @@ pub fn cut_to_ready(side: &Side) -> Result<f64> {
     let cut = side.follower()?;
     let witness = other_than(side, cut)?;
     let path = format!("/nodes/{}", cut.name());
-    let state = || Ok(api::get(witness, &path)?["Status"]["State"].clone());
+    let state = || anyhow::Ok(api::get(witness, &path)?["Status"]["State"].clone());
     cut.cut()?;
-    std::thread::sleep(CUT);
-    let before: Result<Value> = state();
+    std::thread::sleep(side.size.cut);
+    let down = until("the node to be Down", Instant::now(), || Ok(state()? == "down"));
     cut.heal()?;
-    ensure!(before? == "down", "{} was never down", cut.name());
+    down?;
     let begin = Instant::now();
     let took = until("the node to be Ready", begin, || Ok(state()? == "ready"))?;
     side.whole()?;
@@ -114,18 +110,9 @@ pub fn cut_refusals(side: &Side) -> Result<f64> {
     let cut = side.follower()?;
     let witness = other_than(side, cut)?;
     cut.cut()?;
-    std::thread::sleep(CUT);
+    std::thread::sleep(side.size.cut);
     cut.heal()?;
-    let begin = Instant::now();
-    let (mut refused, mut accepted) = (0u32, 0u32);
-    while begin.elapsed() < AFTERWARDS {
-        match write(witness, &unique()?) {
-            Ok(()) => accepted += 1,
-            Err(_) => refused += 1,
-        }
-        std::thread::sleep(PACE);
-    }
-    ensure!(accepted > 0, "no write was ever accepted");
+    let refused = count_refusals(witness, side.size.after_cut, PACE)?;
     side.whole()?;
     clean(side)?;
     Ok(f64::from(refused))
@@ -139,23 +126,26 @@ pub fn leader_restart_refusals(side: &Side) -> Result<f64> {
     if leader.agent().is_err() {
         bail!("only an agent can be restarted without its containers");
     }
-    let (mut refused, mut accepted) = (0u32, 0u32);
-    std::thread::scope(|scope| {
+    let refused = std::thread::scope(|scope| {
         let restart = scope.spawn(|| leader.restart_agent());
-        let begin = Instant::now();
-        while begin.elapsed() < Duration::from_secs(8) {
-            match write(other, &unique()?) {
-                Ok(()) => accepted += 1,
-                Err(_) => refused += 1,
-            }
-            std::thread::sleep(PACE / 4);
-        }
-        restart.join().map_err(|_| anyhow::anyhow!("panicked"))?
+        let refused = count_refusals(other, side.size.during_restart, PACE / 4);
+        restart.join().map_err(|_| anyhow::anyhow!("panicked"))??;
+        refused
     })?;
-    ensure!(accepted > 0, "no write was ever accepted");
     side.whole()?;
     clean(side)?;
     Ok(f64::from(refused))
+}
+
+/// Writes for `period`, and then until a write is accepted. Returns the number of refused writes.
+fn count_refusals(node: &Node, period: Duration, pause: Duration) -> Result<u32> {
+    let begin = Instant::now();
+    let mut refused = 0;
+    wait::every(pause, "an accepted write", period + PATIENCE, || {
+        write(node, &unique()?).inspect_err(|_| refused += 1)?;
+        Ok((begin.elapsed() >= period).then_some(()))
+    })?;
+    Ok(refused)
 }
 
 fn other_than<'a>(side: &'a Side, node: &Node) -> Result<&'a Node> {

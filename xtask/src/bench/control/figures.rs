@@ -31,6 +31,17 @@ pub struct Figure {
     pub goal: Goal,
     /// At most so many rounds: some take minutes.
     pub rounds: usize,
+    /// The measurement waits for a node's timeout or builds more swarms, so no size makes it short.
+    pub is_slow: bool,
+}
+
+impl Figure {
+    const fn slow(self) -> Figure {
+        Figure {
+            is_slow: true,
+            ..self
+        }
+    }
 }
 
 const fn both(name: &'static str, measure: Measured, goal: Goal, rounds: usize) -> Figure {
@@ -39,6 +50,7 @@ const fn both(name: &'static str, measure: Measured, goal: Goal, rounds: usize) 
         measure: Measure::Both(measure),
         goal,
         rounds,
+        is_slow: false,
     }
 }
 
@@ -48,6 +60,7 @@ const fn floor(name: &'static str, measure: Measured, goal: Goal, rounds: usize)
         measure: Measure::Floor(measure),
         goal,
         rounds,
+        is_slow: false,
     }
 }
 
@@ -100,25 +113,29 @@ pub const ALL: &[Figure] = &[
         work::create_thousand,
         Goal::Ratio(0.67),
         1,
-    ),
+    )
+    .slow(),
     both(
         "leader killed to next write",
         faults::leader_to_write,
         Goal::AtMost(1.5),
         usize::MAX,
-    ),
+    )
+    .slow(),
     both(
         "leader killed to tasks elsewhere",
         faults::leader_to_tasks,
         Goal::AtMost(18.0),
         2,
-    ),
+    )
+    .slow(),
     both(
         "node killed to tasks elsewhere",
         faults::follower_to_tasks,
         Goal::AtMost(13.0),
         2,
-    ),
+    )
+    .slow(),
     floor(
         "leader restarted: writes refused",
         faults::leader_restart_refusals,
@@ -148,7 +165,8 @@ pub const ALL: &[Figure] = &[
         faults::cut_to_ready,
         Goal::AtMost(5.0),
         1,
-    ),
+    )
+    .slow(),
     both(
         "cut for 60 s, writes refused",
         faults::cut_refusals,

@@ -15,7 +15,6 @@ use crate::bench::stress::Stress;
 /// Per two cores.
 const BUSY: &str = "32";
 const WRITERS: &str = "3";
-const STARTING: usize = 60;
 /// Between two commands.
 const PACE: Duration = Duration::from_millis(500);
 /// Every so many writes a service is updated by the docker CLI, too.
@@ -26,12 +25,12 @@ const UNTIL_ENDED_S: u64 = 1800;
 
 /// Takes a finding, of a new run where the last one's was taken already.
 fn tell(side: &Side, take: fn(&mut Findings) -> &mut Option<f64>) -> Result<f64> {
-    if let Some(found) = take(&mut side.overload.1.borrow_mut()).take() {
+    if let Some(found) = take(&mut side.findings.borrow_mut()).take() {
         return Ok(found);
     }
     let mut findings = run(side)?;
     let found = take(&mut findings).take();
-    side.overload.1.replace(findings);
+    side.findings.replace(findings);
     found.context("a run finds everything")
 }
 
@@ -66,12 +65,16 @@ fn run(side: &Side) -> Result<Findings> {
         "--temp-path",
         disk,
     ];
-    let stress = Stress::start(&load, UNTIL_ENDED_S)?;
-    side.create("starting", STARTING)?;
+    let stress = side
+        .size
+        .stress
+        .then(|| Stress::start(&load, UNTIL_ENDED_S))
+        .transpose()?;
+    side.create("starting", side.size.starting)?;
     let (cluster, is_over) = (&side.cluster, AtomicBool::new(false));
     let (changes, commands) = std::thread::scope(|scope| {
         let watching = scope.spawn(|| watch_leader(cluster, &is_over));
-        let commands = give_commands(side, side.overload.0);
+        let commands = give_commands(side, side.size.overload);
         is_over.store(true, Ordering::Relaxed);
         let changes = watching.join().map_err(|_| anyhow!("panicked"))?;
         Ok::<_, anyhow::Error>((changes, commands?))
@@ -100,7 +103,7 @@ fn give_commands(side: &Side, period: Duration) -> Result<(Vec<f64>, u32)> {
     let begin = Instant::now();
     let (mut times, mut failures) = (Vec::new(), 0);
     for (number, node) in side.cluster.nodes.iter().cycle().enumerate() {
-        if begin.elapsed() > period {
+        if begin.elapsed() > period && number >= side.cluster.nodes.len() {
             break;
         }
         let start = Instant::now();

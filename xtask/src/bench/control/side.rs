@@ -9,12 +9,11 @@ use anyhow::{Context, Result, bail};
 use skep_tests::{Cluster, Node, swarm};
 
 use super::api;
+use super::size::Size;
 use crate::bench::usage;
 
 /// The longest anything may take before it counts as stuck.
-const PATIENCE: Duration = Duration::from_secs(180);
-/// The time between a node's join and the reading of its memory. The node's network starts in the background meanwhile.
-const SETTLE: Duration = Duration::from_secs(10);
+pub const PATIENCE: Duration = Duration::from_secs(180);
 /// Between two looks: short beside every figure, and long enough that looking takes little of the machine.
 const LOOK: Duration = Duration::from_millis(25);
 
@@ -32,23 +31,23 @@ pub struct Side {
     binary: Option<PathBuf>,
     /// PSS of the process that is the control plane, before there was a swarm and after, in KiB.
     pub memory: [f64; 2],
-    /// How long the CPU is overloaded, and what was found then and not told yet.
-    pub overload: (Duration, RefCell<Findings>),
+    pub size: Size,
+    pub findings: RefCell<Findings>,
 }
 
 impl Side {
     /// dockerd's own Swarm mode.
-    pub fn swarm(overload: Duration) -> Result<Self> {
-        Self::form("peer", None, overload)
+    pub fn swarm(size: Size) -> Result<Self> {
+        Self::form("peer", None, size)
     }
 
-    pub fn skep(binary: PathBuf, overload: Duration) -> Result<Self> {
-        Self::form("bench", Some(binary), overload)
+    pub fn skep(binary: PathBuf, size: Size) -> Result<Self> {
+        Self::form("bench", Some(binary), size)
     }
 
     /// Another swarm of the same kind, for what would take long to remove: all of it ends with the swarm, at once.
     pub fn another(&self) -> Result<Self> {
-        Self::form("crowd", self.binary.clone(), self.overload.0)
+        Self::form("crowd", self.binary.clone(), self.size)
     }
 
     /// A node of the same kind that is in no swarm.
@@ -56,17 +55,18 @@ impl Side {
         build("alone", 1, self.binary.as_ref())
     }
 
-    fn form(label: &str, binary: Option<PathBuf>, overload: Duration) -> Result<Self> {
+    fn form(label: &str, binary: Option<PathBuf>, size: Size) -> Result<Self> {
         let cluster = build(label, 3, binary.as_ref())?;
         let before = memory(cluster.node(3))?;
         swarm::form(&cluster)?;
-        std::thread::sleep(SETTLE);
+        std::thread::sleep(size.settle);
         let after = memory(cluster.node(3))?;
         Ok(Self {
             cluster,
             binary,
             memory: [before, after],
-            overload: (overload, RefCell::default()),
+            size,
+            findings: RefCell::default(),
         })
     }
 
@@ -75,7 +75,13 @@ impl Side {
         self.cluster.living().next().context("no node lives")
     }
 
+    /// Waits for the end of an election, if there is one.
     pub fn leader(&self) -> Result<&Node> {
+        let (leader, _) = skep_tests::until("a leader", PATIENCE, || self.current_leader().map(Some))?;
+        Ok(leader)
+    }
+
+    fn current_leader(&self) -> Result<&Node> {
         let rows = swarm::nodes(self.any()?)?;
         let leader = rows.iter().find(|[_, _, role]| role == "Leader");
         let name = &leader.with_context(|| format!("no leader: {rows:?}"))?[0];

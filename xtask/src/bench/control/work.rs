@@ -10,22 +10,10 @@ use super::api;
 use super::side::{Side, until, until_within};
 use crate::bench::usage;
 
-const REPLICAS: usize = 6;
-const SCALED: usize = 30;
-const MANY: usize = 120;
-const THOUSAND: usize = 1000;
-/// The longest that the first of them may take.
+/// The timeout for the first tasks of the largest service.
 const CROWD_STARTS: Duration = Duration::from_secs(600);
-/// As many of them as Docker's own Swarm gets to run before everything slows down.
-const FIRST: usize = 360;
 /// Between two looks at so many tasks: the answers are long.
 const SELDOM: Duration = Duration::from_millis(500);
-const LISTED: usize = 50;
-/// Requests whose median is told.
-const REQUESTS: usize = 100;
-/// Commands that wait for a service that never converges.
-const WAITING: usize = 50;
-const WATCHED: Duration = Duration::from_secs(10);
 
 fn seconds(time: Duration) -> f64 {
     time.as_secs_f64()
@@ -35,7 +23,7 @@ fn seconds(time: Duration) -> f64 {
 pub fn floor(side: &Side) -> Result<f64> {
     let begin = Instant::now();
     let ids = std::thread::scope(|scope| {
-        let runs: Vec<_> = (0..REPLICAS)
+        let runs: Vec<_> = (0..side.size.replicas)
             .map(|number| {
                 let node = &side.cluster.nodes[number % side.cluster.nodes.len()];
                 scope.spawn(move || Ok((node, node.engine(&["run", "-d", "skep-test"])?.ok()?)))
@@ -75,15 +63,15 @@ pub fn first_container(side: &Side) -> Result<f64> {
 /// `service create` of six to six running.
 pub fn create(side: &Side) -> Result<f64> {
     let begin = Instant::now();
-    side.create("web", REPLICAS)?;
-    let took = side.settled("web", REPLICAS, begin)?;
+    side.create("web", side.size.replicas)?;
+    let took = side.settled("web", side.size.replicas, begin)?;
     side.remove("web")?;
     Ok(seconds(took))
 }
 
 pub fn remove(side: &Side) -> Result<f64> {
-    side.create("web", REPLICAS)?;
-    side.settled("web", REPLICAS, Instant::now())?;
+    side.create("web", side.size.replicas)?;
+    side.settled("web", side.size.replicas, Instant::now())?;
     side.remove("web").map(seconds)
 }
 
@@ -99,17 +87,17 @@ fn scale(side: &Side, from: usize, to: usize) -> Result<f64> {
 }
 
 pub fn scale_up(side: &Side) -> Result<f64> {
-    scale(side, REPLICAS, SCALED)
+    scale(side, side.size.replicas, side.size.scaled)
 }
 
 pub fn scale_down(side: &Side) -> Result<f64> {
-    scale(side, SCALED, REPLICAS)
+    scale(side, side.size.scaled, side.size.replicas)
 }
 
 /// One after the other, without traffic, until six new ones run.
 pub fn update(side: &Side) -> Result<f64> {
-    side.create("web", REPLICAS)?;
-    side.settled("web", REPLICAS, Instant::now())?;
+    side.create("web", side.size.replicas)?;
+    side.settled("web", side.size.replicas, Instant::now())?;
     let old = side.running("web")?;
     let begin = Instant::now();
     side.any()?.docker_ok(&[
@@ -123,8 +111,8 @@ pub fn update(side: &Side) -> Result<f64> {
     ])?;
     let took = until("six new tasks", begin, || {
         let now = side.running("web")?;
-        let new = now.len() == REPLICAS && now.iter().all(|container| !old.contains(container));
-        Ok(new && side.known_to_run("web")? == REPLICAS)
+        let new = now.len() == side.size.replicas && now.iter().all(|container| !old.contains(container));
+        Ok(new && side.known_to_run("web")? == side.size.replicas)
     })?;
     side.remove("web")?;
     Ok(seconds(took))
@@ -132,14 +120,14 @@ pub fn update(side: &Side) -> Result<f64> {
 
 /// A container is killed; until six run again.
 pub fn replace(side: &Side) -> Result<f64> {
-    side.create("web", REPLICAS)?;
-    side.settled("web", REPLICAS, Instant::now())?;
+    side.create("web", side.size.replicas)?;
+    side.settled("web", side.size.replicas, Instant::now())?;
     let (number, id) = side.running("web")?.into_iter().next().context("no container")?;
     let begin = Instant::now();
     side.cluster.node(number).engine(&["kill", &id])?.ok()?;
     let took = until("the replacement", begin, || {
         let now = side.running("web")?;
-        Ok(now.len() == REPLICAS && now.iter().all(|(_, other)| *other != id))
+        Ok(now.len() == side.size.replicas && now.iter().all(|(_, other)| *other != id))
     })?;
     side.remove("web")?;
     Ok(seconds(took))
@@ -148,8 +136,8 @@ pub fn replace(side: &Side) -> Result<f64> {
 /// 120 tasks, 40 on each node.
 pub fn create_many(side: &Side) -> Result<f64> {
     let begin = Instant::now();
-    side.create("many", MANY)?;
-    let took = side.settled("many", MANY, begin)?;
+    side.create("many", side.size.many)?;
+    let took = side.settled("many", side.size.many, begin)?;
     side.remove("many")?;
     Ok(seconds(took))
 }
@@ -158,30 +146,32 @@ pub fn create_many(side: &Side) -> Result<f64> {
 pub fn create_thousand(side: &Side) -> Result<f64> {
     let side = side.another()?;
     let begin = Instant::now();
-    side.create("crowd", THOUSAND)?;
+    side.create("crowd", side.size.crowd)?;
     let took = until_within("the first of 1,000 tasks", begin, CROWD_STARTS, || {
         std::thread::sleep(SELDOM);
-        Ok(side.known_to_run("crowd")? >= FIRST)
+        Ok(side.known_to_run("crowd")? >= side.size.first)
     })?;
     Ok(seconds(took))
 }
 
 fn list(side: &Side, pick: fn(&Side) -> Result<&Node>) -> Result<f64> {
-    for number in 0..LISTED {
+    for number in 0..side.size.listed {
         side.create(&format!("listed{number}"), 0)?;
     }
     let node = pick(side)?;
     let mut times = Vec::new();
-    for _ in 0..REQUESTS {
+    for _ in 0..side.size.requests {
         let begin = Instant::now();
         let listed = api::get(node, "/services")?;
         times.push(begin.elapsed());
         ensure!(
-            listed.as_array().is_some_and(|all| all.len() == LISTED),
+            listed.as_array().is_some_and(|all| all.len() == side.size.listed),
             "{listed}"
         );
     }
-    let names: Vec<String> = (0..LISTED).map(|number| format!("listed{number}")).collect();
+    let names: Vec<String> = (0..side.size.listed)
+        .map(|number| format!("listed{number}"))
+        .collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     side.any()?
         .docker_ok(&[&["service", "rm"], &names[..]].concat())?;
@@ -213,7 +203,7 @@ pub fn waiting(side: &Side) -> Result<f64> {
     ];
     leader.docker_ok(&create)?;
     let mut waiting = Vec::new();
-    for number in 0..WAITING {
+    for number in 0..side.size.waiting {
         let mut command =
             leader.docker_command(&["service", "update", "--env-add", &format!("N={number}"), "never"]);
         command
@@ -221,16 +211,16 @@ pub fn waiting(side: &Side) -> Result<f64> {
             .stderr(std::process::Stdio::null());
         waiting.push(command.spawn().context("start a docker command")?);
     }
-    std::thread::sleep(WATCHED / 2);
+    std::thread::sleep(side.size.watched / 2);
     let used = cpu_seconds(leader)?;
-    std::thread::sleep(WATCHED);
+    std::thread::sleep(side.size.watched);
     let used = cpu_seconds(leader)? - used;
     for child in &mut waiting {
         child.kill().context("end a docker command")?;
         child.wait()?;
     }
     side.remove("never")?;
-    Ok(used / WATCHED.as_secs_f64())
+    Ok(used / side.size.watched.as_secs_f64())
 }
 
 /// The seconds that the control plane's process has run.

@@ -77,7 +77,9 @@ pub fn measure(
     let before = sent_bytes(source)?;
     change_pages(source, megabytes)?;
     next_instant(manager, now_s()?)?;
-    let sent_bytes = sent_bytes(source)? - before;
+    let after = sent_bytes(source)?;
+    // A new connection counts from zero.
+    let sent_bytes = after.checked_sub(before).unwrap_or(after);
 
     // About 150 pages a second, all over the files.
     let (files, pages) = (megabytes.div_ceil(FILE_MB), megabytes.min(FILE_MB) * MB / PAGE);

@@ -12,6 +12,8 @@ use super::report::{CONNECTIONS, IDLE, ROUTES, Row};
 
 /// Idle connections, if a process may open enough files.
 const MOST: u64 = 9000;
+/// The client opens this many connections at a time.
+const PER_BATCH: u64 = 50;
 /// The gateway plans its room for clients by the limit of open files. It closes idle connections early once half of that room is taken,
 /// and open requests take room too.
 const FILES_PER_CONNECTION: u64 = 4;
@@ -21,11 +23,12 @@ const PATIENCE: Duration = Duration::from_secs(60);
 struct Idle(Child);
 
 /// How many idle connections this machine allows, and a sentence for the report that says so.
-pub fn connections() -> Result<(u64, String)> {
+pub fn connections(smoke: bool) -> Result<(u64, String)> {
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE).context("read the limit of open files")?;
-    let count = MOST.min(files / FILES_PER_CONNECTION);
-    let reason = match count < MOST {
-        true => format!(" instead of {MOST}, because a process may open only {files} files (ulimit -Hn)"),
+    let wanted = if smoke { PER_BATCH } else { MOST };
+    let count = wanted.min(files / FILES_PER_CONNECTION);
+    let reason = match count < wanted {
+        true => format!(" instead of {wanted}, because a process may open only {files} files (ulimit -Hn)"),
         false => String::new(),
     };
     Ok((
@@ -41,15 +44,16 @@ pub fn measure(places: &Places, count: u64) -> Result<Vec<Row>> {
         rows.push(Row::new(IDLE, side, few.memory(at)?));
         rows.push(Row::new(ROUTES, side, many.memory(at)?));
     }
-    for (at, side) in sides.iter().enumerate() {
+    rows.extend(places.for_each_proxy(|at| {
+        let side = sides[at];
         let _idle = Idle::start(places, &few.url(at, false, ""), count)?;
         until(&format!("{count} connections with {side}"), PATIENCE, || {
             Ok((few.connections(at)? as u64 == count).then_some(()))
         })?;
         // The last ones get their answers.
         std::thread::sleep(Duration::from_secs(1));
-        rows.push(Row::new(CONNECTIONS, side, few.memory(at)?));
-    }
+        Ok(Row::new(CONNECTIONS, side, few.memory(at)?))
+    })?);
     Ok(rows)
 }
 
@@ -62,7 +66,7 @@ impl Idle {
             &format!("--clients={count}"),
             &format!("--requests={}", 2 * count),
             "--rps=0.001",
-            "--rate=50",
+            &format!("--rate={PER_BATCH}"),
             "--rate-period=10ms",
             url,
         ];

@@ -23,6 +23,7 @@ use crate::bench::statistics::{Summary, summarize};
 pub const SIDES: [&str; 5] = ["gateway", "HAProxy", "nginx", "Caddy", "Traefik"];
 
 const ROUTES: [usize; 2] = [10, 5000];
+const SMOKE_ROUTES: [usize; 2] = [1, 2];
 /// What the gateway takes in its container; its peers follow.
 const HTTP: u16 = 8080;
 const HTTPS: u16 = 8443;
@@ -67,6 +68,7 @@ pub struct Place {
 pub struct Places {
     /// The first of [`SIDES`], which run.
     pub sides: &'static [&'static str],
+    smoke: bool,
     run: Arc<Run>,
     client: Space,
     /// With the few routes, and with the many.
@@ -76,7 +78,7 @@ pub struct Places {
 }
 
 impl Places {
-    pub fn start(skep: &Path, peers: &Peers) -> Result<Self> {
+    pub fn start(skep: &Path, peers: &Peers, smoke: bool) -> Result<Self> {
         let testbox = testbox::build()?;
         let run = Run::begin("proxies")?;
         // Whatever fails from here on, the next run removes what is left.
@@ -104,18 +106,20 @@ impl Places {
             start_task(&task, &run.directory.join(name))?;
             others.push(task);
         }
+        let routes = if smoke { SMOKE_ROUTES } else { ROUTES };
         let place = |number: usize| {
             let name = format!("proxies{number}");
             let folder = run.directory.join(&name);
             let binds = prepare(&folder, skep)?;
             let space = start(&name, &binds)?;
             network::plug_in(&switch, &space, node_address(number))?;
-            Place::start(space, number, &folder, peers)
+            Place::start(space, number, routes[number - 1], &folder, peers)
         };
         let places = [place(1)?, place(2)?];
         others.push(switch);
         let all = Self {
             sides: peers.sides(),
+            smoke,
             run,
             client,
             places,
@@ -156,10 +160,26 @@ impl Places {
         command::run(&mut self.client(words), PATIENCE)?.ok()
     }
 
+    /// Measures the proxies in turn. A smoke run measures all at once, because wrk cannot run for less than a second.
+    pub fn for_each_proxy<T: Send>(&self, measure: impl Fn(usize) -> Result<T> + Sync) -> Result<Vec<T>> {
+        let proxies = 0..self.sides.len();
+        if !self.smoke {
+            return proxies.map(measure).collect();
+        }
+        let measure = &measure;
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = proxies.map(|at| scope.spawn(move || measure(at))).collect();
+            let results = threads.into_iter().map(|thread| thread.join());
+            results
+                .map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .collect()
+        })
+    }
+
     /// Has the proxy `at` work for so many seconds.
     pub fn run(&self, work: &Work, at: usize, seconds: u64) -> Result<Sample> {
         let place = &self.places[usize::from(work.many_routes)];
-        let mut client = work.client(seconds);
+        let mut client = work.client(seconds, self.smoke);
         client.push(place.url(at, work.is_tls, work.path));
         let (before, begin) = (place.cpu_time(at)?, Instant::now());
         let mut count = 0;
@@ -175,7 +195,7 @@ impl Places {
 
     /// Microseconds that requests take when so many come each second.
     pub fn latency(&self, at: usize, rate: f64, seconds: u64) -> Result<Summary> {
-        let log = self.run.directory.join("requests.log");
+        let log = self.run.directory.join(format!("requests{at}.log"));
         // h2load adds to it.
         fs::write(&log, "")?;
         let count = (rate * seconds as f64).max(CLIENTS).round();
@@ -205,11 +225,8 @@ impl Drop for Places {
 }
 
 impl Place {
-    fn start(space: Space, number: usize, folder: &Path, peers: &Peers) -> Result<Self> {
-        let hosts: Vec<String> = (0..ROUTES[number - 1])
-            .rev()
-            .map(|site| host(number, site))
-            .collect();
+    fn start(space: Space, number: usize, routes: usize, folder: &Path, peers: &Peers) -> Result<Self> {
+        let hosts: Vec<String> = (0..routes).rev().map(|site| host(number, site)).collect();
         let setting = |at: u16| Setting {
             hosts: &hosts,
             tasks: TASKS.map(node_address),

@@ -7,16 +7,17 @@ use anyhow::{Context, Result, ensure};
 
 use crate::step;
 
-/// Returns `traefik` from `PATH`. Otherwise lets micromamba install the build of conda-forge into `target/traefik`, once.
+/// Returns `traefik` from `PATH`. Otherwise, if `may_install`, lets micromamba install the build of conda-forge into `target/traefik`, once.
 ///
 /// # Errors
 /// Neither program is in `PATH`, or micromamba fails.
-pub fn program() -> Result<PathBuf> {
+pub fn program(may_install: bool) -> Result<PathBuf> {
     let prefix = skep_tests::target_dir().join("traefik");
     let installed = prefix.join("bin/traefik");
     if let Some(program) = in_path("traefik").or(installed.is_file().then(|| installed.clone())) {
         return Ok(program);
     }
+    ensure!(may_install, "it is not installed");
     let micromamba = in_path("micromamba").context("neither `traefik` nor `micromamba` is in PATH")?;
     let mut create = Command::new(micromamba);
     create.args([

@@ -21,8 +21,12 @@ pub struct Work {
 }
 
 impl Work {
-    pub fn client(&self, seconds: u64) -> Vec<String> {
+    /// The client's command line. A smoke run uses one connection, to keep the load low.
+    pub fn client(&self, seconds: u64, smoke: bool) -> Vec<String> {
         let mut all: Vec<String> = self.client.iter().map(ToString::to_string).collect();
+        if smoke && let Some(option) = all.iter().position(|word| word == "-c") {
+            all[option + 1] = "1".to_string();
+        }
         if self.client.last().is_some_and(|last| ["-d", "-D"].contains(last)) {
             all.push(seconds.to_string());
         }

@@ -20,7 +20,7 @@ use skep_tests::runs::Run;
 use skep_tests::space::Space;
 use skep_tests::{Client, network, testbox, until};
 
-use super::measure::{Seen, Watch};
+use super::measure::{SMOKE_LENGTH, Seen, Watch};
 
 /// Adverts and addresses.
 pub const ADVERTS: [(&str, Ipv4Addr); 2] = [
@@ -49,6 +49,7 @@ pub struct Keepalived {
     switch: Space,
     client: Client,
     nodes: Vec<Node>,
+    smoke: bool,
 }
 
 /// One kill, seen through the address of one interval of adverts.
@@ -59,7 +60,7 @@ pub struct Kill {
 }
 
 impl Keepalived {
-    pub fn start() -> Result<Self> {
+    pub fn start(smoke: bool) -> Result<Self> {
         let testbox = testbox::build()?;
         let run = Run::begin("peer")?;
         let switch = Space::start(&testbox, "switch", &[], false)?;
@@ -75,6 +76,7 @@ impl Keepalived {
             switch,
             client,
             nodes: Vec::new(),
+            smoke,
         };
         for number in 1..=NODES {
             let node = all.start_node(number)?;
@@ -168,7 +170,9 @@ impl Keepalived {
     /// One kill of the holder of each address, of both at once where it is the same node.
     pub fn kill_holders(&mut self) -> Result<Vec<Kill>> {
         let mut kills = Vec::new();
-        let mut left: Vec<usize> = (0..ADVERTS.len()).collect();
+        // A smoke run skips the short interval. On a busy machine, that address may move while the sessions open.
+        let addresses = if self.smoke { 1 } else { ADVERTS.len() };
+        let mut left: Vec<usize> = (0..addresses).collect();
         while let Some(first) = left.first() {
             let holders = self.whole()?;
             let victim = holders[*first];
@@ -181,9 +185,10 @@ impl Keepalived {
 
     /// Kills a node under load, starts it anew and waits until all is whole again.
     fn kill(&mut self, victim: usize, held: &[usize]) -> Result<Vec<Kill>> {
+        let length = if self.smoke { SMOKE_LENGTH } else { WATCHED };
         let mut watches = Vec::new();
         for (advert, address) in held.iter().map(|at| ADVERTS[*at]) {
-            watches.push((advert, Watch::start(&self.client, address, PORT, WATCHED)?));
+            watches.push((advert, Watch::start(&self.client, address, PORT, length)?));
         }
         std::thread::sleep(BEFORE_KILL);
         let killed_ms = self.nodes[victim].kill_now(&self.switch)?;
@@ -209,8 +214,10 @@ impl Keepalived {
         }
         let node = self.start_node(dead.number)?;
         self.nodes.insert(at, node);
-        // One advert of 1 s and more: until then it does not know who holds.
-        std::thread::sleep(Duration::from_secs(4));
+        if !self.smoke {
+            // One advert of 1 s and more: until then it does not know who holds.
+            std::thread::sleep(Duration::from_secs(4));
+        }
         self.whole()?;
         Ok(())
     }

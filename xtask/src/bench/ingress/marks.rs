@@ -106,10 +106,11 @@ pub fn wrong(cluster: &Cluster, dead: Option<u32>, begin_ms: u128) -> Result<usi
     Ok(count)
 }
 
-/// No living node has a mark left.
-pub fn none_left(cluster: &Cluster) -> Result<bool> {
+/// No living node has a mark left. A node forgets its marks when it restarts, but they stay in its log.
+pub fn none_left(cluster: &Cluster, restarted_ms: &[u128]) -> Result<bool> {
     for node in cluster.nodes.iter().filter(|node| node.is_alive()) {
-        let marks = of(node)?;
+        let mut marks = of(node)?;
+        marks.retain(|mark| mark.at_ms >= restarted_ms[node.number() - 1]);
         let last = |about| marks.iter().rfind(|mark| mark.about == about);
         if marks
             .iter()

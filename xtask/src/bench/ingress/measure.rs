@@ -20,6 +20,9 @@ const SESSIONS: [(SessionKind, usize, Duration); 4] = [
 /// New connections a second.
 const CONNECTS: u32 = 50;
 
+/// The duration of the traffic in a smoke run.
+pub const SMOKE_LENGTH: Duration = Duration::from_secs(2);
+
 /// Questions, sessions and new connections under way.
 pub struct Watch {
     answers: Answers,

@@ -1,6 +1,7 @@
 //! Runs the Skep swarm for `bench ingress`, and decides which connections count as lost. Depending on the variant, the killed node is
 //! the leader, runs a task, or dies just after the service was scaled.
 
+use std::cell::RefCell;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::{Cluster, Node, Session, command, until};
 
 use super::marks;
-use super::measure::{Seen, Watch};
+use super::measure::{SMOKE_LENGTH, Seen, Watch};
 
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 100);
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -91,16 +92,23 @@ pub struct Kill {
 pub struct Swarm {
     pub cluster: Cluster,
     binary: PathBuf,
+    smoke: bool,
+    replicas: usize,
+    /// The Unix time of each node's last restart, or 0.
+    restarted_ms: RefCell<Vec<u128>>,
 }
 
 impl Swarm {
-    pub fn start(binary: &Path) -> Result<Self> {
+    pub fn start(binary: &Path, smoke: bool) -> Result<Self> {
         let cluster = Cluster::builder("bench")
             .nodes(3)
             .agent(binary.to_path_buf())
             .build()?;
         swarm::form(&cluster)?;
         let all = Self {
+            smoke,
+            replicas: if smoke { 1 } else { REPLICAS },
+            restarted_ms: RefCell::new(vec![0; cluster.nodes.len()]),
             cluster,
             binary: binary.to_path_buf(),
         };
@@ -112,7 +120,7 @@ impl Swarm {
         all.create("everywhere", &spread, EVERYWHERE)?;
         for node in &all.cluster.nodes {
             let (name, constraint) = (service(node), format!("node.hostname!={}", node.name()));
-            let replicas = REPLICAS.to_string();
+            let replicas = all.replicas.to_string();
             all.create(
                 &name,
                 &["--replicas", &replicas, "--constraint", &constraint],
@@ -188,12 +196,12 @@ impl Swarm {
             swarm::wait_for_replicas(
                 node,
                 &service(member),
-                &format!("{REPLICAS}/{REPLICAS}"),
+                &format!("{0}/{0}", self.replicas),
                 PATIENCE,
             )?;
         }
         until("no mark on any node", PATIENCE, || {
-            Ok(marks::none_left(&self.cluster)?.then_some(()))
+            Ok(marks::none_left(&self.cluster, &self.restarted_ms.borrow())?.then_some(()))
         })?;
         until("a holder", PATIENCE, || self.holder(node))?;
         // A published port answers through every node before one of them goes.
@@ -221,7 +229,7 @@ impl Swarm {
 
     /// Moves the address to where the variant wants it; the node that holds it now and is to be killed.
     pub fn prepare(&self, variant: Variant) -> Result<&Node> {
-        let victim = self.victim(variant)?;
+        let (victim, _) = until("a node to kill", PATIENCE, || self.victim(variant).map(Some))?;
         let other = self.other(victim)?;
         // Also if it holds the address already: else that goes back to a better owner which was killed before.
         self.skep(other, &["ingress", "move", &ADDRESS.to_string(), victim.name()])?;
@@ -234,7 +242,7 @@ impl Swarm {
 
     /// Earlier kills may have left all tasks on one node; then scaling down would take one of the old ones.
     fn spread_anew(&self, node: &Node, name: &str) -> Result<()> {
-        for replicas in [0, REPLICAS] {
+        for replicas in [0, self.replicas] {
             self.scale(node, name, replicas)?;
         }
         Ok(())
@@ -262,12 +270,18 @@ impl Swarm {
         let index = self.index(other, victim)?;
         let begin_ms = unix_ms();
         let scaled = variant == Variant::Scaled;
-        let length = if scaled { WATCHED_SCALED } else { WATCHED };
+        let length = if scaled {
+            WATCHED_SCALED
+        } else if self.smoke {
+            SMOKE_LENGTH
+        } else {
+            WATCHED
+        };
         let began = Instant::now();
         let watch = Watch::start(&self.cluster.client, ADDRESS, port, length)?;
         std::thread::sleep(BEFORE_KILL);
         if scaled {
-            for replicas in [REPLICAS + 1, REPLICAS] {
+            for replicas in [self.replicas + 1, self.replicas] {
                 self.scale(other, &name, replicas)?;
             }
         }
@@ -277,7 +291,7 @@ impl Swarm {
             .collect();
         let left = length.saturating_sub(began.elapsed());
         ensure!(
-            left > LEAST_AFTER_KILL,
+            self.smoke || left > LEAST_AFTER_KILL,
             "only {left:.1?} of watching are left before the kill: the machine is too slow"
         );
         let killed_ms = victim.kill_now()?;
@@ -299,6 +313,7 @@ impl Swarm {
 
     /// Starts a killed node anew and waits until the swarm is whole.
     pub fn revive(&self, victim: &Node) -> Result<()> {
+        self.restarted_ms.borrow_mut()[victim.number() - 1] = unix_ms();
         victim.revive()?;
         self.whole()
     }

@@ -8,34 +8,38 @@ use anyhow::Result;
 
 use super::figures::{CONNECTS, DATAGRAMS, QUESTIONS, REQUESTS, STREAM, STREAM_4, STREAM_16, Work};
 use super::overlay::{OPEN, Overlay, SAFE};
-use super::place::Way;
+use super::place::{Testbox, Way};
 use super::plain::Plain;
 use crate::bench::goal::Bound;
 use crate::step;
 
 /// All that is measured, at once on the machine. What Skep is compared with is made for the first contest that needs it.
 pub struct Places {
+    testbox: Testbox,
     plain: OnceCell<Plain>,
     swarm: OnceCell<Overlay>,
     pub skep: Overlay,
 }
 
 impl Places {
-    pub fn new(binary: PathBuf) -> Result<Self> {
+    pub fn new(binary: PathBuf, testbox: &Testbox) -> Result<Self> {
         Ok(Self {
+            testbox: testbox.clone(),
             plain: OnceCell::new(),
             swarm: OnceCell::new(),
-            skep: step::timed("start two nodes of Skep", || Overlay::skep(binary))?,
+            skep: step::timed("start two nodes of Skep", || Overlay::skep(binary, testbox))?,
         })
     }
 
     fn plain(&self) -> Result<&Plain> {
         let what = "make the bare way, and the kernel's bridge and VXLAN";
-        made(&self.plain, what, Plain::build)
+        made(&self.plain, what, || Plain::build(self.testbox.clone()))
     }
 
     fn swarm(&self) -> Result<&Overlay> {
-        made(&self.swarm, "start two nodes of Docker Swarm", Overlay::swarm)
+        made(&self.swarm, "start two nodes of Docker Swarm", || {
+            Overlay::swarm(&self.testbox)
+        })
     }
 
     /// See [`super::place::cut_bundles`].
@@ -46,7 +50,7 @@ impl Places {
     }
 }
 
-fn made<'a, T>(cell: &'a OnceCell<T>, what: &str, make: fn() -> Result<T>) -> Result<&'a T> {
+fn made<'a, T>(cell: &'a OnceCell<T>, what: &str, make: impl FnOnce() -> Result<T>) -> Result<&'a T> {
     match cell.get() {
         Some(made) => Ok(made),
         None => {

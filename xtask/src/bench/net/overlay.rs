@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use skep_tests::flows::{Follow, is_watched};
-use skep_tests::{Cluster, Node, swarm, testbox, until};
+use skep_tests::{Cluster, Node, swarm, until};
 
 use super::alone::{self, Figure};
-use super::place::{AHEAD, ALIKE, ANY, PORT, Way, serve};
+use super::place::{ALIKE, ANY, PORT, Testbox, Way, serve};
 use super::wireguard;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -35,13 +35,16 @@ pub const SAFE: Network = Network {
 
 pub struct Overlay {
     cluster: Cluster,
-    testbox: PathBuf,
+    testbox: Testbox,
 }
 
 impl Overlay {
     /// dockerd's own Swarm mode, and a port published by `docker run`. This kernel may have no IPVS: no VIPs.
-    pub fn swarm() -> Result<Self> {
-        let overlay = Self::form(Cluster::builder("peer").nodes(2).without_agent().build()?)?;
+    pub fn swarm(testbox: &Testbox) -> Result<Self> {
+        let overlay = Self::form(
+            Cluster::builder("peer").nodes(2).without_agent().build()?,
+            testbox,
+        )?;
         overlay.network(OPEN, &[])?;
         let options = ["--endpoint-mode", "dnsrr", "--network", OPEN.name];
         for (name, node) in [("client", 1), ("near", 1), ("far", 2)] {
@@ -55,8 +58,8 @@ impl Overlay {
         Ok(overlay)
     }
 
-    pub fn skep(binary: PathBuf) -> Result<Self> {
-        let overlay = Self::form(Cluster::builder("bench").nodes(2).agent(binary).build()?)?;
+    pub fn skep(binary: PathBuf, testbox: &Testbox) -> Result<Self> {
+        let overlay = Self::form(Cluster::builder("bench").nodes(2).agent(binary).build()?, testbox)?;
         overlay.network(OPEN, &[])?;
         overlay.network(SAFE, &["--opt", "encrypted"])?;
         let networks = ["--network", OPEN.name, "--network", SAFE.name];
@@ -77,11 +80,11 @@ impl Overlay {
         Ok(overlay)
     }
 
-    fn form(cluster: Cluster) -> Result<Self> {
+    fn form(cluster: Cluster, testbox: &Testbox) -> Result<Self> {
         swarm::form_with(&cluster, 1)?;
         Ok(Self {
             cluster,
-            testbox: testbox::build()?,
+            testbox: testbox.clone(),
         })
     }
 
@@ -122,7 +125,7 @@ impl Overlay {
     /// A target in a container's network, but not in its cgroup.
     fn serve(&self, node: &Node, container: &str) -> Result<()> {
         let netns = format!("/proc/{}/ns/net", process(node, container)?);
-        serve(&*node.space()?, Some(&netns), &self.testbox, ANY, AHEAD)
+        serve(&*node.space()?, Some(&netns), &self.testbox, ANY)
     }
 
     /// The node and the container of the service's task.
@@ -221,7 +224,11 @@ impl Overlay {
     pub fn echo(&self) -> Result<Way> {
         let address = self.cluster.node(1).address().to_string();
         let node = self.cluster.node(1).space()?;
-        serve(&node, None, &self.testbox, &address, ALIKE)?;
+        let testbox = Testbox {
+            priority: ALIKE,
+            ..self.testbox.clone()
+        };
+        serve(&node, None, &testbox, &address)?;
         self.way(format!("{address}:{PORT}"))
     }
 
@@ -273,6 +280,7 @@ impl Overlay {
             "0",
         ];
         first.docker_ok(&[&create[..], &["--network", OPEN.name, "skep-test"]].concat())?;
+        first.wait_until_all_applied()?;
         let refused = alone::refusal(&self.by_vip("nobody")?)?;
         first.docker_ok(&["service", "rm", "nobody"])?;
         Ok(vec![refused, alone::maps(first)?])

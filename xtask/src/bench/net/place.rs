@@ -2,13 +2,13 @@
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::command;
 use skep_tests::space::Space;
+use skep_tests::{command, testbox, until};
 
 use super::figures::{Sample, Work};
 
@@ -25,27 +25,38 @@ const PATIENCE: Duration = Duration::from_secs(120);
 pub type Priority = [&'static str; 3];
 /// Ahead of whatever else the machine does: a build beside it would be measured instead. Among themselves they take turns, or
 /// one of many streams would get no CPU.
-pub const AHEAD: Priority = ["chrt", "--rr", "10"];
+const AHEAD: Priority = ["chrt", "--rr", "10"];
 /// As everything else.
 pub const ALIKE: Priority = ["chrt", "--other", "0"];
 
+/// The program of clients and servers, and its priority.
+#[derive(Clone)]
+pub struct Testbox {
+    pub path: PathBuf,
+    pub priority: Priority,
+}
+
+impl Testbox {
+    /// A smoke run uses the normal priority, because real-time load would starve other tests.
+    pub fn build(smoke: bool) -> Result<Self> {
+        Ok(Self {
+            path: testbox::build()?,
+            priority: if smoke { ALIKE } else { AHEAD },
+        })
+    }
+}
+
 /// Starts a target in a space, or in another network namespace of it (a path there). On another CPU than what talks to it, if there
 /// is one. It ends with the space.
-pub fn serve(
-    space: &Space,
-    netns: Option<&str>,
-    testbox: &Path,
-    listen: &str,
-    priority: Priority,
-) -> Result<()> {
-    let mut command = space.command(priority[0]);
-    command.args(&priority[1..]);
+pub fn serve(space: &Space, netns: Option<&str>, testbox: &Testbox, listen: &str) -> Result<()> {
+    let mut command = space.command(testbox.priority[0]);
+    command.args(&testbox.priority[1..]);
     if let Some(netns) = netns {
         command.args(["nsenter", &format!("--net={netns}")]);
     }
     let last = std::thread::available_parallelism()?.get() - 1;
     command
-        .arg(testbox)
+        .arg(&testbox.path)
         .args(["target", "--port", &PORT.to_string(), "--cpu", &last.to_string()])
         .args(["--listen", listen])
         .stdin(Stdio::null())
@@ -66,22 +77,31 @@ pub fn serve(
 #[derive(Clone)]
 pub struct Way {
     pub netns: String,
-    pub testbox: PathBuf,
+    pub testbox: Testbox,
     pub to: String,
 }
 
 impl Way {
     /// skep-testbox with a command that begins with an address.
     pub fn testbox(&self, command: &str, arguments: &[&str]) -> Result<String> {
-        let mut nsenter = Command::new(AHEAD[0]);
+        let mut nsenter = Command::new(self.testbox.priority[0]);
         nsenter
-            .args(&AHEAD[1..])
+            .args(&self.testbox.priority[1..])
             .arg("nsenter")
             .arg(format!("--net={}", self.netns))
-            .arg(&self.testbox)
+            .arg(&self.testbox.path)
             .args([command, &self.to])
             .args(arguments);
         command::run(&mut nsenter, PATIENCE)?.ok()
+    }
+
+    /// Waits until the server responds. Routes, tunnels and names may appear later than the server's container.
+    pub fn wait_until_ready(&self, work: &Work) -> Result<()> {
+        until(&format!("a response from {}", self.to), PATIENCE, || {
+            let sample = self.run(work, Duration::from_millis(5))?;
+            Ok((sample.count > 0).then_some(()))
+        })?;
+        Ok(())
     }
 
     pub fn run(&self, work: &Work, length: Duration) -> Result<Sample> {

@@ -1,14 +1,11 @@
 //! Builds the baselines for `bench net`, without Docker. One is a direct link. The other is a kernel bridge with VXLAN, set up as
 //! libnetwork does it.
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use skep_tests::network::{self, configure, node_address};
 use skep_tests::space::Space;
-use skep_tests::testbox;
 
-use super::place::{AHEAD, ANY, PORT, Way, serve};
+use super::place::{ANY, PORT, Testbox, Way, serve};
 
 const BARE: &str = "10.92.0";
 const BRIDGED: &str = "10.93.0";
@@ -17,7 +14,7 @@ const MTU: u32 = 1450;
 
 /// Two nodes on a switch. The first has two containers, which a cable connects as well, and the second has one.
 pub struct Plain {
-    testbox: PathBuf,
+    testbox: Testbox,
     switch: Space,
     nodes: [Space; 2],
     client: Space,
@@ -26,9 +23,8 @@ pub struct Plain {
 }
 
 impl Plain {
-    pub fn build() -> Result<Self> {
-        let testbox = testbox::build()?;
-        let start = |name: &str| Space::start(&testbox, name, &[], false);
+    pub fn build(testbox: Testbox) -> Result<Self> {
+        let start = |name: &str| Space::start(&testbox.path, name, &[], false);
         let switch = start("switch")?;
         network::switch_on(&switch)?;
         let (first, second) = (start("first")?, start("second")?);
@@ -43,7 +39,7 @@ impl Plain {
         attach(&inside_first, &near, 2)?;
         attach(&inside_second, &far, 3)?;
         for space in [&near, &far, &second] {
-            serve(space, None, &testbox, ANY, AHEAD)?;
+            serve(space, None, &testbox, ANY)?;
         }
         Ok(Self {
             testbox,

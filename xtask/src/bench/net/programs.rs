@@ -39,13 +39,13 @@ pub struct Cost {
     instructions: Option<f64>,
 }
 
-pub fn run() -> Result<Vec<Cost>> {
-    measure("figures::what_a_packet_costs")
+pub fn run(smoke: bool) -> Result<Vec<Cost>> {
+    measure("figures::what_a_packet_costs", smoke)
 }
 
 /// BPF_PROG_TEST_RUN in a laboratory of the loader's tests: nothing else knows how to fill the tables by hand. One JSON object for
 /// each measurement.
-pub fn measure<T: DeserializeOwned>(test: &str) -> Result<Vec<T>> {
+pub fn measure<T: DeserializeOwned>(test: &str, smoke: bool) -> Result<Vec<T>> {
     let mut command = step::cargo(&[
         "test",
         "--locked",
@@ -58,6 +58,9 @@ pub fn measure<T: DeserializeOwned>(test: &str) -> Result<Vec<T>> {
         "--exact",
         test,
     ]);
+    if smoke {
+        command.env("SKEP_BENCH_SMOKE", "1");
+    }
     let text = command::run(&mut command, PATIENCE)?.ok()?;
     let lines = text
         .lines()
@@ -116,7 +119,8 @@ fn goal(packets: &str) -> Option<Bound> {
 pub fn paragraph(costs: &[Cost]) -> String {
     let lines = kinds(costs).into_iter().map(|(program, packets)| {
         let medians = SERVICES.map(|count| median(&values(costs, packets, count)));
-        let cells = medians.map(|median| format!("{:.0}", median.map_or(f64::NAN, |median| median.value)));
+        let cells =
+            medians.map(|median| median.map_or("-".to_string(), |median| format!("{:.0}", median.value)));
         let (growth, counted) = (growth(costs, packets), instructions(costs, packets));
         format!(
             "{program}: {packets}|{}|{}|{}|{}|{}",

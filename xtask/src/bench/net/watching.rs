@@ -23,8 +23,8 @@ pub struct Cost {
     watched: f64,
 }
 
-pub fn run() -> Result<Vec<Cost>> {
-    measure("figures::what_watching_costs")
+pub fn run(smoke: bool) -> Result<Vec<Cost>> {
+    measure("figures::what_watching_costs", smoke)
 }
 
 /// Kinds of packets in the order in which they came, with their time unwatched, and what is added to it.

@@ -1,13 +1,11 @@
 //! Compares two user-space WireGuard implementations, `skep tunnel` and wireguard-go. Both run between the same two network
 //! namespaces, without an overlay network.
 
-use std::path::Path;
-
 use anyhow::{Context, Result};
 use skep_tests::network::node_address;
 use skep_tests::{Cluster, Node};
 
-use super::place::{AHEAD, PORT, Way, serve};
+use super::place::{PORT, Testbox, Way, serve};
 
 /// Where the agent has its devices.
 const NAMESPACE: &str = "/run/skep/tunnel.net";
@@ -17,13 +15,13 @@ const PEER_PORT: u16 = 7999;
 const PEER_ADDRESSES: &str = "10.94.0";
 
 /// By the devices that encrypted networks have.
-pub fn ours(cluster: &Cluster, testbox: &Path) -> Result<Way> {
+pub fn ours(cluster: &Cluster, testbox: &Testbox) -> Result<Way> {
     let (address, _) = device(cluster.node(2), OURS)?;
     way(cluster, testbox, &address)
 }
 
 /// By wireguard-go, with packets as large.
-pub fn peer(cluster: &Cluster, testbox: &Path) -> Result<Way> {
+pub fn peer(cluster: &Cluster, testbox: &Testbox) -> Result<Way> {
     let nodes = [cluster.node(1), cluster.node(2)];
     let keys: Vec<String> = nodes.iter().map(|node| start(node)).collect::<Result<_>>()?;
     for (node, (other, key)) in nodes.iter().zip([(2, &keys[1]), (1, &keys[0])]) {
@@ -49,6 +47,8 @@ pub fn peer(cluster: &Cluster, testbox: &Path) -> Result<Way> {
 /// Makes the device where the agent has its own, with its socket on the node as theirs; answers its public key.
 fn start(node: &Node) -> Result<String> {
     node.exec(&["wireguard-go", PEER])?.ok()?;
+    // The daemon exits if its device moves while it starts. It responds to `wg show` only after its start.
+    node.exec(&["wg", "show", PEER])?.ok()?;
     node.exec(&["ip", "link", "set", PEER, "netns", NAMESPACE])?
         .ok()?;
     let key = format!("wg genkey > /run/{PEER}.key && wg pubkey < /run/{PEER}.key");
@@ -68,18 +68,12 @@ fn know(node: &Node, other: usize, key: &str) -> Result<()> {
 }
 
 /// From the first node's tunnel to an address of the second's.
-fn way(cluster: &Cluster, testbox: &Path, address: &str) -> Result<Way> {
-    serve(
-        &*cluster.node(2).space()?,
-        Some(NAMESPACE),
-        testbox,
-        address,
-        AHEAD,
-    )?;
+fn way(cluster: &Cluster, testbox: &Testbox, address: &str) -> Result<Way> {
+    serve(&*cluster.node(2).space()?, Some(NAMESPACE), testbox, address)?;
     let first = cluster.node(1).space()?.init().pid;
     Ok(Way {
         netns: format!("/proc/{first}/root{NAMESPACE}"),
-        testbox: testbox.to_path_buf(),
+        testbox: testbox.clone(),
         to: format!("{address}:{PORT}"),
     })
 }
