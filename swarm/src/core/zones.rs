@@ -1,5 +1,5 @@
 //! The DNS zones that all nodes serve to clients outside the swarm (`skep dns zone`). This file checks zone names and selects the
-//! service data that nodes need. `agent/src/core/zones.rs` resolves names, and `dns/src/core/authority.rs` builds the answers.
+//! service data that nodes need. `agent/src/core/zones.rs` resolves names, and `dns/src/catalog/zone.rs` builds the answers.
 //!
 //! A label of the swarm lists the zones. If there are no zones, nodes get no zone data.
 
