@@ -449,6 +449,10 @@ impl DriverRecords {
     }
 }
 
+/// The IPv6 default route in two halves. Engine 28 takes a static route to `::/0` for a request to add an on-link default route, and
+/// then fails to start the container.
+const DEFAULT_ROUTE_V6: [&str; 2] = ["::/1", "8000::/1"];
+
 /// Builds the answer to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6
 /// default route is an explicit static route. Otherwise Docker would use the same network for the IPv4 and IPv6 default routes,
 /// although IPv6 clients may come in through another network.
@@ -473,10 +477,12 @@ fn answer(
         next_hop: String::new(),
     });
     let outward = twin.gateway_v6.filter(|_| endpoint.outward_v6);
-    let outward = outward.map(|gateway| wire::StaticRoute {
-        destination: "::/0".to_string(),
-        route_type: wire::ROUTE_NEXT_HOP,
-        next_hop: gateway.to_string(),
+    let outward = outward.into_iter().flat_map(|gateway| {
+        DEFAULT_ROUTE_V6.map(|destination| wire::StaticRoute {
+            destination: destination.to_string(),
+            route_type: wire::ROUTE_NEXT_HOP,
+            next_hop: gateway.to_string(),
+        })
     });
     let has_no_gateway = twin.internal || endpoint.leaves_elsewhere;
     wire::Joined {
