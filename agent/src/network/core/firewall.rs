@@ -83,7 +83,7 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
 ///   takes their packets first. When one of the node's own processes connects, an eBPF socket program redirects it to the mesh
 ///   address. For these processes, the rules only replace a loopback source address.
 /// - The host and its overlay containers reach a `docker run -p` port at its alias (`bridges.rs`), because the data plane gives all
-///   replies to the host that source. They come from the address of `docker_gwbridge`. All other clients keep their address.
+///   replies to the host that source. They come from the address of `docker_gwbridge`. Outside clients keep their address.
 /// - A container's default gateway stands for the address of `docker_gwbridge`.
 /// - Containers reach Docker's bridge networks only through published ports.
 /// - Nothing is published on the resolver's address, because a service on port 53 would get the DNS queries of all containers.
@@ -109,6 +109,10 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
         .map(ToString::to_string)
         .collect();
     let open = open.join(", ");
+    let bridge_clients = inputs
+        .gwbridge
+        .map(|bridge| bridge_client_rule(bridge, &open))
+        .unwrap_or_default();
     let mesh = inputs.mesh_address;
     let node = inputs.node_address;
     let group = ENDPOINT_GROUP;
@@ -145,7 +149,7 @@ table inet {TABLE} {{
 \t\toifname \"{HOST_NAME}\" ip daddr {{ {mesh}, {stand_ins} }} snat ip to {node}
 \t\toifgroup {group} ip saddr 127.0.0.0/8 snat ip to {node}
 \t\tiifgroup {group} oifgroup {group} snat ip to {node}
-\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
+{bridge_clients}\t\toifgroup {group} meta nfproto ipv4 snat ip to ip saddr
 \t}}
 \tchain skep_postrouting {{
 \t\ttype nat hook postrouting priority srcnat; policy accept;
@@ -171,6 +175,18 @@ table inet {TABLE} {{
 \t}}
 }}
 "
+    )
+}
+
+/// Returns the rule that translates the source of connections from Docker's bridges to `docker run -p` ports. Engine 28 drops packets
+/// for a bridge container's own address that arrive on another interface, even replies.
+///
+/// The new source is the network address of `docker_gwbridge`, which no container has. With an address of the host, replies would
+/// arrive on that bridge, and older Engines forward nothing between two bridges.
+fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
+    let source = gwbridge.address.network();
+    format!(
+        "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {{ {open_bridges} }} snat ip to {source}\n"
     )
 }
 
