@@ -325,7 +325,7 @@ fn dockers_faults(node: &Node) -> Result<()> {
     node.docker_ok(&["swarm", "leave", "--force"])?;
     sh(
         node,
-        "sed -i -e 's/\"live-restore\": true/\"live-restore\": false/' -e 's/overlay2/vfs/' /etc/docker/daemon.json",
+        "sed -i -e 's/\"live-restore\": true/\"live-restore\": false/' -e 's/overlay2/vfs/; s/overlayfs/native/' /etc/docker/daemon.json",
     )?;
     node.restart_dockerd()?;
     expect(node, &[], &["docker-live-restore", "docker-storage"])?;

@@ -69,7 +69,8 @@ pub fn judge(info: &EngineInfo, is_before: bool) -> Vec<Finding> {
     } else if !info.live_restore && !is_before {
         found.push(no_live_restore());
     }
-    if ["vfs", "devicemapper"].contains(&info.storage_driver.as_str()) {
+    // `native` is the counterpart of `vfs` in the containerd image store.
+    if ["vfs", "native", "devicemapper"].contains(&info.storage_driver.as_str()) {
         found.push(Finding::warning(
             "docker-storage",
             format!("Docker's storage driver is {}, which copies files for each container: starts are slow and take much disk space", info.storage_driver),
