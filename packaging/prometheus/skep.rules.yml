@@ -117,14 +117,15 @@ groups:
           summary: "A disk of {{ $labels.instance }} will be full within 6 hours"
           description: "'docker system df' on the node shows what Docker needs, 'du -xh --max-depth 3 /var | sort -h' who else writes."
       - alert: SkepMemoryNearlyFull
-        expr: skep_node_memory_available_bytes / skep_node_memory_bytes < 0.1
+        # An overloaded node misses scrapes. Without last_over_time, each miss would restart the wait.
+        expr: last_over_time(skep_node_memory_available_bytes[5m]) / last_over_time(skep_node_memory_bytes[5m]) < 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the memory is free on {{ $labels.instance }}"
           description: "The kernel ends processes when nothing is left. 'skep stats' shows what each task needs; '--limit-memory' limits it."
       - alert: SkepProcessorsBusy
-        expr: rate(skep_node_cpu_seconds_total[5m]) / skep_node_cpus > 0.9
+        expr: rate(skep_node_cpu_seconds_total[5m]) / last_over_time(skep_node_cpus[5m]) > 0.9
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -95,3 +95,18 @@ tests:
       - expr: count by (alertname, names) (last_over_time(ALERTS{alertstate="firing"}[1h]))
         eval_time: 30m
         exp_samples: [{labels: '{alertname="SkepCertificateEnds", names="ninety"}', value: 1}]
+
+  - name: an overloaded node misses every fourth scrape
+    interval: 2m
+    input_series:
+      - {series: 'skep_node_memory_bytes', values: '100x2 stale 100x2 stale 100x2 stale'}
+      - {series: 'skep_node_memory_available_bytes', values: '1x2 stale 1x2 stale 1x2 stale'}
+      - {series: 'skep_node_cpus', values: '1x2 stale 1x2 stale 1x2 stale'}
+      - {series: 'skep_node_cpu_seconds_total', values: '0+120x11'}
+      - {series: 'skep_managers', values: '1x11'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples:
+          - {labels: '{alertname="SkepMemoryNearlyFull"}', value: 1}
+          - {labels: '{alertname="SkepProcessorsBusy"}', value: 1}
