@@ -2,6 +2,9 @@
 //!
 //! - `purpose STEP PATH REASON` means that this part of the step's answer differs on purpose. `*` is a wildcard.
 //! - `unbuilt STEP FEATURE` means that Skep lacks the feature so far. The step's answer must differ, and may differ in any way.
+//!
+//! A step that only reads waits for the differences of the lines that name it without a wildcard. So a difference that appears late,
+//! such as an address from Swarm's allocator, needs such a line or an earlier `wait` step.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +17,12 @@ struct Purpose {
     line: usize,
     step: String,
     path: String,
+}
+
+impl Purpose {
+    fn explains(&self, step: &str, difference: &Difference) -> bool {
+        matches(&self.step, step) && matches(&self.path, &difference.path)
+    }
 }
 
 /// The list, and which of its lines were of use.
@@ -67,15 +76,32 @@ impl Known {
         self.unbuilt.contains(step)
     }
 
-    /// What is left of the differences of a step after those on purpose.
+    /// Whether a step differs exactly as listed: every difference has a line, and every line for only this step has a difference.
+    pub fn is_as_listed(&self, step: &str, differences: &[Difference]) -> bool {
+        let is_listed = |difference| {
+            self.purposes
+                .iter()
+                .any(|purpose| purpose.explains(step, difference))
+        };
+        let occurs = |purpose: &Purpose| {
+            differences
+                .iter()
+                .any(|difference| purpose.explains(step, difference))
+        };
+        let mut required = self.purposes.iter().filter(|purpose| purpose.step == step);
+        differences.iter().all(is_listed) && required.all(occurs)
+    }
+
+    /// Returns the differences that no line explains, and marks the lines that explain the others as used.
     pub fn unexplained(&self, step: &str, differences: Vec<Difference>) -> Vec<Difference> {
         let mut used = self.used.lock();
         differences
             .into_iter()
             .filter(|difference| {
-                let found = self.purposes.iter().filter(|purpose| {
-                    matches(&purpose.step, step) && matches(&purpose.path, &difference.path)
-                });
+                let found = self
+                    .purposes
+                    .iter()
+                    .filter(|purpose| purpose.explains(step, difference));
                 let lines: Vec<usize> = found.map(|purpose| purpose.line).collect();
                 used.extend(&lines);
                 lines.is_empty()

@@ -108,8 +108,8 @@ impl Stage {
         Ok(())
     }
 
-    /// What differs at one step. What only reads is asked again for a while: the sides need not come to a state
-    /// in the same instant.
+    /// Returns the unexplained differences of a step. A step that only reads is repeated until it differs as listed, because both sides
+    /// finish a change after they have responded. Equal responses are not enough: Swarm may not have allocated an address yet.
     fn step(&self, step: &Step, variables: &mut (Variables, Variables)) -> Result<Vec<Difference>> {
         let unbuilt = self.known.is_unbuilt(&step.id);
         let begin = Instant::now();
@@ -123,10 +123,9 @@ impl Stage {
                 (swarm, skep)
             });
             let found = compare::differences(&swarm.context("Swarm")?, &skep.context("Skep")?);
-            let unexplained = self.known.unexplained(&step.id, found);
             let again = !unbuilt && step.action.only_reads() && begin.elapsed() < REST;
-            if unexplained.is_empty() || !again {
-                return Ok(unexplained);
+            if !again || self.known.is_as_listed(&step.id, &found) {
+                return Ok(self.known.unexplained(&step.id, found));
             }
             std::thread::sleep(REST / 30);
         }
