@@ -11,10 +11,11 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::client::Client;
-use crate::node::{Node, Settings};
+use crate::engine::Engine;
+use crate::node::{COMMAND_DEADLINE, Node, Settings};
 use crate::runs::{self, Run};
 use crate::space::Space;
-use crate::{images, network, target_dir, testbox};
+use crate::{http, images, network, target_dir, testbox};
 
 /// How many runs' logs stay under target/clusters.
 const LOGS_KEPT: usize = 50;
@@ -25,6 +26,7 @@ pub struct Builder {
     nodes: usize,
     agent: bool,
     binary: Option<PathBuf>,
+    engine: Option<Engine>,
     live_restore: bool,
     detached: bool,
     own_hardware: bool,
@@ -37,6 +39,7 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) switch: Arc<Space>,
+    engine_version: String,
     built_in: Duration,
     kept: bool,
 }
@@ -74,6 +77,7 @@ impl Cluster {
             nodes: 1,
             agent: true,
             binary: None,
+            engine: None,
             live_restore: true,
             detached: false,
             own_hardware: false,
@@ -103,6 +107,18 @@ impl Cluster {
     /// How long building took, images and test programs included.
     pub fn built_in(&self) -> Duration {
         self.built_in
+    }
+
+    /// Describes the new cluster in one line, for the output of a test suite.
+    pub fn summary(&self) -> String {
+        format!(
+            "{} nodes with Docker {} ({} image store) in {:.1?}, logs in {}",
+            self.nodes.len(),
+            self.engine_version,
+            self.settings.engine.image_store(),
+            self.built_in,
+            self.logs().display()
+        )
     }
 
     /// Where the logs of dockerd and the agents are.
@@ -175,6 +191,12 @@ impl Builder {
         self
     }
 
+    /// Overrides `SKEP_ENGINE`, for tests that need a certain Engine or image store.
+    pub fn engine(mut self, engine: Engine) -> Self {
+        self.engine = Some(engine);
+        self
+    }
+
     /// dockerd alone, for comparisons with real Swarm and for tests of the harness.
     pub fn without_agent(mut self) -> Self {
         self.agent = false;
@@ -220,6 +242,8 @@ impl Builder {
         images: PathBuf,
         begin: Instant,
     ) -> Result<Cluster> {
+        let engine = self.engine.map_or_else(Engine::from_env, Ok)?;
+        let engine_version = engine.version()?;
         let logs = log_directory(&run.directory)?;
         let switch = Arc::new(Space::start(&testbox, "switch", &[], self.detached)?);
         run.add_process(switch.init())?;
@@ -232,6 +256,7 @@ impl Builder {
             testbox: testbox.clone(),
             images,
             agent,
+            engine,
             live_restore: self.live_restore,
             detached: self.detached,
             own_hardware: self.own_hardware,
@@ -253,12 +278,17 @@ impl Builder {
             });
             results.collect::<Vec<_>>().into_iter().collect::<Result<()>>()
         })?;
+        for node in &nodes {
+            let info = http::request_at(&node.engine_host(), "GET", "/info", None, COMMAND_DEADLINE)?;
+            engine.verify(&info.json()?, &engine_version)?;
+        }
         let client = Client::new(client, testbox);
         Ok(Cluster {
             client,
             nodes,
             settings,
             switch,
+            engine_version,
             built_in: begin.elapsed(),
             kept: false,
         })

@@ -11,12 +11,14 @@
 //! - [`watcher`] finds the nodes that answer ARP, [`overhear`] looks for unencrypted traffic, and [`flows`] reads `skep flows`.
 //! - [`images`] builds the test images. [`testbox`] builds the static program that runs inside nodes and images.
 //! - [`acme`], [`registry`], [`prometheus`] and [`webhook`] run the outside servers for certificates, images, metrics and alerts.
-//! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`.
+//! - [`tools`] installs third-party clients, and [`newest_nft`] provides Debian's newest `nft`. [`engine`] chooses the nodes' dockerd.
 
 pub mod acme;
 pub mod client;
 pub mod cluster;
 pub mod command;
+mod debian_testing;
+pub mod engine;
 pub mod flows;
 pub mod http;
 pub mod images;
@@ -45,6 +47,7 @@ pub use acme::AcmeServer;
 pub use client::{Client, Reply, Seen};
 pub use cluster::{Cluster, ClusterFile};
 pub use command::Output;
+pub use engine::Engine;
 pub use machines::{Machine, Machines};
 pub use node::Node;
 pub use session::{Answered, Connected, Session, SessionKind};

@@ -24,6 +24,7 @@ use nix::unistd::{Pid, mkfifo};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use crate::engine::Engine;
 use crate::runs::{Process, Run};
 use crate::space::Space;
 use crate::{client, network, wait};
@@ -39,6 +40,7 @@ pub struct Settings {
     pub images: PathBuf,
     /// The `skep` binary; without one a node is dockerd alone.
     pub agent: Option<PathBuf>,
+    pub engine: Engine,
     /// dockerd's live-restore, which its own Swarm mode refuses.
     pub live_restore: bool,
     /// The nodes outlive this process.
@@ -244,12 +246,11 @@ impl Node {
     }
 
     fn write_etc(&self, etc: &Path) -> Result<()> {
-        let daemon = json!({
+        let mut daemon = json!({
             "hosts": ["unix:///var/run/docker.sock", "unix:///run/skep/engine.sock"],
             "data-root": "/var/lib/docker",
             "exec-root": "/run/docker",
             "pidfile": "/run/docker.pid",
-            "storage-driver": "overlay2",
             "exec-opts": ["native.cgroupdriver=cgroupfs"],
             "cgroup-parent": format!("/{}/{}", self.settings.run.cgroup()?, self.name),
             "live-restore": self.settings.live_restore,
@@ -260,6 +261,7 @@ impl Node {
             "labels": ["disk=ssd"],
             "node-generic-resources": ["GPU=UUID-1", "GPU=UUID-2", "SSD=3"],
         });
+        self.settings.engine.configure(&mut daemon);
         fs::create_dir_all(etc.join("docker"))?;
         fs::write(
             etc.join("docker/daemon.json"),
@@ -454,6 +456,7 @@ impl Node {
         command
             .args(&arguments[1..])
             .env_remove("DOCKER_HOST")
+            .env("PATH", self.settings.engine.search_path()?)
             .env("RUST_BACKTRACE", "1")
             .env("RUST_LIB_BACKTRACE", "0");
         command.env(

@@ -13,11 +13,7 @@ use skep_tests::{Cluster, Node, SessionKind, suite, swarm, until};
 fn main() -> ExitCode {
     let make = || {
         let cluster = Cluster::builder("harness").nodes(3).without_agent().build()?;
-        println!(
-            "three nodes in {:.1?}, logs in {}",
-            cluster.built_in(),
-            cluster.logs().display()
-        );
+        println!("{}", cluster.summary());
         Ok(cluster)
     };
     suite::run(

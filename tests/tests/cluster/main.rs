@@ -63,10 +63,6 @@ fn main() -> ExitCode {
 
 fn build() -> Result<Cluster> {
     let cluster = Cluster::builder("test").nodes(3).build()?;
-    println!(
-        "three nodes in {:.1?}, logs in {}",
-        cluster.built_in(),
-        cluster.logs().display()
-    );
+    println!("{}", cluster.summary());
     Ok(cluster)
 }

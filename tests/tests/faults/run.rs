@@ -49,6 +49,7 @@ impl Run {
             .nodes(managers + workers)
             .own_hardware()
             .build()?;
+        println!("{}", cluster.summary());
         println!("  logs in {}", cluster.logs().display());
         // Docker does not sync its images. On a real host, they would have been written long before a power cut.
         cluster.nodes.iter().try_for_each(Node::sync_disk)?;

@@ -56,11 +56,7 @@ impl Stage {
             .nodes(nodes)
             .agent_options(&["--ingress-hook", &hook])
             .build()?;
-        println!(
-            "{nodes} nodes in {:.1?}, logs in {}",
-            cluster.built_in(),
-            cluster.logs().display()
-        );
+        println!("{}", cluster.summary());
         // Another port than everywhere else.
         swarm::form_by(&cluster, managers, &["--data-path-port", "5789"])?;
         let watcher = Watcher::start(&cluster)?;
@@ -303,12 +299,21 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
     })?;
     println!("    held after {took:.1?}: {entry:?}");
     let since = entry.since.as_deref().unwrap_or_default();
-    ensure!(
-        since.contains('T') && entry.reason.as_deref() == Some("first holder"),
-        "{entry:?}"
-    );
-    let first = stage.named(entry.holder.as_deref().unwrap_or_default())?;
-    stage.agreed(ADDRESS, first.number())?;
+    ensure!(since.contains('T'), "{entry:?}");
+    // In a new swarm, the first holder may hand the address over to its preferred node at any moment.
+    let first = match entry.reason.as_deref() {
+        Some("first holder") => entry.holder.as_deref(),
+        reason => reason.and_then(|reason| reason.strip_prefix("handed over by ")),
+    };
+    let first = stage.named(first.with_context(|| format!("no first holder: {entry:?}"))?)?;
+    until("agreement on the holder", PATIENCE, || {
+        let holder = stage.holder(node, ADDRESS)?.name();
+        for other in stage.cluster.living() {
+            let seen = stage.holder(other, ADDRESS)?.name();
+            ensure!(seen == holder, "{} sees {seen}, not {holder}", other.name());
+        }
+        Ok(Some(()))
+    })?;
     stage.create("web", 6, PORT, &["--detach=false", "--update-monitor=5s"])?;
     stage.answers(ADDRESS, PORT)?;
     // The address is nobody else's, and it can be pinged. In a swarm that has just formed the first owner gets it when it

@@ -46,6 +46,7 @@ struct Alone {
 impl Fixture {
     pub fn make() -> Result<Self> {
         let cluster = Cluster::builder("nettest").nodes(2).without_agent().build()?;
+        println!("{}", cluster.summary());
         cluster.node(1).exec(&["nft", OLD_RULES])?.ok()?;
         let fixture = Self {
             alone: Mutex::new(Alone::start(cluster.node(1), &[])?),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use skep_tests::{Cluster, Output, command, swarm};
+use skep_tests::{Cluster, Engine, Output, command, swarm};
 
 use super::normal::{self, Leaves, normal};
 use super::script::{Action, Step, words};
@@ -35,9 +35,11 @@ pub type Variables = BTreeMap<String, String>;
 impl Side {
     /// A swarm of one manager, and a second node that has not joined. With an agent it is Skep, without one dockerd's Swarm mode.
     pub fn build(label: &str, agent: bool) -> Result<Self> {
-        let builder = Cluster::builder(label).nodes(2);
+        // `differences.txt` describes the Swarm mode of Debian 12's Engine.
+        let builder = Cluster::builder(label).nodes(2).engine(Engine::System);
         let builder = if agent { builder } else { builder.without_agent() };
         let cluster = builder.build()?;
+        println!("{}", cluster.summary());
         let manager = cluster.node(1);
         manager.docker_ok(&[
             "swarm",

@@ -18,11 +18,7 @@ pub struct Stage {
 impl Stage {
     pub fn build() -> Result<Self> {
         let cluster = Cluster::builder("swarm").nodes(3).build()?;
-        println!(
-            "three nodes in {:.1?}, logs in {}",
-            cluster.built_in(),
-            cluster.logs().display()
-        );
+        println!("{}", cluster.summary());
         swarm::form(&cluster)?;
         Ok(Self { cluster })
     }

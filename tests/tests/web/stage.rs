@@ -27,11 +27,7 @@ pub struct Page {
 impl Stage {
     pub fn build() -> Result<Self> {
         let cluster = Cluster::builder("gateway").nodes(3).build()?;
-        println!(
-            "three nodes in {:.1?}, logs in {}",
-            cluster.built_in(),
-            cluster.logs().display()
-        );
+        println!("{}", cluster.summary());
         swarm::form(&cluster)?;
         let stage = Self { cluster };
         stage.docker(&["network", "create", "--driver", "overlay", "public"])?;

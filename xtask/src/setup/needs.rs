@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use skep_tests::{newest_nft, tools};
+use skep_tests::{engine, newest_nft, tools};
 
 use super::programs::*;
 use super::purpose::Purpose;
@@ -238,6 +238,13 @@ pub const NEEDS: &[Need] = &[
         why: "tests that it takes the agent's rules, too",
         source: Source::Other("mmdebstrap, a few seconds", newest_nft::install),
         is_there: newest_nft::is_installed,
+    },
+    Need {
+        purpose: Purpose::Tests,
+        what: "the newest Docker Engine of Debian",
+        why: "most cluster tests run on it",
+        source: Source::Other("mmdebstrap, about 10 seconds", engine::install_newest),
+        is_there: engine::is_newest_installed,
     },
     Need {
         purpose: Purpose::Lint,
