@@ -2,13 +2,16 @@
 //! (docs/content/spec/api.md in the `distribution` project).
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::arguments::Arguments;
+
+/// The first byte that a TLS client sends.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 struct Registry {
     /// Holds `manifests/REFERENCE` (a tag's is a link to its digest's) and `blobs/DIGEST`, for repositories of any name.
@@ -31,12 +34,8 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
         let connection = connection.map_err(|error| format!("accept: {error}"))?;
         let registry = Arc::clone(&registry);
         std::thread::spawn(move || {
-            match registry.answer(connection) {
-                // dockerd asks by TLS first.
-                Err(error) if error.kind() != ErrorKind::InvalidData => {
-                    eprintln!("connection ended: {error}")
-                }
-                _ => {}
+            if let Err(error) = registry.answer(connection) {
+                eprintln!("connection ended: {error}");
             }
         });
     }
@@ -46,7 +45,14 @@ pub fn serve(arguments: &Arguments<'_>) -> Result<(), String> {
 impl Registry {
     fn answer(&self, mut connection: TcpStream) -> std::io::Result<()> {
         connection.set_read_timeout(Some(Duration::from_secs(30)))?;
-        let mut lines = BufReader::new(connection.try_clone()?).lines();
+        let mut reader = BufReader::new(connection.try_clone()?);
+        if reader.fill_buf()?.first() == Some(&TLS_HANDSHAKE) {
+            // dockerd tries TLS first. With the containerd image store, it falls back to HTTP only after an HTTP response.
+            connection.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")?;
+            // Closing with unread data would reset the connection.
+            return std::io::copy(&mut reader, &mut std::io::sink()).map(drop);
+        }
+        let mut lines = reader.lines();
         let request = lines.next().transpose()?.unwrap_or_default();
         let mut words = request.split_whitespace();
         let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
