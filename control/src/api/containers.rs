@@ -150,6 +150,11 @@ async fn create_attached(api: &Api, call: Call, mut body: Value, attachments: &[
     }
     if !attachments.is_empty() {
         container::write_attachments(&mut body, attachments);
+        // Newer Engines look up `NetworkMode` at every connect, and a twin gets a new id when the node creates it again. Older Engines
+        // need the id, because they allow two networks with the same name.
+        if !is_old && let Some(attachment) = of_mode.clone().next() {
+            body["HostConfig"]["NetworkMode"] = Value::String(attachment.name.clone());
+        }
         let other_mode = Some(mode.as_str())
             .filter(|mode| !matches!(*mode, "" | "default") && of_mode.clone().next().is_none());
         let endpoints = &mut body["NetworkingConfig"]["EndpointsConfig"];
