@@ -12,7 +12,7 @@ use skep_tests::{Cluster, Node};
 /// The longest a shown command may take; `service create` waits until it has converged.
 const DEADLINE: Duration = Duration::from_secs(120);
 /// How long a demo waits for a result. Enough for the slowest machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(180);
 
 struct Point {
     title: String,
