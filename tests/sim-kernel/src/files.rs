@@ -1,7 +1,6 @@
 //! Replaces the C library's functions that sync files. The files are real and in memory. An fsync takes simulated time, and a power cut
 //! loses what was not synced. Names count as durable at once: the search `disks` covers their loss (`tests/sim/src/disk.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{c_int, c_void};
 use std::fs::{self, File};
 use std::os::fd::BorrowedFd;
@@ -12,22 +11,7 @@ use std::time::Duration;
 use skep_sim::Chance;
 use skep_sim::scheduler::Wait;
 
-use super::{HostId, block, own, real, with};
-
-type Inode = u64;
-
-/// The disk of one host.
-#[derive(Default)]
-pub struct Disk {
-    /// An fsync takes half a millisecond, and up to this much more.
-    pub delay: Duration,
-    /// Plants a bug: one in four calls of `fdatasync` does nothing.
-    pub skips_syncs: bool,
-    /// The files that were synced at least once.
-    synced: BTreeSet<Inode>,
-    /// The offset and the former bytes of each write since the file's last fsync.
-    overwritten: BTreeMap<Inode, Vec<(u64, Vec<u8>)>>,
-}
+use super::{HostId, Inode, block, own, real, with};
 
 /// Loses writes to the files in `folder` that were not synced: all of them, or a random choice.
 pub fn cut_power(host: HostId, folder: &Path, chance: &mut Chance) {

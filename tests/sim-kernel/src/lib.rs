@@ -13,7 +13,7 @@ mod threads;
 mod unit;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub struct Kernel {
     handles: BTreeMap<libc::pthread_t, Thread>,
     entropy: Chance,
     dials: u32,
-    routing: sockets::Routing,
+    routing: Routing,
 }
 
 /// The hardware of a host.
@@ -55,7 +55,31 @@ pub struct Kernel {
 pub struct Machine {
     /// How far the wall clock is wrong, in seconds.
     pub clock_ahead_s: i64,
-    pub disk: files::Disk,
+    pub disk: Disk,
+}
+
+type Inode = u64;
+
+/// The disk of one host.
+#[derive(Default)]
+pub struct Disk {
+    /// An fsync takes half a millisecond, and up to this much more.
+    pub delay: Duration,
+    /// Plants a bug: one in four calls of `fdatasync` does nothing.
+    pub skips_syncs: bool,
+    /// The files that were synced at least once.
+    synced: BTreeSet<Inode>,
+    /// The offset and the former bytes of each write since the file's last fsync.
+    overwritten: BTreeMap<Inode, Vec<(u64, Vec<u8>)>>,
+}
+
+#[derive(Clone, Copy)]
+enum Routing {
+    /// Every connection goes to [`sockets::NETWORK`], where the test carries its bytes to the listener. If nobody listens, the connection breaks
+    /// before its first byte arrives.
+    Network,
+    /// A connection goes directly to the caller's own listener on that port, or is refused.
+    Loopback,
 }
 
 /// Begins the simulation. The calling thread belongs to the test's own process.
@@ -72,7 +96,7 @@ pub fn begin(mut chance: Chance) {
         handles: BTreeMap::new(),
         entropy: chance,
         dials: 0,
-        routing: sockets::Routing::Network,
+        routing: Routing::Network,
     });
     OWN.set(Some(thread));
 }

@@ -8,19 +8,10 @@ use libc::{sockaddr, sockaddr_in, socklen_t};
 use skep_sim::scheduler::Process;
 use socket2::SockAddr;
 
-use super::{own, real, with};
+use super::{Routing, own, real, with};
 
 /// The name of the socket that gets all connections.
 pub const NETWORK: &str = "network";
-
-#[derive(Clone, Copy)]
-pub(crate) enum Routing {
-    /// Every connection goes to [`NETWORK`], where the test carries its bytes to the listener. If nobody listens, the connection breaks
-    /// before its first byte arrives.
-    Network,
-    /// A connection goes directly to the caller's own listener on that port, or is refused.
-    Loopback,
-}
 
 pub fn named(name: &str) -> SockAddr {
     SockAddr::unix(format!("\0{name}")).expect("the name is short")

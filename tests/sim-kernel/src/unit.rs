@@ -9,8 +9,7 @@ use nix::sys::signal::Signal;
 use skep_sim::Chance;
 use skep_sim::scheduler::Thread;
 
-use crate::sockets::Routing;
-use crate::{OWN, begin, enter};
+use crate::{OWN, Routing, begin, enter};
 
 /// This variable is set in the child process.
 const CHILD: &str = "SKEP_SIM_CHILD";
