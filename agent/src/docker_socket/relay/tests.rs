@@ -15,7 +15,10 @@ fn serve(path: &Path, name: &'static str) -> JoinHandle<()> {
     tokio::spawn(async move {
         loop {
             let (mut client, _) = listener.accept().await.unwrap();
-            let request = head(&mut client).await.unwrap().unwrap();
+            // The relay also connects without a request, to see whether the agent is back.
+            let Some(request) = head(&mut client).await.unwrap() else {
+                continue;
+            };
             client.write_all(name.as_bytes()).await.unwrap();
             client.write_all(&request).await.unwrap();
         }
@@ -36,7 +39,7 @@ async fn ask(dir: &TempDir, request: &str) -> String {
     String::from_utf8_lossy(&answer).into_owned()
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn without_the_agent_the_engine_answers_but_not_about_the_swarm() {
     let dir = tempfile::tempdir().unwrap();
     relay(&dir, Duration::ZERO);
@@ -65,7 +68,7 @@ async fn without_the_agent_the_engine_answers_but_not_about_the_swarm() {
     );
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn requests_wait_for_an_agent_that_restarts() {
     let dir = tempfile::tempdir().unwrap();
     relay(&dir, PATIENCE);
@@ -84,7 +87,7 @@ async fn requests_wait_for_an_agent_that_restarts() {
     );
 }
 
-#[tokio::test]
+#[skep_sim_kernel::test]
 async fn the_agent_hears_whose_connection_it_is() {
     let dir = tempfile::tempdir().unwrap();
     let _agent = serve(&relay_socket(&dir.path().join("agent")), "");

@@ -299,22 +299,15 @@ async fn an_address_added_through_a_follower_is_ranked_and_told_to_nodes() {
     stop_all(nodes).await;
 }
 
-/// Not a test of speed: says what a write costs here.
 #[skep_sim_kernel::test]
 async fn writes_through_leader_and_follower() {
     let nodes = three().await;
     for node in &nodes[..2] {
-        let start = Instant::now();
         for number in 0..50 {
             node.write(&format!("w{}-{number}", node.running.raft_id))
                 .await
                 .unwrap();
         }
-        println!(
-            "a write through member {}: {:?}",
-            node.running.raft_id,
-            start.elapsed() / 50
-        );
     }
     until("all have all", || nodes[2].has("w2-49")).await;
     stop_all(nodes).await;
