@@ -231,6 +231,7 @@ fn notify(state: &[NotifyState]) {
 
 /// Refuses to start where the agent could not work. An Engine that is down is no reason: it may start after us.
 fn check_host(docker_socket: &Path) -> anyhow::Result<()> {
+    skep_ebpf_loader::check_programs()?;
     if let Err(findings) = skep_ebpf_loader::check_kernel() {
         bail!(
             "this host cannot run the data plane:\n  {}",

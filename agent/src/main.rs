@@ -73,7 +73,11 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Flows(options) => runtime.block_on(flows::run(&options)),
         Command::Config(output) => runtime.block_on(config::run(output.output)),
         Command::Licences(output) => licences::run(output.output),
-        Command::Manuals { share } => manuals::run(&share),
+        Command::Manuals { share } => {
+            // Every package is made with this command, and must contain an agent that can start.
+            skep_ebpf_loader::check_programs()?;
+            manuals::run(&share)
+        }
         Command::Net {
             command: NetCommand::Drops(output),
         } => runtime.block_on(query("net/drops", output.output)),

@@ -1,43 +1,64 @@
-//! Embeds the eBPF programs that `cargo xtask build-ebpf` compiled. The build stops here if they are missing or older than
-//! their sources.
+//! Embeds the eBPF programs that `cargo xtask build-ebpf` compiled.
+//!
+//! If the programs are missing or older than their sources, a debug build embeds an empty object, so that plain cargo commands work in
+//! a fresh clone. Such an agent refuses to start (`check_programs`). A release build fails, and so does a build with
+//! `SKEP_REQUIRE_EBPF` set.
 
+use std::error::Error;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use std::{env, io};
 
-const COMMAND: &str = "run `cargo xtask build-ebpf`";
-
-fn main() {
-    let manifest = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| String::from("."));
-    let crate_dir = Path::new(&manifest);
-    let object = crate_dir.join("../../target/ebpf/skep-datapath.o");
-    let sources = [crate_dir.join("../common/src"), crate_dir.join("../programs/src")];
-    for path in sources.iter().chain([&object]) {
-        println!("cargo:rerun-if-changed={}", path.display());
-    }
-    let Some(built) = modified(&object) else {
-        println!(
-            "cargo::error=the eBPF programs are not built yet: {COMMAND} (it writes {})",
-            object.display()
-        );
-        return;
+fn main() -> Result<(), Box<dyn Error>> {
+    let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("../..");
+    let output = root.join("target/ebpf");
+    let mut object = output.join("skep-datapath.o");
+    let sources = [root.join("ebpf/common/src"), root.join("ebpf/programs/src")];
+    // Cargo takes a missing path for a changed one, and would compile the agent again in every build.
+    let watched = if object.exists() || create_unchanged(&output).is_err() {
+        &object
+    } else {
+        &output
     };
-    // An object of other sources would load, and then fail at its maps.
-    if let Some(newer) = sources.iter().find_map(|directory| newer_than(directory, built)) {
-        println!(
-            "cargo::error={} is newer than the eBPF programs as built: {COMMAND}",
-            newer.display()
-        );
-        return;
+    for path in sources.iter().chain([watched]) {
+        println!("cargo::rerun-if-changed={}", path.display());
     }
-    println!("cargo:rustc-env=SKEP_DATAPATH_OBJECT={}", object.display());
+    if let Err(reason) = check_fresh(&object, &sources) {
+        if env::var("PROFILE")? == "release" || env::var_os("SKEP_REQUIRE_EBPF").is_some() {
+            println!("cargo::error={reason}: run `cargo xtask build-ebpf`");
+        }
+        object = PathBuf::from(env::var("OUT_DIR")?).join("empty.o");
+        File::create(&object)?;
+    }
+    println!("cargo::rustc-env=SKEP_DATAPATH_OBJECT={}", object.display());
+    Ok(())
+}
+
+/// Creates a missing directory, with a modification time that does not make cargo run this script again.
+fn create_unchanged(directory: &Path) -> io::Result<()> {
+    if directory.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(directory)?;
+    File::open(directory)?.set_modified(SystemTime::UNIX_EPOCH)
+}
+
+/// An object from other sources would load, and then fail at its maps.
+fn check_fresh(object: &Path, sources: &[PathBuf]) -> Result<(), String> {
+    let built = modified(object).ok_or("the eBPF programs are not built")?;
+    match sources.iter().find_map(|directory| newer_than(directory, built)) {
+        Some(newer) => Err(format!("{} is newer than the eBPF programs", newer.display())),
+        None => Ok(()),
+    }
 }
 
 fn modified(path: &Path) -> Option<SystemTime> {
-    std::fs::metadata(path).and_then(|m| m.modified()).ok()
+    fs::metadata(path).and_then(|m| m.modified()).ok()
 }
 
 fn newer_than(directory: &Path, built: SystemTime) -> Option<PathBuf> {
-    let entries = std::fs::read_dir(directory).ok()?;
+    let entries = fs::read_dir(directory).ok()?;
     entries.flatten().map(|entry| entry.path()).find_map(|path| {
         if path.is_dir() {
             newer_than(&path, built)

@@ -118,6 +118,7 @@ async fn without_obstacle() -> anyhow::Result<Listening> {
 }
 
 fn check_host() -> anyhow::Result<()> {
+    skep_ebpf_loader::check_programs()?;
     if let Err(findings) = skep_ebpf_loader::check_kernel() {
         bail!("Skep cannot run on this host:\n  {}", findings.join("\n  "));
     }

@@ -16,7 +16,7 @@ pub use datapath::{
 };
 pub use io::cgroup::has_root as has_cgroup_root;
 pub use io::kernel::{check_kernel, hook as hook_of_kernel};
-pub use io::object::Program;
+pub use io::object::{Program, check_programs};
 pub use io::place::Hook;
 pub use io::test_run::{TestOutcome, TestPacket, Verdict};
 pub use skep_ebpf_common::{

@@ -18,7 +18,7 @@ use crate::io::flows::HALF_OPEN;
 use crate::io::kept;
 use crate::io::netns::{self, CookieError};
 
-/// What `cargo xtask build-ebpf` made.
+/// The output of `cargo xtask build-ebpf`. Empty in a debug build without it: see `build.rs`.
 pub const OBJECT: &[u8] = aya::include_bytes_aligned!(env!("SKEP_DATAPATH_OBJECT"));
 
 /// The kernel's own type information. The file is missing if the kernel was built without `CONFIG_DEBUG_INFO_BTF`.
@@ -32,6 +32,10 @@ const HALF_OPEN_BEFORE: [&str; 3] = ["HALF_OPEN_BEFORE", "UDP_BEFORE", "VIP_BEFO
 
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
+    #[error(
+        "this program was built without current eBPF programs: run `cargo xtask build-ebpf`, then build it again"
+    )]
+    NotBuilt,
     #[error("load the eBPF object: {}", chain(_0))]
     Load(#[source] EbpfError),
     #[error(transparent)]
@@ -49,6 +53,14 @@ pub enum ObjectError {
         program: &'static str,
         source: ProgramError,
     },
+}
+
+/// Checks that this build contains the eBPF programs.
+///
+/// # Errors
+/// Names the command that builds them.
+pub fn check_programs() -> Result<(), ObjectError> {
+    OBJECT.first().map(drop).ok_or(ObjectError::NotBuilt)
 }
 
 /// The programs of the object.
@@ -99,6 +111,7 @@ pub struct Source<'a> {
 
 /// Loads all programs but those for IPv6 and those on sockets: a kernel that refuses the latter still forwards packets.
 pub fn load(source: &Source<'_>, config: &Config) -> Result<Ebpf, ObjectError> {
+    check_programs()?;
     let (gated, moving) = (u32::from(source.gated), u32::from(source.flows_of.is_some()));
     let cookie = netns::cookie()?;
     let half_open = half_open_flows(source.max_flows);
