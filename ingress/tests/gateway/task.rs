@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,10 +65,10 @@ impl Task {
 
     /// An address that refuses connections.
     pub fn absent(id: &str) -> Task {
-        static NEXT: AtomicU16 = AtomicU16::new(1);
-        let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-        let process = 64 + (std::process::id() % 128) as u8;
-        let address = IpAddr::V4(Ipv4Addr::new(127, process, high, low));
+        static NEXT: AtomicU32 = AtomicU32::new(1);
+        // Each process starts at its own /24 in 127.128.0.0/9, because nextest runs tests in parallel processes.
+        let index = (std::process::id() << 8) + NEXT.fetch_add(1, Ordering::Relaxed);
+        let address = IpAddr::V4(Ipv4Addr::new(127, 128, 0, 0) | Ipv4Addr::from(index % (1 << 23)));
         Task {
             backend: Backend {
                 task_id: id.to_owned(),

@@ -1,12 +1,11 @@
 //! A file system in memory for one test, in a mount namespace of the test's thread. A test can have only one.
 //! Also compares two folders.
 
-use std::any::Any;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
-use parking_lot::RwLock;
 use tempfile::TempDir;
 
 pub const EXT4: &str = "mkfs.ext4 -q -b 4096 -I 256";
@@ -15,11 +14,9 @@ pub const EXT4_WITH_SECONDS: &str = "mkfs.ext4 -q -b 4096 -I 128";
 pub const XFS: &str = "mkfs.xfs -q";
 pub const BTRFS: &str = "mkfs.btrfs -q";
 
-/// Each disk holds this lock. The disk of a test that must run alone holds it for writing.
-static TURN: RwLock<()> = RwLock::new(());
-
 pub struct Disk {
-    _turn: Box<dyn Any>,
+    /// A shared lock, or an exclusive one if the test must run alone. A file lock also works between the processes of nextest.
+    _lock: File,
     base: TempDir,
     pub source: PathBuf,
     pub target: PathBuf,
@@ -28,19 +25,21 @@ pub struct Disk {
 impl Disk {
     /// Makes the empty folders `source` and `target` on a new file system.
     pub fn new(mkfs: &str) -> Self {
-        Self::mount(&on_image(mkfs), Box::new(TURN.read()))
+        Self::mount(&on_image(mkfs), File::lock_shared)
     }
 
     /// Like [`Disk::new`], but no other test has a disk at the same time.
     pub fn alone(mkfs: &str) -> Self {
-        Self::mount(&on_image(mkfs), Box::new(TURN.write()))
+        Self::mount(&on_image(mkfs), File::lock)
     }
 
     pub fn tmpfs() -> Self {
-        Self::mount("true", Box::new(TURN.read()))
+        Self::mount("true", File::lock_shared)
     }
 
-    fn mount(script: &str, turn: Box<dyn Any>) -> Self {
+    fn mount(script: &str, lock: fn(&File) -> std::io::Result<()>) -> Self {
+        let file = File::open("/proc/self/exe").unwrap();
+        lock(&file).unwrap();
         unshare(CloneFlags::CLONE_NEWNS).expect("this test needs root");
         let base = tempfile::tempdir().unwrap();
         sh(
@@ -53,7 +52,7 @@ impl Disk {
         );
         let (source, target) = (base.path().join("disk/source"), base.path().join("disk/target"));
         Self {
-            _turn: turn,
+            _lock: file,
             base,
             source,
             target,

@@ -11,6 +11,9 @@ pub const PREFIX: &str = "skep-ebpf-";
 pub fn sweep() {
     static SWEEP: Once = Once::new();
     SWEEP.call_once(|| {
+        // nextest starts several processes at once.
+        let lock = std::fs::File::open("/run").expect("open /run");
+        lock.lock().expect("lock /run");
         for name in of_the_dead("/run/netns") {
             println!("removing namespace {name} of a dead run");
             let removed = Command::new("ip").args(["netns", "del", &name]).status();
@@ -33,5 +36,7 @@ fn of_the_dead(directory: &str) -> Vec<String> {
         let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
         pid.is_some_and(|pid| !Path::new("/proc").join(pid).exists())
     };
-    names.filter(is_dead).collect()
+    // A process may have cleaned up and ended since the directory was read.
+    let remains = |name: &String| Path::new(directory).join(name).exists();
+    names.filter(is_dead).filter(remains).collect()
 }
