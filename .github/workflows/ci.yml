@@ -33,6 +33,8 @@ jobs:
             echo "$tag is not published, so the tests build it"
       - name: Make the Debian image
         run: docker build --tag skep-build .github
+      - name: Write core dumps to files, as a test expects
+        run: sudo sysctl kernel.core_pattern=core
       # The tests make namespaces and cgroups, and load eBPF programs. Their Docker Engines keep data in /var/lib, which must not be
       # an overlay.
       - name: Lint and test

@@ -276,6 +276,7 @@ async fn other_servers_are_asked_at_once_and_what_the_former_said_is_forgotten()
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_container_s_own_server_is_asked_for_what_is_not_in_the_table() {
     let ((own, own_count), (node_s, node_s_count)) = (upstream().await, upstream().await);
     let (server, table_sender) = start(&[node_s]);

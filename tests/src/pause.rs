@@ -146,6 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn who_waits_for_a_paused_process_sees_its_end() -> Result<()> {
         for _ in 0..20 {
             let mut nsenter = Command::new("nsenter")

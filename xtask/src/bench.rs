@@ -4,6 +4,7 @@
 
 mod agent;
 mod awake;
+pub mod command;
 pub mod control;
 pub mod data;
 pub mod gateway;

@@ -1,8 +1,5 @@
-//! `cargo xtask build-ebpf`: compiles the eBPF programs that `ebpf/loader` embeds, and a helper program for benchmarks. Also finds the
-//! compiler, and checks that bpf-linker uses the same LLVM version.
-//!
-//! rustup's stable toolchain has no `core` for `bpfel-unknown-none`. Debian's rustc-web includes a prebuilt `core`. With rustup's
-//! rust-src, `core` can be compiled as part of the build. Either works, as long as bpf-linker was built with the same LLVM.
+//! `cargo xtask build-ebpf`: compiles the eBPF programs that `ebpf/loader` embeds, and a helper program for benchmarks.
+//! `bpf_toolchain.rs` finds the compiler.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,13 +7,13 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 
-const TARGET: &str = "bpfel-unknown-none";
+use crate::bpf_toolchain::{Compiler, LLVM, TARGET, check_linker};
+
 const BINARIES: [&str; 2] = ["skep-repeat", "skep-datapath"];
 /// The second of them with programs that log every decision.
 const TRACED: &str = "skep-trace";
 /// The folder of the objects, relative to the checkout.
 const OUTPUT: &str = "target/ebpf";
-const DEBIAN_RUSTC: &str = "/usr/bin/rustc";
 const FLAGS: [&str; 5] = [
     "-Clinker=bpf-linker",
     "-Clink-arg=--btf",
@@ -32,13 +29,18 @@ fn object_path(binary: &str) -> PathBuf {
     output_dir().join(format!("{binary}.o"))
 }
 
+/// Returns whether the objects are newer than their sources.
+pub fn is_up_to_date() -> Result<bool> {
+    is_fresh(&BINARIES.map(object_path))
+}
+
 /// Builds the objects unless they are newer than everything they are made of.
 ///
 /// # Errors
 /// When no compiler with a `core` for BPF is found, bpf-linker is missing or of another LLVM, or the build fails.
 pub fn run() -> Result<()> {
     let objects = BINARIES.map(object_path);
-    if is_fresh(&objects)? {
+    if is_up_to_date()? {
         println!("build-ebpf: {} is up to date", output_dir().display());
         return Ok(());
     }
@@ -90,7 +92,7 @@ fn put(built: &Path, object: &Path) -> Result<()> {
 
 /// Removes DWARF, which is four fifths of the object. The kernel and the loader read only BTF, which stays.
 fn strip(object: &Path) -> Result<()> {
-    let program = format!("llvm-objcopy-{}", Compiler::find()?.llvm_major()?);
+    let program = format!("llvm-objcopy-{LLVM}");
     if crate::setup::in_path(&program) {
         output_of(Command::new(program).arg("--strip-debug").arg(object))?;
     } else {
@@ -109,91 +111,17 @@ fn output_dir() -> PathBuf {
     workspace_root().join(OUTPUT)
 }
 
-/// The two ways to a `core` for BPF.
-enum Compiler {
-    Debian,
-    RustSrc,
-}
-
-impl Compiler {
-    fn find() -> Result<Self> {
-        if Path::new("/usr/lib/rustlib").join(TARGET).join("lib").is_dir() && Path::new(DEBIAN_RUSTC).exists()
-        {
-            return Ok(Compiler::Debian);
-        }
-        let sysroot = output_of(Command::new("rustc").args(["--print", "sysroot"]))?;
-        if Path::new(sysroot.trim())
-            .join("lib/rustlib/src/rust/library/core")
-            .is_dir()
-        {
-            return Ok(Compiler::RustSrc);
-        }
-        bail!(
-            "no compiler with a `core` for {TARGET}: install Debian's (apt-get install rustc-web \
-             libstd-rust-web-dev-bpf) or rustup's sources (rustup component add rust-src); `cargo xtask setup` does it"
-        );
-    }
-
-    fn rustc(&self) -> &'static str {
-        match self {
-            Compiler::Debian => DEBIAN_RUSTC,
-            Compiler::RustSrc => "rustc",
-        }
-    }
-
-    fn describe(&self) -> String {
-        match self {
-            Compiler::Debian => format!("{DEBIAN_RUSTC} with Debian's prebuilt core for {TARGET}"),
-            Compiler::RustSrc => format!("rustup's rustc with rust-src, building core for {TARGET}"),
-        }
-    }
-
-    fn llvm_major(&self) -> Result<u32> {
-        let version = output_of(Command::new(self.rustc()).arg("-vV"))?;
-        version
-            .lines()
-            .find_map(|line| line.strip_prefix("LLVM version: "))
-            .and_then(|version| version.split('.').next())
-            .and_then(|major| major.parse().ok())
-            .with_context(|| format!("{} -vV names no LLVM version", self.rustc()))
-    }
-}
-
-/// Bitcode of a newer LLVM is unreadable to an older linker, with an error nobody understands.
-fn check_linker(rustc_major: u32) -> Result<()> {
-    let path = output_of(Command::new("sh").args(["-c", "command -v bpf-linker"]))
-        .context("bpf-linker is not in PATH: `cargo xtask setup` installs it")?;
-    let libraries = output_of(Command::new("ldd").arg(path.trim()))?;
-    let linked = libraries
-        .split_once("libLLVM")
-        .map(|(_, rest)| rest.trim_start_matches(|c: char| !c.is_ascii_digit()))
-        .map(|rest| rest.chars().take_while(char::is_ascii_digit).collect::<String>())
-        .and_then(|major| major.parse::<u32>().ok());
-    match linked {
-        Some(major) if major != rustc_major => {
-            bail!(
-                "bpf-linker was built with LLVM {major}, rustc with {rustc_major}: they must match (`cargo xtask setup`)"
-            )
-        }
-        Some(_) => Ok(()),
-        None => {
-            println!("build-ebpf: bpf-linker carries its LLVM inside, its version cannot be checked");
-            Ok(())
-        }
-    }
-}
-
 /// Answers the folder with what was built. Each feature has one of its own, so that none builds the other's anew.
 fn compile(root: &Path, feature: &str, binaries: &[&str], more_flags: &[String]) -> Result<PathBuf> {
     let compiler = Compiler::find()?;
-    println!("build-ebpf: {}", compiler.describe());
-    check_linker(compiler.llvm_major()?)?;
+    println!("build-ebpf: compiling with {}", compiler.rustc.display());
+    check_linker()?;
     let target_dir = root.join(OUTPUT).join(match feature {
         "kernel" => "cargo",
         other => other,
     });
     let flags = [&FLAGS.map(String::from)[..], more_flags].concat();
-    let mut cargo = Command::new("cargo");
+    let mut cargo = Command::new(compiler.cargo());
     cargo
         .current_dir(root)
         .args([
@@ -207,7 +135,7 @@ fn compile(root: &Path, feature: &str, binaries: &[&str], more_flags: &[String])
         .args(binaries.iter().flat_map(|binary| ["--bin", binary]))
         .args(["--target", TARGET, "--target-dir"])
         .arg(&target_dir)
-        .env("RUSTC", compiler.rustc())
+        .env("RUSTC", &compiler.rustc)
         // Stable compilers accept the BPF target's unstable parts only so.
         .env("RUSTC_BOOTSTRAP", "1")
         .env("CARGO_PROFILE_RELEASE_LTO", "fat")
@@ -222,7 +150,7 @@ fn compile(root: &Path, feature: &str, binaries: &[&str], more_flags: &[String])
         .env_remove("RUSTUP_TOOLCHAIN")
         .env_remove("CARGO_TARGET_DIR")
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\u{1f}"));
-    if matches!(compiler, Compiler::RustSrc) {
+    if compiler.builds_core {
         cargo.arg("-Zbuild-std=core");
     }
     let status = cargo.status().context("start cargo")?;

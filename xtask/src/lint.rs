@@ -11,16 +11,14 @@ mod tidy;
 use anyhow::{Result, bail};
 
 use crate::setup::Purpose;
-use crate::{advisories, build_ebpf, files, setup, step};
+use crate::{advisories, files, setup, step};
 
 /// Runs every check, the later ones also when an earlier one failed, and fails if one did. With `is_quick`, runs only the checks that
 /// compile nothing.
 pub fn run(is_quick: bool) -> Result<()> {
     let mut results = check_sources();
     if !is_quick {
-        setup::run(Purpose::LINT, false)?;
-        // The agent embeds the object, so clippy needs it to be there.
-        build_ebpf::run()?;
+        setup::run_only(Purpose::LINT, false)?;
         results.push(step::timed("clippy", clippy));
         results.extend(check_dependencies());
     }
@@ -51,8 +49,11 @@ fn check_sources() -> Vec<Result<()>> {
 }
 
 fn clippy() -> Result<()> {
-    let mut cargo = step::cargo(&["clippy", "--quiet", "--locked", "--workspace", "--all-targets"]);
-    step::loud("cargo clippy", cargo.args(["--", "-D", "warnings"]))
+    // `--all-targets` leaves out the targets with `test = false`.
+    ["--all-targets", "--test=*"].into_iter().try_for_each(|targets| {
+        let mut cargo = step::cargo(&["clippy", "--quiet", "--locked", "--workspace", targets]);
+        step::loud("cargo clippy", cargo.args(["--", "-D", "warnings"]))
+    })
 }
 
 fn check_dependencies() -> Vec<Result<()>> {

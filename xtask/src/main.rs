@@ -5,6 +5,7 @@ mod advisories;
 mod ahead;
 mod architecture;
 mod bench;
+mod bpf_toolchain;
 mod build_agent;
 mod build_ebpf;
 mod demo;
@@ -61,7 +62,7 @@ enum Command {
     Package(package::Options),
     /// Makes a release: commit, tag, packages, and signed repositories for apt and dnf.
     Release(release::Options),
-    /// Runs the tests, all layers unless some are named.
+    /// Runs the unit tests, the eBPF tests and the main paths on a cluster; with --all, every test.
     Test(test::Options),
     /// The eBPF and node tests and a swarm of one, on Debian's cloud kernel in a virtual machine.
     Vm(vm::Options),
@@ -74,34 +75,16 @@ enum Command {
         #[command(flatten)]
         agent: bench::Agent,
         #[command(subcommand)]
-        what: Option<BenchOf>,
+        what: Option<bench::command::Benchmark>,
     },
     /// Three nodes on this machine, driven by the stock docker CLI.
     Demo(demo::Options),
 }
 
-#[derive(Subcommand)]
-enum BenchOf {
-    /// Kills holders of an ingress address, beside keepalived.
-    Ingress(bench::ingress::Options),
-    /// What the control plane takes for what users do, beside Docker's own Swarm mode.
-    Control(bench::control::Options),
-    /// Compares the HTTP gateway's CPU time and memory with HAProxy, nginx, Caddy and Traefik.
-    Gateway(bench::gateway::Options),
-    /// What the way between two containers costs, beside Docker's own overlay and the kernel's bridge and VXLAN.
-    Net(bench::net::Options),
-    /// How long a service is silent while its data moves, and how much is sent, beside two passes of rsync.
-    Data(bench::data::Options),
-    /// Three managers with up to thousands of light nodes: speed, CPU time, memory and bytes.
-    Scale(bench::scale::Options),
-    /// The memory and the idle CPU time of 12 real nodes with 30 stacks, beside Docker's own Swarm mode.
-    Small(bench::Agent),
-}
-
 fn main() -> ExitCode {
     let result = match Arguments::parse().command {
         Command::Setup { dry_run } => setup::run(Purpose::WORK, dry_run),
-        Command::BuildEbpf => build_ebpf::run(),
+        Command::BuildEbpf => setup::run_only(&[Purpose::Programs], false).and_then(|()| build_ebpf::run()),
         Command::Files { words } => files::run(&words),
         Command::Lint { quick } => lint::run(quick),
         Command::Advisories { from } => advisories::refresh(from.as_deref()),
@@ -112,13 +95,7 @@ fn main() -> ExitCode {
         Command::Page { pid } => demo::page::relay(pid),
         Command::Bench { what, agent } => match what {
             None => bench::run(&agent),
-            Some(BenchOf::Ingress(options)) => bench::ingress::run(&options),
-            Some(BenchOf::Control(options)) => bench::control::run(&options),
-            Some(BenchOf::Gateway(options)) => bench::gateway::run(&options),
-            Some(BenchOf::Net(options)) => bench::net::run(&options),
-            Some(BenchOf::Scale(options)) => bench::scale::run(&options),
-            Some(BenchOf::Small(agent)) => bench::small::run(&agent),
-            Some(BenchOf::Data(options)) => bench::data::run(&options),
+            Some(benchmark) => benchmark.run(),
         },
         Command::Demo(options) if options.down => demo::down(),
         Command::Demo(options) if options.trace => demo::trace::run(),

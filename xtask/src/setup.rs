@@ -7,7 +7,7 @@ mod needs;
 mod programs;
 mod purpose;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use self::apt::{install_packages, refresh_package_lists};
 pub use self::needs::VIRTIOFSD;
@@ -16,14 +16,18 @@ pub use self::programs::in_path;
 use self::programs::install_crate;
 pub use self::purpose::Purpose;
 use crate::architecture::Architecture;
+use crate::bpf_toolchain::Compiler;
 use crate::{ahead, step};
 
-/// Looks for everything that these purposes need and installs what is missing; with `dry_run` only says so.
+/// Installs the missing tools for building a complete agent, and for these purposes. With `dry_run`, only lists them.
 pub fn run(purposes: &[Purpose], dry_run: bool) -> Result<()> {
+    run_only(&[Purpose::BUILD, purposes].concat(), dry_run)
+}
+
+/// Like [`run`], but only for these purposes.
+pub fn run_only(purposes: &[Purpose], dry_run: bool) -> Result<()> {
     step::timed("setup", || {
-        let wanted =
-            |need: &&Need| Purpose::ALWAYS.contains(&need.purpose) || purposes.contains(&need.purpose);
-        let needs = NEEDS.iter().filter(wanted);
+        let needs = NEEDS.iter().filter(|need| purposes.contains(&need.purpose));
         let needs: Vec<&Need> = needs.collect();
         let missing = missing(&needs);
         if missing.is_empty() {
@@ -36,8 +40,12 @@ pub fn run(purposes: &[Purpose], dry_run: bool) -> Result<()> {
             return Ok(());
         }
         // Benchmarks run a release build, and a compiler in the background would disturb them.
-        let builds_ahead = purposes.contains(&Purpose::Nodes) && !purposes.contains(&Purpose::Benches);
-        install(&missing, builds_ahead)?;
+        let is_benchmark = purposes.contains(&Purpose::Benches) && !purposes.contains(&Purpose::TestRunner);
+        install(&missing, purposes.contains(&Purpose::Nodes) && !is_benchmark)?;
+        if purposes.contains(&Purpose::Programs) {
+            // Debian's rustc may have moved to another LLVM. The error says what to run then.
+            Compiler::find()?;
+        }
         let left: Vec<&str> = self::missing(&needs).iter().map(|need| need.what).collect();
         if !left.is_empty() {
             bail!("still missing after the installation: {}", left.join(", "));
@@ -62,7 +70,7 @@ fn missing<'a>(needs: &[&'a Need]) -> Vec<&'a Need> {
 fn say(need: &Need) {
     let how = match need.source {
         Source::Packages(packages) => format!("apt-get install {}", packages.join(" ")),
-        Source::Crate(..) => "cargo install, a minute or two".to_string(),
+        Source::Crate(..) => "cargo install, a few minutes".to_string(),
         Source::Other(how, _) => how.to_string(),
     };
     println!("    missing: {} ({}): {how}", need.what, need.why);
@@ -71,8 +79,13 @@ fn say(need: &Need) {
 /// Side by side, because packages and clients are mostly waited for: apt unpacks on one core, and the network is slow. With
 /// `builds_ahead`, the debug build of the agent begins here too.
 fn install(missing: &[&Need], builds_ahead: bool) -> Result<()> {
-    if missing.iter().any(|need| !need.packages().is_empty()) {
-        need_root("installing packages")?;
+    let packages: Vec<&str> = missing.iter().flat_map(|need| need.packages()).copied().collect();
+    if !packages.is_empty() {
+        ensure!(
+            nix::unistd::geteuid().is_root(),
+            "only root can install packages. Run `sudo apt-get install {}`, and try again",
+            packages.join(" ")
+        );
         refresh_package_lists()?;
     }
     let (first, missing): (Vec<&Need>, Vec<&Need>) =
@@ -84,7 +97,9 @@ fn install(missing: &[&Need], builds_ahead: bool) -> Result<()> {
     let crates: Vec<Work> = missing
         .iter()
         .filter_map(|need| match need.source {
-            Source::Crate(name, version) => Some(work(need, move || install_crate(name, version))),
+            Source::Crate(name, version, options) => {
+                Some(work(need, move || install_crate(name, version, options)))
+            }
             Source::Packages(_) | Source::Other(..) => None,
         })
         .collect();

@@ -139,9 +139,12 @@ pub fn loud(what: &str, command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// The same beside another command: what it prints goes to `log`, and its last line appears here now and then. Both end at Ctrl-C.
+/// The same beside another command: its output is appended to the existing file `log`, and its last line appears here now and then. Both end at Ctrl-C.
 pub fn aside(what: &str, command: &mut Command, log: &Path) -> Result<()> {
-    let file = File::create(log).with_context(|| format!("write {}", log.display()))?;
+    let file = File::options()
+        .append(true)
+        .open(log)
+        .with_context(|| format!("write {}", log.display()))?;
     command.stdout(file.try_clone()?).stderr(file);
     let begin = Instant::now();
     let mut child = command.spawn().with_context(|| format!("{what}: start"))?;

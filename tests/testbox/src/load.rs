@@ -76,6 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn every_kind_arrives_and_is_counted() {
         let target = target::Target::bind("127.0.0.77".parse().unwrap(), 0).unwrap();
         let address = target.address().unwrap();

@@ -84,7 +84,7 @@ fn may_dump(node: &Node) -> Result<()> {
     lifted.ok()?;
     let other = format!("sh -c 'cd / && ulimit -c unlimited && kill -ABRT $$'; {CORES}");
     if !node.exec(&["sh", "-c", &other])?.stdout.contains("/core") {
-        println!("    this machine keeps core dumps elsewhere: that the agent leaves none is not tested");
+        skep_tests::suite::skip("the check for core dumps", "needs kernel.core_pattern=core")?;
     }
     Ok(())
 }

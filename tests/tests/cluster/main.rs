@@ -29,6 +29,13 @@ use skep_tests::{Cluster, suite};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
+    // The layer `basics` sets this variable. These tests need only the tools of the demo.
+    if std::env::var_os("SKEP_BASICS_ONLY").is_some() {
+        return suite::run(
+            build,
+            &[points::BEFORE, users::TESTS, faults::TESTS, points::AFTER].concat(),
+        );
+    }
     let tests: Vec<suite::Test<Cluster>> = [
         points::BEFORE,
         users::TESTS,
@@ -51,14 +58,10 @@ fn main() -> ExitCode {
             || Ok(()),
             &[life::TESTS, rescue::TESTS, passing::TESTS, &moves::full::tests()].concat(),
         );
-        let moves = suite::run_mended(moves::Site::build, moves::Site::mend, &moves::tests());
+        let moves = suite::run_with_reset(moves::Site::build, moves::Site::mend, &moves::tests());
         [lone.join().unwrap_or(ExitCode::FAILURE), others, moves]
     });
-    if [shared, lone, others, moves] == [ExitCode::SUCCESS; 4] {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    suite::all([shared, lone, others, moves])
 }
 
 fn build() -> Result<Cluster> {

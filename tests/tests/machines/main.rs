@@ -49,10 +49,11 @@ impl Stage {
 }
 
 fn main() -> ExitCode {
-    let story = match (run_story(), mesh::run()) {
-        (story, mesh) if mesh == ExitCode::SUCCESS => story,
-        _ => ExitCode::FAILURE,
-    };
+    // `cargo xtask vm --target machines` sets this variable, on a kernel with IPVS.
+    if std::env::var_os("SKEP_DOCKERS_MESH").is_some() {
+        return mesh::run();
+    }
+    let story = run_story();
     let Some(package) = std::env::var_os("SKEP_PACKAGE_RELEASED") else {
         println!("no earlier release has a tag here, so no upgrade from a release is tested");
         return story;
@@ -61,11 +62,7 @@ fn main() -> ExitCode {
         || released::stage(boot(&[0; 3])?, package.as_ref()),
         released::TESTS,
     );
-    if story == ExitCode::SUCCESS {
-        upgrade
-    } else {
-        story
-    }
+    suite::all([story, upgrade])
 }
 
 fn run_story() -> ExitCode {

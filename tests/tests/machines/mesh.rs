@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
-use std::path::Path;
 use std::process::{ExitCode, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -57,14 +56,8 @@ struct Request {
     reply: Reply,
 }
 
-/// Runs the test if the kernel has IPVS.
+/// The kernel must have IPVS loaded.
 pub fn run() -> ExitCode {
-    if !Path::new("/proc/net/ip_vs").exists() {
-        println!(
-            "this kernel has no IPVS loaded, so no move is tested with Docker's routing mesh: see `cargo xtask vm --target machines`"
-        );
-        return ExitCode::SUCCESS;
-    }
     suite::run(make, TESTS)
 }
 

@@ -202,7 +202,7 @@ fn main() -> ExitCode {
         ("fuzz", fuzz::run),
         ("schemathesis", fuzz::schemathesis),
     ];
-    suite::run_mended(Stage::build, |stage| stage.both(Side::clean).map(|_| ()), tests)
+    suite::run_with_reset(Stage::build, |stage| stage.both(Side::clean).map(|_| ()), tests)
 }
 
 /// The only script that runs on two nodes.

@@ -70,5 +70,5 @@ fn main() -> ExitCode {
         disks::TESTS,
     ]
     .concat();
-    suite::run_mended(Stage::build, Stage::mend, &tests)
+    suite::run_with_reset(Stage::build, Stage::mend, &tests)
 }

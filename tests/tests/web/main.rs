@@ -36,5 +36,5 @@ fn main() -> ExitCode {
         stage::TESTS,
     ]
     .concat();
-    suite::run_mended(Stage::build, Stage::mend, &tests)
+    suite::run_with_reset(Stage::build, Stage::mend, &tests)
 }

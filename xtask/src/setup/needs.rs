@@ -20,8 +20,8 @@ pub struct Need {
 
 pub enum Source {
     Packages(&'static [&'static str]),
-    /// A program of crates.io that needs none of the packages: its name and version.
-    Crate(&'static str, &'static str),
+    /// A program of crates.io that needs none of the packages: its name, its version, and options for `cargo install`.
+    Crate(&'static str, &'static str, &'static [&'static str]),
     /// Made with some of the packages: how it is installed and how long that takes.
     Other(&'static str, fn() -> Result<()>),
 }
@@ -65,11 +65,12 @@ pub const NEEDS: &[Need] = &[
         is_there: bpf_linker,
     },
     Need {
-        purpose: Purpose::Agent,
-        what: "protoc",
-        why: "compiles the protobuf files of control",
-        source: Source::Packages(&["protobuf-compiler"]),
-        is_there: || in_path("protoc"),
+        purpose: Purpose::TestRunner,
+        what: "cargo-nextest",
+        why: "runs each test in its own process, with a time limit",
+        // The default features add a TLS library for self-updates.
+        source: Source::Crate("cargo-nextest", CARGO_NEXTEST, &["--no-default-features"]),
+        is_there: cargo_nextest,
     },
     Need {
         purpose: Purpose::Agent,
@@ -250,7 +251,7 @@ pub const NEEDS: &[Need] = &[
         purpose: Purpose::Lint,
         what: "cargo-deny",
         why: "checks licences and bans",
-        source: Source::Crate("cargo-deny", CARGO_DENY),
+        source: Source::Crate("cargo-deny", CARGO_DENY, &[]),
         is_there: cargo_deny,
     },
     Need {
@@ -278,7 +279,7 @@ pub const NEEDS: &[Need] = &[
         purpose: Purpose::Package,
         what: "cargo-deb",
         why: "makes Debian packages",
-        source: Source::Crate("cargo-deb", CARGO_DEB),
+        source: Source::Crate("cargo-deb", CARGO_DEB, &[]),
         is_there: cargo_deb,
     },
     Need {

@@ -8,20 +8,24 @@ use anyhow::Result;
 use skep_tests::command;
 
 use crate::architecture::Architecture;
+use crate::bpf_toolchain::{Compiler, LLVM, check_linker};
 use crate::step;
 
 const BPF_LINKER: &str = "0.12.0";
 pub const CARGO_DEB: &str = "3.8.0";
 pub const CARGO_DENY: &str = "0.20.2";
-const LLVM: &str = "/usr/lib/llvm-22";
+pub const CARGO_NEXTEST: &str = "0.9.143";
 
 /// Not optimised: nearly all of its work is done by LLVM, and this takes a third of the time.
 pub fn install_linker() -> Result<()> {
     let arguments = ["install", "bpf-linker", "--version", BPF_LINKER, "--force"];
     let mut command = step::cargo(&arguments);
-    command.args(["--no-default-features", "--features", "llvm-22"]);
+    command.args(["--no-default-features", "--features", &format!("llvm-{LLVM}")]);
     // Without these its build script takes the first llvm-config in PATH.
-    command.env("LLVM_PREFIX", LLVM).env("LLVM_SYS_221_PREFIX", LLVM);
+    let prefix = format!("/usr/lib/llvm-{LLVM}");
+    command
+        .env("LLVM_PREFIX", &prefix)
+        .env(format!("LLVM_SYS_{LLVM}1_PREFIX"), &prefix);
     command
         .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0")
         .env("CARGO_PROFILE_RELEASE_LTO", "off");
@@ -29,7 +33,7 @@ pub fn install_linker() -> Result<()> {
 }
 
 /// A debug build, without what a debugger needs: such a tool runs for seconds, and optimising it would take minutes.
-pub fn install_crate(name: &str, version: &str) -> Result<()> {
+pub fn install_crate(name: &str, version: &str, options: &[&str]) -> Result<()> {
     let arguments = [
         "install",
         name,
@@ -41,6 +45,7 @@ pub fn install_crate(name: &str, version: &str) -> Result<()> {
     ];
     let mut command = step::cargo(&arguments);
     command
+        .args(options)
         .env("CARGO_PROFILE_DEV_DEBUG", "0")
         .env("CARGO_INCREMENTAL", "0");
     step::compile(&format!("build {name}"), &mut command)
@@ -64,21 +69,17 @@ pub fn arm64_library() -> bool {
 }
 
 pub fn bpf_compiler() -> bool {
-    let debian =
-        Path::new("/usr/lib/rustlib/bpfel-unknown-none/lib").is_dir() && Path::new("/usr/bin/rustc").exists();
-    let sources = || {
-        let sysroot = output(Command::new("rustc").args(["--print", "sysroot"]))?;
-        Some(
-            Path::new(&sysroot)
-                .join("lib/rustlib/src/rust/library/core")
-                .is_dir(),
-        )
-    };
-    debian || sources() == Some(true)
+    Compiler::find().is_ok()
 }
 
 pub fn bpf_linker() -> bool {
     output(Command::new("bpf-linker").arg("--version")).is_some_and(|version| version.contains(BPF_LINKER))
+        && check_linker().is_ok()
+}
+
+/// nextest compares its own version with the minimum in `.config/nextest.toml`.
+pub fn cargo_nextest() -> bool {
+    output(&mut step::cargo(&["nextest", "show-config", "version"])).is_some()
 }
 
 pub fn cargo_deb() -> bool {

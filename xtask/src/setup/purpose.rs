@@ -11,6 +11,9 @@ pub enum Purpose {
     Nodes,
     /// Order certificates from a local ACME server.
     Certificates,
+    /// Run any test.
+    TestRunner,
+    /// Run the tests that use third-party clients and servers.
     Tests,
     Lint,
     Benches,
@@ -33,14 +36,16 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// Every command builds.
-    pub const ALWAYS: [Purpose; 2] = [Purpose::Agent, Purpose::Programs];
+    /// Builds an agent that can start.
+    pub const BUILD: &[Purpose] = &[Purpose::Agent, Purpose::Programs];
     /// What somebody who works on Skep does every day.
     pub const WORK: &[Purpose] = &[
         Purpose::Nodes,
         Purpose::Certificates,
         Purpose::Tests,
         Purpose::AptRepository,
+        Purpose::TestRunner,
+        Purpose::Benches,
         Purpose::Lint,
         Purpose::Package,
         Purpose::Machines,
@@ -62,7 +67,7 @@ impl Purpose {
         Purpose::Machines,
         Purpose::Trees,
     ];
-    pub const LINT: &[Purpose] = &[Purpose::Lint];
+    pub const LINT: &[Purpose] = &[Purpose::Agent, Purpose::Lint];
     pub const PACKAGE: &[Purpose] = &[Purpose::Package];
     pub const RELEASE: &[Purpose] = &[Purpose::Package, Purpose::AptRepository, Purpose::Rpm];
     pub const BENCH: &[Purpose] = &[Purpose::Nodes, Purpose::Benches];

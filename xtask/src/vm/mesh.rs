@@ -32,7 +32,7 @@ pub fn command(program: &Path, tests: &str) -> Result<String> {
     ];
     let files = files.map(|(name, path)| format!("{name}={}", quote(&path.to_string_lossy())));
     Ok(format!(
-        "modprobe --all {MODULES} && {FORWARD} && {}={SLOWNESS} {} {tests} dockers_mesh",
+        "modprobe --all {MODULES} && {FORWARD} && {}={SLOWNESS} {} SKEP_DOCKERS_MESH=1 {tests}",
         wait::SLOWNESS,
         files.join(" ")
     ))

@@ -32,6 +32,7 @@ pub async fn docker(served: &Served, arguments: &[&str]) -> Result<String, Strin
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the docker CLI"]
 async fn a_user_runs_a_service() {
     let served = inactive().await;
     let init = docker(&served, &["swarm", "init", "--advertise-addr", "192.0.2.1"])
@@ -148,6 +149,7 @@ async fn a_user_runs_a_service() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the docker CLI"]
 async fn a_user_deploys_a_stack() {
     let served = manager().await;
     let file = served.dir.path().join("stack.yml");
@@ -178,6 +180,7 @@ async fn a_user_deploys_a_stack() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the docker CLI"]
 async fn modes_show_what_swarm_shows() {
     let served = manager().await;
     let modes: [(&str, &[&str]); 3] = [
@@ -223,6 +226,7 @@ async fn modes_show_what_swarm_shows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the docker CLI"]
 async fn errors_reach_the_user() {
     let served = manager().await;
     let error = docker(

@@ -147,6 +147,7 @@ async fn who_cannot_write_says_why() {
 
 /// With the stock CLI, as users do it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the docker CLI"]
 async fn services_ask_for_addresses_by_label() {
     let served = manager().await;
     for address in ["192.0.2.100/24", "192.0.2.101/24"] {
@@ -249,6 +250,7 @@ async fn services_ask_for_addresses_by_label() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the docker CLI"]
 async fn dsr_is_refused_where_the_network_drops_it() {
     let served = manager().await;
     let dsr = [
@@ -271,6 +273,7 @@ async fn dsr_is_refused_where_the_network_drops_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs the docker CLI"]
 async fn who_may_connect_is_asked_and_set() {
     const ALLOW: &str = "/skep/ingress/allow";
     let served = manager().await;

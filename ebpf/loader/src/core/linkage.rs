@@ -99,6 +99,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs the eBPF programs"]
     fn only_functions_without_the_context_stay_global() {
         assert!(globals(OBJECT).contains(&"translate"));
         let adapted = without_global_contexts(OBJECT).unwrap();

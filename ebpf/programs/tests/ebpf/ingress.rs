@@ -209,13 +209,12 @@ fn flows_of_a_dead_task_end_with_a_reset() {
     for at in [1, 2] {
         lab.nodes[at].liveness().mark(1, false).expect("mark");
     }
-    let begin = Datapath::now().expect("a clock");
+    let before = retransmitted(&client);
     client.write_all(b"x").expect("a socket takes a byte");
     let mut buffer = [0; 1];
     let error = client.read(&mut buffer).expect_err("the task is gone");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{error}");
-    let took = Datapath::now().expect("a clock") - begin;
-    assert!(took < Duration::from_millis(500), "{took:?}");
+    assert_eq!(retransmitted(&client), before, "the first segment got no reset");
     // New ones go to whoever lives.
     for _ in 0..8 {
         let said = ask(&lab.client, ADDRESS, 8080).expect("published");

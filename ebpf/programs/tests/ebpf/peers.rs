@@ -11,6 +11,7 @@ use nix::sys::socket::{
 };
 use nix::sys::time::{TimeVal, TimeValLike};
 use skep_ebpf_loader::*;
+use socket2::{Domain, Socket, Type};
 
 use crate::space::Space;
 
@@ -150,12 +151,18 @@ pub fn ping(space: &Space, to: Ipv4Addr) -> bool {
     })
 }
 
+/// Asserts that the first SYN gets a reset.
 pub fn refused_at_once(space: &Space, to: impl Into<IpAddr>, port: u16) {
-    let begin = Datapath::now().expect("a clock");
-    let error = ask(space, to, port).expect_err("nobody is there");
-    assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{error}");
-    let took = Datapath::now().expect("a clock") - begin;
-    assert!(took < Duration::from_millis(500), "{took:?}");
+    let to = SocketAddr::new(to.into(), port);
+    space.run(|| {
+        let socket = Socket::new(Domain::for_address(to), Type::STREAM, None).expect("a socket");
+        // A blocking connect would clear the socket's counters when it fails.
+        let error = socket
+            .connect_timeout(&to.into(), PATIENCE)
+            .expect_err("nobody is there");
+        assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{error}");
+        assert_eq!(retransmitted(&socket.into()), 0, "the first SYN got no response");
+    });
 }
 
 /// Sends a megabyte to a server that counts, and expects the count back.
@@ -207,4 +214,24 @@ pub fn set_dont_fragment(socket: &UdpSocket) {
         )
     };
     assert_eq!(result, 0);
+}
+
+/// Segments sent again, less those that the other side got twice: a server that was not scheduled for a while lost nothing.
+pub fn retransmitted(stream: &TcpStream) -> u32 {
+    let mut info = [0_u8; 232];
+    let mut length = info.len() as libc::socklen_t;
+    // SAFETY: getsockopt writes at most `length` bytes.
+    let result = unsafe {
+        libc::getsockopt(
+            stream.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            info.as_mut_ptr().cast(),
+            &mut length,
+        )
+    };
+    assert_eq!(result, 0);
+    // Offsets of tcpi_total_retrans and tcpi_dsack_dups in `struct tcp_info` (linux/tcp.h).
+    let field = |at: usize| u32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
+    field(100).saturating_sub(field(216))
 }

@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::thread::sleep;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use skep_ebpf_loader::*;
 
 use crate::lab::{Lab, Node, node_address};
@@ -25,8 +24,6 @@ const HERE: u16 = 7001;
 const ELSEWHERE: u16 = 7002;
 const BOTH: u16 = 7003;
 const VIP: u8 = 2;
-/// One at a time: they need what the machine has.
-pub static TURN: Mutex<()> = Mutex::new(());
 /// Before, between and after what happens.
 const PAUSE: Duration = Duration::from_millis(300);
 
@@ -93,7 +90,7 @@ fn start_all(lab: &mut Lab) {
 
 /// Runs the same traffic without and with `change`. Where nothing is lost without, nothing may be lost with it.
 fn compare(what: &str, lab: &mut Lab, change: impl Fn(&mut Lab)) {
-    let _turn = TURN.lock();
+    let _lock = crate::traffic::lock_cpus();
     let mut rate = capacity(&routes(lab)) / 2 / routes(lab).len() as u64;
     for _ in 0..4 {
         let load = Load::start(&routes(lab), rate);

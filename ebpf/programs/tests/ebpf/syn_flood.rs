@@ -17,7 +17,6 @@ use crate::lab::{CLIENT, node_address, uplink_mac};
 use crate::packets::{Frame, SYN, TCP};
 use crate::peers::PATIENCE;
 use crate::pressure::{PORT, Pair, all_live, connect_beside, lab_in_use};
-use crate::restarts::TURN;
 use crate::space::Space;
 
 /// Clients that are made up.
@@ -135,7 +134,7 @@ fn accept_all(listener: &TcpListener, clients: Vec<TcpStream>) -> Vec<Pair> {
 
 #[test]
 fn a_syn_flood_over_the_wire_costs_no_established_flow_and_few_new_ones() {
-    let _turn = TURN.lock();
+    let _lock = crate::traffic::lock_cpus();
     let (mut lab, listener, mut pairs) = lab_in_use();
     // As on any network: else the node looks for each of them on the wire itself.
     lab.nodes[0].space.ip(&format!("route add default via {CLIENT}"));

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep, spawn};
@@ -11,6 +10,7 @@ use std::time::Duration;
 use nix::sys::socket::{setsockopt, sockopt};
 use skep_ebpf_loader::Datapath;
 
+use crate::peers::retransmitted;
 use crate::space::Space;
 
 /// What is under way when the sender ends may take this long.
@@ -246,24 +246,11 @@ fn talk(stream: TcpStream, stop: &AtomicBool) -> (u32, Vec<String>) {
     (retransmitted(lines.get_ref()), broken)
 }
 
-/// Segments sent again, less those that the other side got twice: a server that was not scheduled for a while lost nothing.
-fn retransmitted(stream: &TcpStream) -> u32 {
-    let mut info = [0_u8; 232];
-    let mut length = info.len() as libc::socklen_t;
-    // SAFETY: getsockopt writes at most `length` bytes.
-    let result = unsafe {
-        libc::getsockopt(
-            stream.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            info.as_mut_ptr().cast(),
-            &mut length,
-        )
-    };
-    assert_eq!(result, 0);
-    // Offsets of tcpi_total_retrans and tcpi_dsack_dups in `struct tcp_info` (linux/tcp.h).
-    let field = |at: usize| u32::from_ne_bytes([info[at], info[at + 1], info[at + 2], info[at + 3]]);
-    field(100).saturating_sub(field(216))
+/// Waits until no other test fills the CPUs. A file lock works between threads, and between the processes of nextest.
+pub fn lock_cpus() -> std::fs::File {
+    let file = std::fs::File::open("/proc/self/exe").expect("open this program");
+    file.lock().expect("lock this program");
+    file
 }
 
 /// Datagrams a second that come back when they are sent as fast as they can, over all routes together.

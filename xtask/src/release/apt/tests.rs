@@ -79,6 +79,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "needs apt and GnuPG"]
 fn apt_takes_the_package_and_refuses_any_changed_file() -> Result<()> {
     let lab = Lab::new()?;
     lab.publish("served")?;
@@ -101,6 +102,7 @@ fn apt_takes_the_package_and_refuses_any_changed_file() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs apt and GnuPG"]
 fn the_repository_carries_only_the_time_of_the_release() -> Result<()> {
     let lab = Lab::new()?;
     lab.publish("first")?;

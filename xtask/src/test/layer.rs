@@ -1,0 +1,240 @@
+//! Assigns the test targets to layers, and says what each layer needs and when it runs.
+
+use clap::ValueEnum;
+
+use super::requirement::{BPF, CGROUPS, LINKS, LOOP_DEVICES, NAMESPACES, NFTABLES, Requirement};
+use crate::setup::Purpose;
+
+/// A group of tests with the same needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Layer {
+    /// The tests of plain `cargo test`. They need no privileges.
+    Unit,
+    /// The eBPF programs in the kernel, with single packets and with real traffic.
+    Ebpf,
+    /// The main paths on three nodes: services, networks, updates, a dead node. A part of `cluster`.
+    Basics,
+    /// A browser: the live page with fixed data, and real applications behind the gateway.
+    Pages,
+    /// Network namespaces: the agent's netlink, nftables and Docker parts. Also its orders at an ACME server, and a few simulated swarms.
+    Node,
+    /// Three nodes with dockerd, driven by the docker CLI.
+    Cluster,
+    /// Three such nodes: everything that Swarm mode does.
+    Swarm,
+    /// Three such nodes with the HTTP gateway on.
+    Web,
+    /// A node with dockerd's own Swarm mode and one with Skep: the same scripts on both.
+    Oracle,
+    /// Such nodes under overlapping faults, with clients. Runs one short seed. With --seed or --minutes, it is a search.
+    Faults,
+    /// Five such nodes and two, with ingress addresses; nodes are killed.
+    Ingress,
+    /// Three Debian machines with systemd, on which the package is installed.
+    Machines,
+    /// Every demo and every benchmark, at the smallest size.
+    Smoke,
+    /// A search: whole swarms with faults, on a simulated clock and network. The layer `node` runs a few seeds.
+    Simulation,
+    /// A search: crashes and write errors on simulated disks. The layer `unit` runs its first seeds.
+    Disks,
+    /// A search: random input for everything that reads what others send. The layers `unit` and `ebpf` run its first seeds.
+    Fuzz,
+}
+
+/// A part of a layer that one command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// nextest runs the targets that plain `cargo test` runs.
+    Unit,
+    /// nextest runs the unit tests that plain `cargo test` ignores, because they need root or an installed program.
+    IgnoredUnit,
+    /// nextest runs these test targets, with a process for each test.
+    Isolated(&'static [&'static str]),
+    /// cargo runs this test target in one process, because its tests share a cluster.
+    Suite(&'static str),
+    /// xtask runs its demos and benchmarks.
+    Smoke,
+}
+
+impl Part {
+    /// Returns cargo's arguments that select the targets.
+    pub fn targets(self) -> Vec<&'static str> {
+        match self {
+            // Not `--tests`: cargo ignores `--test NAME` beside it.
+            Part::Unit => vec!["--lib", "--bins", "--test", "loopback", "--test", "gateway"],
+            Part::IgnoredUnit => vec!["--lib", "--bins", "--test", "loopback"],
+            Part::Isolated(names) => names.iter().flat_map(|name| ["--test", name]).collect(),
+            Part::Suite(name) => vec!["--test", name],
+            // `bench net` runs the measurements in this target.
+            Part::Smoke => vec!["--test", "ebpf"],
+        }
+    }
+}
+
+/// Layers that run one after the other.
+pub type Lane = &'static [Layer];
+
+/// The order of the layers. The lanes of a stage run in parallel, because their tests mostly wait. `Unit` runs alone, because it fills
+/// all cores. `Ebpf` and `Smoke` come late in their lanes, because lint needs the CPU first in CI.
+pub const STAGES: [&[Lane]; 3] = [
+    &[&[Layer::Unit]],
+    &[
+        &[Layer::Swarm, Layer::Pages],
+        &[Layer::Basics, Layer::Cluster, Layer::Smoke],
+        &[Layer::Oracle, Layer::Web, Layer::Node, Layer::Ebpf],
+    ],
+    MEASURING,
+];
+
+/// These layers check whether and how long connections are interrupted. They run alone and last.
+pub const MEASURING: &[Lane] = &[&[Layer::Faults, Layer::Ingress, Layer::Machines]];
+
+impl Layer {
+    /// The layers of `cargo xtask test`.
+    pub const DEFAULT: [Layer; 3] = [Layer::Unit, Layer::Ebpf, Layer::Basics];
+
+    /// Returns the layers of `cargo xtask test --all`.
+    pub fn all() -> Vec<Layer> {
+        let layers = Layer::value_variants().iter().copied();
+        layers
+            .filter(|layer| layer.topic().is_none() && *layer != Layer::Basics)
+            .collect()
+    }
+
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// Returns the topic of a search. A search runs only if it is named.
+    pub fn topic(self) -> Option<&'static str> {
+        match self {
+            Layer::Simulation => Some("simulation"),
+            Layer::Disks => Some("disks"),
+            Layer::Fuzz => Some("fuzz"),
+            _ => None,
+        }
+    }
+
+    pub fn parts(self) -> &'static [Part] {
+        match self {
+            Layer::Unit | Layer::Disks => &[Part::Unit],
+            Layer::Ebpf => &[Part::Isolated(&["ebpf"])],
+            Layer::Basics => &[Part::Suite("cluster")],
+            Layer::Pages => &[Part::Isolated(&["pages", "browser"])],
+            Layer::Node => &[
+                Part::IgnoredUnit,
+                Part::Isolated(&["wireguard", "acme", "absent", "folders", "simulation"]),
+                Part::Suite("network"),
+            ],
+            Layer::Cluster => &[Part::Suite("cluster"), Part::Suite("harness")],
+            Layer::Swarm => &[Part::Suite("swarm")],
+            Layer::Web => &[Part::Suite("web")],
+            Layer::Oracle => &[Part::Suite("oracle")],
+            Layer::Faults => &[Part::Isolated(&["faults"])],
+            Layer::Ingress => &[Part::Suite("ingress")],
+            Layer::Machines => &[Part::Suite("machines")],
+            Layer::Smoke => &[Part::Smoke],
+            Layer::Simulation => &[Part::Isolated(&["simulation"])],
+            Layer::Fuzz => &[Part::Unit, Part::Isolated(&["ebpf"])],
+        }
+    }
+
+    /// Returns what `setup` must install, besides the tools that compile the agent and run the tests.
+    pub fn purposes(self) -> &'static [Purpose] {
+        match self {
+            Layer::Unit | Layer::Disks => &[],
+            Layer::Ebpf | Layer::Basics | Layer::Simulation | Layer::Fuzz => &[Purpose::Nodes],
+            Layer::Machines => Purpose::TEST_MACHINES,
+            Layer::Smoke => &[Purpose::Nodes, Purpose::Certificates, Purpose::Benches],
+            _ => Purpose::TEST,
+        }
+    }
+
+    pub fn requirements(self) -> &'static [Requirement] {
+        match self {
+            Layer::Unit | Layer::Disks => &[],
+            Layer::Pages | Layer::Simulation => &[NAMESPACES],
+            Layer::Node | Layer::Cluster | Layer::Faults | Layer::Smoke => {
+                &[NAMESPACES, BPF, CGROUPS, LINKS, NFTABLES, LOOP_DEVICES]
+            }
+            _ => &[NAMESPACES, BPF, CGROUPS, LINKS, NFTABLES],
+        }
+    }
+
+    pub fn needs_ebpf_programs(self) -> bool {
+        !matches!(self, Layer::Unit | Layer::Disks | Layer::Simulation)
+    }
+
+    /// Returns whether the tests start nodes with the program `skep`.
+    pub fn has_nodes(self) -> bool {
+        self.topic().is_none() && !matches!(self, Layer::Unit | Layer::Pages | Layer::Ebpf | Layer::Node)
+    }
+
+    /// Returns the default values of environment variables for the layer's tests.
+    pub fn environment(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Layer::Basics => &[("SKEP_BASICS_ONLY", "1")],
+            Layer::Cluster | Layer::Swarm | Layer::Web | Layer::Ingress => &[("SKEP_ENGINE", "newest")],
+            _ => &[],
+        }
+    }
+}
+
+/// Returns cargo's arguments that select the targets of all these layers.
+pub fn targets(layers: &[Layer]) -> Vec<&'static str> {
+    let parts = layers.iter().flat_map(|layer| layer.parts());
+    let mut arguments = Vec::new();
+    for argument in parts.flat_map(|part| part.targets()) {
+        // Cargo refuses a repeated flag.
+        if !(["--lib", "--bins"].contains(&argument) && arguments.contains(&argument)) {
+            arguments.push(argument);
+        }
+    }
+    arguments
+}
+
+/// Returns the wanted layers of a stage, without the lanes that have none.
+pub fn lanes(stage: &[Lane], wanted: &[Layer]) -> Vec<Vec<Layer>> {
+    let chosen = |lane: &Lane| Vec::from_iter(lane.iter().copied().filter(|layer| wanted.contains(layer)));
+    stage.iter().map(chosen).filter(|lane| !lane.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+    use crate::step;
+
+    #[test]
+    fn each_layer_runs_once_and_is_shown_if_it_runs_alone() {
+        for layer in Layer::all().into_iter().chain(Layer::DEFAULT) {
+            let lanes: Vec<Vec<Layer>> = STAGES.iter().flat_map(|stage| lanes(stage, &[layer])).collect();
+            assert_eq!(lanes, [[layer]]);
+        }
+    }
+
+    #[test]
+    fn each_test_target_has_a_layer_and_plain_cargo_runs_only_unit() {
+        let mut cargo = step::cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"]);
+        let metadata: Value = serde_json::from_slice(&cargo.output().unwrap().stdout).unwrap();
+        let packages = metadata["packages"].as_array().unwrap();
+        let found = packages
+            .iter()
+            .flat_map(|package| package["targets"].as_array().unwrap());
+        for target in found.filter(|target| target["kind"][0] == "test") {
+            let name = target["name"].as_str().unwrap();
+            // `chaos` runs for as long as it is told to, and only by hand.
+            assert!(
+                name == "chaos" || targets(&Layer::all()).contains(&name),
+                "{name} is in no layer"
+            );
+            let is_unit = Part::Unit.targets().contains(&name);
+            assert_eq!(
+                target["test"], is_unit,
+                "{name} needs `test = {is_unit}` in its Cargo.toml"
+            );
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Turns layers into commands for nextest, cargo and xtask, and runs the lanes of a stage in parallel.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use skep_tests::suite::report;
+
+use super::layer::{Layer, Part};
+use super::smoke;
+use super::summary::Outcome;
+use crate::release::trial;
+use crate::{package, step};
+
+/// Unit tests at a time for each core. Many of them wait for sockets or child processes.
+const UNIT_TESTS_PER_CORE: usize = 2;
+
+/// Runs tests that are already built.
+pub struct Runner {
+    /// The program that nodes run.
+    pub agent: PathBuf,
+    /// The package of the previous release, if there is one.
+    pub released: Option<PathBuf>,
+    /// The file to which suites append their results.
+    pub report: PathBuf,
+}
+
+impl Runner {
+    /// Runs lanes in parallel. The output of the first lane appears at once, and the output of the others when all have ended.
+    pub fn run_stage(&self, lanes: &[Vec<Layer>]) -> Result<Vec<Outcome>> {
+        let Some((shown, logged)) = lanes.split_first() else {
+            return Ok(Vec::new());
+        };
+        let log = |layer: &Layer| skep_tests::target_dir().join(format!("test-{}.log", layer.name()));
+        for log in logged.iter().flatten().map(log) {
+            fs::write(&log, "").with_context(|| format!("write {}", log.display()))?;
+        }
+        let run_logged =
+            |layer: &Layer| self.run_layer(*layer, |name, command| step::aside(name, command, &log(layer)));
+        let outcomes = std::thread::scope(|scope| {
+            let threads: Vec<_> = logged
+                .iter()
+                .map(|lane| scope.spawn(|| Vec::from_iter(lane.iter().map(&run_logged))))
+                .collect();
+            let mut outcomes = Vec::from_iter(shown.iter().map(|layer| self.run_layer(*layer, step::loud)));
+            for thread in threads {
+                outcomes.extend(
+                    thread
+                        .join()
+                        .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                );
+            }
+            outcomes
+        });
+        for layer in logged.iter().flatten() {
+            let log = log(layer);
+            let output = fs::read(&log).with_context(|| format!("read {}", log.display()))?;
+            println!(
+                "\n==> output of {}\n{}",
+                layer.name(),
+                String::from_utf8_lossy(&output)
+            );
+        }
+        Ok(outcomes)
+    }
+
+    /// Runs all commands of a layer, also after one has failed.
+    fn run_layer(&self, layer: Layer, run: impl Fn(&str, &mut Command) -> Result<()>) -> Outcome {
+        let start = Instant::now();
+        let result = step::timed(&format!("test {}", layer.name()), || {
+            let mut errors = Vec::new();
+            for part in layer.parts() {
+                for (name, mut command) in self.commands(*part)? {
+                    self.set_environment(layer, &mut command);
+                    errors.extend(run(&name, &mut command).err().map(|error| format!("{error:#}")));
+                }
+            }
+            ensure!(errors.is_empty(), "{}", errors.join("; "));
+            Ok(())
+        });
+        Outcome {
+            layer,
+            duration: start.elapsed(),
+            result,
+        }
+    }
+
+    /// Returns the commands of a part, with their names.
+    fn commands(&self, part: Part) -> Result<Vec<(String, Command)>> {
+        let nextest = |options: &[&str]| {
+            let mut command = step::cargo(&["nextest", "run", "--locked", "--workspace"]);
+            command.args(part.targets()).args(options);
+            command
+        };
+        Ok(match part {
+            Part::Unit => {
+                let threads = std::thread::available_parallelism()?.get() * UNIT_TESTS_PER_CORE;
+                vec![("unit".into(), nextest(&["--test-threads", &threads.to_string()]))]
+            }
+            Part::IgnoredUnit => {
+                let options = ["--run-ignored", "only", "--profile", "ignored"];
+                vec![("ignored unit tests".into(), nextest(&options))]
+            }
+            Part::Isolated(names) => vec![(names.join(", "), nextest(&[]))],
+            Part::Suite(name) => vec![(name.into(), cargo_test(&part.targets()))],
+            Part::Smoke => smoke::commands(&self.agent)?,
+        })
+    }
+
+    fn set_environment(&self, layer: Layer, command: &mut Command) {
+        let defaults = layer.environment().iter().copied();
+        command
+            .envs(defaults.filter(|(name, _)| std::env::var_os(name).is_none()))
+            .env(report::PATH, &self.report);
+        if layer.has_nodes() {
+            command
+                .env("SKEP_BINARY", &self.agent)
+                .env("SKEP_PACKAGE", package::now())
+                .env("SKEP_PACKAGE_NEXT", package::next())
+                .env("SKEP_REPOSITORY", trial::repository())
+                .envs(
+                    self.released
+                        .iter()
+                        .map(|package| ("SKEP_PACKAGE_RELEASED", package)),
+                );
+        }
+    }
+}
+
+/// Always selects the whole workspace: another set of packages has other features, and would compile the dependencies again.
+pub fn cargo_test(arguments: &[&str]) -> Command {
+    step::cargo(&[&["test", "--locked", "--no-fail-fast", "--workspace"], arguments].concat())
+}

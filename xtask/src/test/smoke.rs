@@ -1,0 +1,36 @@
+//! The layer `smoke`: lists every demo and benchmark from xtask's own command line, so that a new one cannot be forgotten.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use clap::{Subcommand, ValueEnum};
+
+use crate::bench::command::Benchmark;
+use crate::demo;
+
+/// Returns the name and the command of each smoke run.
+pub fn commands(agent: &Path) -> Result<Vec<(String, Command)>> {
+    let demos = demo::What::value_variants()
+        .iter()
+        .filter_map(ValueEnum::to_possible_value);
+    let benchmarks = Benchmark::augment_subcommands(clap::Command::new("bench"));
+    let mut names = vec!["demo".to_string()];
+    names.extend(demos.map(|demo| format!("demo {}", demo.get_name())));
+    names.push("bench".into());
+    names.extend(
+        benchmarks
+            .get_subcommands()
+            .map(|bench| format!("bench {}", bench.get_name())),
+    );
+    let xtask = std::env::args_os().next().context("xtask has no name")?;
+    let command = |name: String| {
+        let mut command = Command::new(&xtask);
+        command
+            .args(name.split(' '))
+            .args(["--smoke", "--agent"])
+            .arg(agent);
+        (name, command)
+    };
+    Ok(names.into_iter().map(command).collect())
+}
