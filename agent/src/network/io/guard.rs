@@ -105,7 +105,21 @@ mod tests {
     use std::net::TcpListener;
     use std::time::Duration;
 
+    use nix::sched::{CloneFlags, unshare};
+
     use super::*;
+
+    fn tcp(number: u16) -> Port {
+        Port {
+            protocol: Protocol::Tcp,
+            number,
+        }
+    }
+
+    /// Moves the test's thread to a new network namespace. Otherwise a socket of any other test, on any address, could block a port.
+    fn isolate() {
+        unshare(CloneFlags::CLONE_NEWNET).unwrap();
+    }
 
     /// Waits until a closed port is free. A program that another test is starting holds a copy of each socket until its `exec`.
     fn until(mut is_free: impl FnMut() -> bool) {
@@ -119,35 +133,32 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn ports_do_not_take_all_files() {
-        let listeners = [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
-        let wanted = listeners.map(|listener| Port {
-            protocol: Protocol::Tcp,
-            number: listener.local_addr().unwrap().port(),
-        });
+        isolate();
+        let wanted = [8080, 8081, 8082].map(tcp);
         let mut guards = Guards {
             sockets: BTreeMap::new(),
             most: 1,
         };
-        until(|| guards.hold(&BTreeSet::from(wanted), &[]).is_empty());
+        assert!(guards.hold(&BTreeSet::from(wanted), &[]).is_empty());
         assert_eq!(guards.sockets.len(), 3);
         assert_eq!(guards.sockets.values().flatten().count(), 1);
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_held_port_is_reported_and_taken_once_free() {
-        let other = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let number = other.local_addr().unwrap().port();
-        let wanted = BTreeSet::from([Port {
-            protocol: Protocol::Tcp,
-            number,
-        }]);
+        isolate();
+        let address = (Ipv4Addr::UNSPECIFIED, 8080);
+        let other = TcpListener::bind(address).unwrap();
+        let wanted = BTreeSet::from([tcp(address.1)]);
         let mut guards = Guards::default();
         assert_eq!(guards.hold(&wanted, &[]).len(), 1);
         drop(other);
         until(|| guards.hold(&wanted, &[]).is_empty());
-        assert!(TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_err());
+        assert!(TcpListener::bind(address).is_err());
         assert!(guards.hold(&BTreeSet::new(), &[]).is_empty());
-        until(|| TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok());
+        until(|| TcpListener::bind(address).is_ok());
     }
 }

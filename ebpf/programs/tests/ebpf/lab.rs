@@ -163,7 +163,8 @@ impl Lab {
             NEXT.fetch_add(1, Ordering::Relaxed)
         );
         let wire = Space::new(format!("{prefix}-w"));
-        wire.ip("link add br0 type bridge");
+        // A snooping bridge sends IGMP reports at random times, which the nodes would count.
+        wire.ip("link add br0 type bridge mcast_snooping 0");
         wire.ip("link set br0 up");
         wire.run(leave_frames_alone);
         let client = Space::new(format!("{prefix}-c"));
