@@ -21,7 +21,7 @@ use self::runner::{Runner, cargo_test};
 use self::summary::Summary;
 use crate::release::{previous, trial};
 use crate::setup::{self, Purpose};
-use crate::{ahead, build_agent, build_ebpf, package, step};
+use crate::{ahead, bench, build_agent, build_ebpf, package, step};
 
 /// Cargo settings that make a seed four times as fast, and take ten minutes to compile.
 const OPTIMIZED_SIMULATION: &str = "tests/tests/simulation/optimized.toml";
@@ -169,6 +169,10 @@ fn build(layers: &[Layer], release: bool) -> Result<()> {
     })?;
     if layers.iter().any(|layer| layer.has_nodes()) {
         build_agent::run(release)?;
+    }
+    if layers.contains(&Layer::Smoke) {
+        // A compiler beside the tests would make them time out.
+        bench::scale::build(true)?;
     }
     Ok(())
 }

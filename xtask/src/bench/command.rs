@@ -1,4 +1,4 @@
-//! The subcommands of `cargo xtask bench`. Each must accept `--smoke` and `--agent`, because the test layer `smoke` runs them all.
+//! The subcommands of `cargo xtask bench`. Each must accept `--smoke`, because the test layer `smoke` runs them all.
 
 use anyhow::Result;
 use clap::Subcommand;

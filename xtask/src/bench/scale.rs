@@ -132,7 +132,7 @@ pub fn run(options: &Options) -> Result<()> {
     result
 }
 
-fn build(debug: bool) -> Result<PathBuf> {
+pub fn build(debug: bool) -> Result<PathBuf> {
     let mut cargo = step::cargo(&["build", "--locked", "--workspace", "--bin", "skep-scale"]);
     if !debug {
         cargo.arg("--release");

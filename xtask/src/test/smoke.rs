@@ -26,10 +26,11 @@ pub fn commands(agent: &Path) -> Result<Vec<(String, Command)>> {
     let xtask = std::env::args_os().next().context("xtask has no name")?;
     let command = |name: String| {
         let mut command = Command::new(&xtask);
-        command
-            .args(name.split(' '))
-            .args(["--smoke", "--agent"])
-            .arg(agent);
+        command.args(name.split(' ')).arg("--smoke");
+        // The nodes of this benchmark are not agents.
+        if name != "bench scale" {
+            command.arg("--agent").arg(agent);
+        }
         (name, command)
     };
     Ok(names.into_iter().map(command).collect())
