@@ -1,6 +1,7 @@
 //! Assigns the test targets to layers, and says what each layer needs and when it runs.
 
 use clap::ValueEnum;
+use skep_tests::engine;
 
 use super::requirement::{BPF, CGROUPS, LINKS, LOOP_DEVICES, NAMESPACES, NFTABLES, Requirement};
 use crate::setup::Purpose;
@@ -175,7 +176,7 @@ impl Layer {
     pub fn environment(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Layer::Basics => &[("SKEP_BASICS_ONLY", "1")],
-            Layer::Cluster | Layer::Swarm | Layer::Web | Layer::Ingress => &[("SKEP_ENGINE", "newest")],
+            Layer::Cluster | Layer::Swarm | Layer::Web => &[(engine::VARIABLE, "newest")],
             _ => &[],
         }
     }
