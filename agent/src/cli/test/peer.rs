@@ -1,5 +1,5 @@
 //! The program that runs in each container of `skep test network`. It answers requests with the name of its node. It also asks every
-//! other test container for its node's name, and prints the results. This file also sets the program's timeout and number of attempts.
+//! other test container for its node's name, and prints the results. This file also sets the program's timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,7 +22,8 @@ pub const PORT: u16 = 80;
 /// So long the names of all containers are waited for.
 const NAMES: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(250);
-const TRIES: usize = 3;
+/// A task's name resolves before its program listens, so failed connections are retried for this long.
+const RETRY_PERIOD: Duration = Duration::from_secs(8);
 const TRY: Duration = Duration::from_secs(2);
 /// After the name, so that an answer takes packets of full size.
 const FILLING: usize = 16 << 10;
@@ -119,8 +120,9 @@ async fn resolve(name: &str) -> Vec<SocketAddr> {
 
 /// The name of the node that answers there, or why none does.
 pub async fn ask(address: SocketAddr) -> Result<String, String> {
+    let deadline = Instant::now() + RETRY_PERIOD;
     let mut last = String::new();
-    for _ in 0..TRIES {
+    while Instant::now() < deadline {
         match timeout(TRY, read(address)).await {
             Ok(Ok(node)) => return Ok(node),
             Ok(Err(error)) => {
@@ -140,5 +142,20 @@ async fn read(address: SocketAddr) -> std::io::Result<String> {
     match text.split_once('\n') {
         Some((node, rest)) if rest.len() == FILLING => Ok(node.to_string()),
         _ => Err(std::io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[skep_sim_kernel::test]
+    async fn a_peer_that_starts_slowly_is_reached() {
+        let address = skep_sim::free_address();
+        let request = tokio::spawn(ask(address));
+        sleep(Duration::from_secs(3)).await;
+        let listener = TcpListener::bind(address).await.unwrap();
+        tokio::spawn(async move { answer(listener.accept().await.unwrap().0, "node1".into()).await });
+        assert_eq!(request.await.unwrap().as_deref(), Ok("node1"));
     }
 }
