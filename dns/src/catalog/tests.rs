@@ -86,6 +86,21 @@ fn addresses_by_family_in_any_case() {
 }
 
 #[test]
+fn many_additionals_do_not_truncate_the_response() {
+    let mut zones = zones();
+    let ports = vec![Port {
+        host: "many".to_string(),
+        number: 8080,
+    }];
+    let addresses = Default::default();
+    zones.add("swarm.example.lan", "_http._tcp.many", Entry { addresses, ports });
+    let query = query("_http._tcp.many.swarm.example.lan.", RecordType::SRV);
+    let (response, _) = exchange(&build(zones), &query.to_vec().unwrap(), Transport::Udp);
+    assert_eq!(response.answers.len(), 1);
+    assert!(!response.metadata.truncation);
+}
+
+#[test]
 fn ports_come_with_their_addresses() {
     let reply = ask("_http._tcp.web.swarm.example.lan.", RecordType::SRV);
     assert_eq!(data(&reply.answers), ["0 0 8080 web.swarm.example.lan."]);

@@ -24,6 +24,9 @@ use crate::zones::{Entry, Names, SERVER};
 /// The TTL of all answers, including negative ones. A client may call a dead node for this many seconds.
 pub const TTL_S: u32 = 5;
 
+/// Hickory sets TC if the additional section overflows, which would send the client to TCP without need (RFC 2181, section 9).
+const MAX_ADDITIONALS: usize = 8;
+
 pub struct Zone {
     origin: LowerName,
     names: Names,
@@ -55,10 +58,10 @@ impl Zone {
         if data.is_empty() {
             return Err(LookupError::NameExists);
         }
-        let additionals = LookupRecords::Section(self.additionals(&data));
+        let additionals = Some(self.additionals(&data)).filter(|records| records.len() <= MAX_ADDITIONALS);
         Ok(AuthLookup::answers(
             LookupRecords::Section(to_records(name, data)),
-            Some(additionals),
+            additionals.map(LookupRecords::Section),
         ))
     }
 
