@@ -23,7 +23,7 @@ pub const AUTO_RAISE_DELAY: Nanos = 7 * 24 * 3600 * 1_000_000_000;
 /// The level that introduced a command or its fields. The match has no wildcard, so that each new command must name its level.
 fn needed(change: &Change) -> u32 {
     match change {
-        Change::CreateNetwork(c) if cfg!(debug_assertions) && c.spec.name == TEST_ONLY_NETWORK => TEST_ONLY,
+        Change::CreateNetwork(c) if c.spec.name == TEST_ONLY_NETWORK => TEST_ONLY,
         Change::InitCluster(_)
         | Change::UpdateCluster(_)
         | Change::CreateNode(_)

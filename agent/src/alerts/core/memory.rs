@@ -39,11 +39,8 @@ pub struct Known {
     /// As it was sent, or will be.
     pub finding: Finding,
     pub since: i64,
-    #[serde(default)]
     pub gone_at: Option<i64>,
-    #[serde(default)]
     pub sent_at: Option<i64>,
-    #[serde(default)]
     step: u64,
     /// What it has become since it was sent, and when.
     #[serde(skip)]
