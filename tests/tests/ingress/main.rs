@@ -42,13 +42,9 @@ fn main() -> ExitCode {
         managers::TESTS,
     ]
     .concat();
-    std::thread::scope(|scope| {
-        // `scaling` mostly waits for a timeout. It ends before the five nodes reach the tests of failovers.
-        let scaling = scope.spawn(|| suite::run(|| Stage::build("scaling", 7, 1), scaling::TESTS));
-        suite::all([
-            suite::run_with_reset(|| Stage::build("ingress", 5, 3), Stage::mend, &five),
-            suite::run_with_reset(|| Stage::build("pair", 2, 2), Stage::mend, pair::TESTS),
-            scaling.join().unwrap_or(ExitCode::FAILURE),
-        ])
-    })
+    suite::all([
+        suite::run_with_reset(|| Stage::build("ingress", 5, 3), Stage::mend, &five),
+        suite::run_with_reset(|| Stage::build("pair", 2, 2), Stage::mend, pair::TESTS),
+        suite::run(|| Stage::build("scaling", 7, 1), scaling::TESTS),
+    ])
 }
