@@ -17,7 +17,7 @@ pub enum Layer {
     Basics,
     /// A browser: the live page with fixed data, and real applications behind the gateway.
     Pages,
-    /// Network namespaces: the agent's netlink, nftables and Docker parts. Also its orders at an ACME server, and a few simulated swarms.
+    /// Network namespaces: the agent's netlink, nftables and Docker jobs. Also its orders at an ACME server, and a few simulated swarms.
     Node,
     /// Three nodes with dockerd, driven by the docker CLI.
     Cluster,
@@ -45,7 +45,7 @@ pub enum Layer {
 
 /// A part of a layer that one command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum Job {
     /// nextest runs the targets that plain `cargo test` runs.
     Unit,
     /// nextest runs the unit tests that plain `cargo test` ignores, because they need root or an installed program.
@@ -58,17 +58,17 @@ pub enum Part {
     Smoke,
 }
 
-impl Part {
+impl Job {
     /// Returns cargo's arguments that select the targets.
     pub fn targets(self) -> Vec<&'static str> {
         match self {
             // Not `--tests`: cargo ignores `--test NAME` beside it.
-            Part::Unit => vec!["--lib", "--bins", "--test", "loopback", "--test", "gateway"],
-            Part::IgnoredUnit => vec!["--lib", "--bins", "--test", "loopback"],
-            Part::Isolated(names) => names.iter().flat_map(|name| ["--test", name]).collect(),
-            Part::Suite(name) => vec!["--test", name],
+            Job::Unit => vec!["--lib", "--bins", "--test", "loopback", "--test", "gateway"],
+            Job::IgnoredUnit => vec!["--lib", "--bins", "--test", "loopback"],
+            Job::Isolated(names) => names.iter().flat_map(|name| ["--test", name]).collect(),
+            Job::Suite(name) => vec!["--test", name],
             // `bench net` runs the measurements in this target.
-            Part::Smoke => vec!["--test", "ebpf"],
+            Job::Smoke => vec!["--test", "ebpf"],
         }
     }
 }
@@ -117,27 +117,27 @@ impl Layer {
         }
     }
 
-    pub fn parts(self) -> &'static [Part] {
+    pub fn jobs(self) -> &'static [Job] {
         match self {
-            Layer::Unit | Layer::Disks => &[Part::Unit],
-            Layer::Ebpf => &[Part::Isolated(&["ebpf"])],
-            Layer::Basics => &[Part::Suite("cluster")],
-            Layer::Pages => &[Part::Isolated(&["pages", "browser"])],
+            Layer::Unit | Layer::Disks => &[Job::Unit],
+            Layer::Ebpf => &[Job::Isolated(&["ebpf"])],
+            Layer::Basics => &[Job::Suite("cluster")],
+            Layer::Pages => &[Job::Isolated(&["pages", "browser"])],
             Layer::Node => &[
-                Part::IgnoredUnit,
-                Part::Isolated(&["wireguard", "acme", "absent", "folders", "simulation"]),
-                Part::Suite("network"),
+                Job::IgnoredUnit,
+                Job::Isolated(&["wireguard", "acme", "absent", "folders", "simulation"]),
+                Job::Suite("network"),
             ],
-            Layer::Cluster => &[Part::Suite("cluster"), Part::Suite("harness")],
-            Layer::Swarm => &[Part::Suite("swarm")],
-            Layer::Web => &[Part::Suite("web")],
-            Layer::Oracle => &[Part::Suite("oracle")],
-            Layer::Faults => &[Part::Isolated(&["faults"])],
-            Layer::Ingress => &[Part::Suite("ingress")],
-            Layer::Machines => &[Part::Suite("machines")],
-            Layer::Smoke => &[Part::Smoke],
-            Layer::Simulation => &[Part::Isolated(&["simulation"])],
-            Layer::Fuzz => &[Part::Unit, Part::Isolated(&["ebpf"])],
+            Layer::Cluster => &[Job::Suite("cluster"), Job::Suite("harness")],
+            Layer::Swarm => &[Job::Suite("swarm")],
+            Layer::Web => &[Job::Suite("web")],
+            Layer::Oracle => &[Job::Suite("oracle")],
+            Layer::Faults => &[Job::Isolated(&["faults"])],
+            Layer::Ingress => &[Job::Suite("ingress")],
+            Layer::Machines => &[Job::Suite("machines")],
+            Layer::Smoke => &[Job::Smoke],
+            Layer::Simulation => &[Job::Isolated(&["simulation"])],
+            Layer::Fuzz => &[Job::Unit, Job::Isolated(&["ebpf"])],
         }
     }
 
@@ -184,9 +184,9 @@ impl Layer {
 
 /// Returns cargo's arguments that select the targets of all these layers.
 pub fn targets(layers: &[Layer]) -> Vec<&'static str> {
-    let parts = layers.iter().flat_map(|layer| layer.parts());
+    let jobs = layers.iter().flat_map(|layer| layer.jobs());
     let mut arguments = Vec::new();
-    for argument in parts.flat_map(|part| part.targets()) {
+    for argument in jobs.flat_map(|job| job.targets()) {
         // Cargo refuses a repeated flag.
         if !(["--lib", "--bins"].contains(&argument) && arguments.contains(&argument)) {
             arguments.push(argument);
@@ -231,7 +231,7 @@ mod tests {
                 name == "chaos" || targets(&Layer::all()).contains(&name),
                 "{name} is in no layer"
             );
-            let is_unit = Part::Unit.targets().contains(&name);
+            let is_unit = Job::Unit.targets().contains(&name);
             assert_eq!(
                 target["test"], is_unit,
                 "{name} needs `test = {is_unit}` in its Cargo.toml"

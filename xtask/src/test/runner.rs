@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::report;
 
-use super::layer::{Layer, Part};
+use super::layer::{Layer, Job};
 use super::smoke;
 use super::summary::Outcome;
 use crate::release::trial;
@@ -71,8 +71,8 @@ impl Runner {
         let start = Instant::now();
         let result = step::timed(&format!("test {}", layer.name()), || {
             let mut errors = Vec::new();
-            for part in layer.parts() {
-                for (name, mut command) in self.commands(*part)? {
+            for job in layer.jobs() {
+                for (name, mut command) in self.commands(*job)? {
                     self.set_environment(layer, &mut command);
                     errors.extend(run(&name, &mut command).err().map(|error| format!("{error:#}")));
                 }
@@ -87,25 +87,25 @@ impl Runner {
         }
     }
 
-    /// Returns the commands of a part, with their names.
-    fn commands(&self, part: Part) -> Result<Vec<(String, Command)>> {
+    /// Returns the commands of a job, with their names.
+    fn commands(&self, job: Job) -> Result<Vec<(String, Command)>> {
         let nextest = |options: &[&str]| {
             let mut command = step::cargo(&["nextest", "run", "--locked", "--workspace"]);
-            command.args(part.targets()).args(options);
+            command.args(job.targets()).args(options);
             command
         };
-        Ok(match part {
-            Part::Unit => {
+        Ok(match job {
+            Job::Unit => {
                 let threads = std::thread::available_parallelism()?.get() * UNIT_TESTS_PER_CORE;
                 vec![("unit".into(), nextest(&["--test-threads", &threads.to_string()]))]
             }
-            Part::IgnoredUnit => {
+            Job::IgnoredUnit => {
                 let options = ["--run-ignored", "only", "--profile", "ignored"];
                 vec![("ignored unit tests".into(), nextest(&options))]
             }
-            Part::Isolated(names) => vec![(names.join(", "), nextest(&[]))],
-            Part::Suite(name) => vec![(name.into(), cargo_test(&part.targets()))],
-            Part::Smoke => smoke::commands(&self.agent)?,
+            Job::Isolated(names) => vec![(names.join(", "), nextest(&[]))],
+            Job::Suite(name) => vec![(name.into(), cargo_test(&job.targets()))],
+            Job::Smoke => smoke::commands(&self.agent)?,
         })
     }
 
