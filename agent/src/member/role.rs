@@ -225,7 +225,7 @@ impl Setup {
         let told = self.view.desired.borrow().items.swarm.clone();
         let early = told.is_some_and(|told| {
             let role = told.raft_id != renewed.raft_id;
-            role || (!told.trust_digest.is_empty() && told.trust_digest != root::digest(&renewed.root_pem))
+            role || told.trust_digest != root::digest(&renewed.root_pem)
         });
         self.view.identity.send_replace(renewed);
         self.save().await?;
