@@ -58,7 +58,13 @@ async fn data_root(common: &Common) -> Option<PathBuf> {
             Ok(Err(error)) => {
                 tracing::debug!(error = %chain(&error), "Docker did not say where its files are");
             }
-            Err(_) => tracing::debug!("Docker takes long to say where its files are"),
+            Err(_) => {
+                tracing::debug!("Docker takes long to say where its files are");
+                // Otherwise each scrape of a busy node would wait for the timeout, and add to the Engine's load.
+                if let Some((asked_at, _)) = &mut *known {
+                    *asked_at = Instant::now();
+                }
+            }
         }
     }
     known.as_ref().map(|(_, folder)| folder.clone())

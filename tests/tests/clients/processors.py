@@ -10,7 +10,7 @@ import time
 output, switch = sys.argv[1:]
 ticks = {"busy": 1000, "idle": 1000}
 # More than a second has, so that the processors look busy to a reader who is late now and then.
-TICKS = 120
+TICKS = 400
 before = time.monotonic()
 file = os.open(output, os.O_WRONLY | os.O_CREAT, 0o644)
 while True:

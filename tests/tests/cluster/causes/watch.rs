@@ -41,6 +41,8 @@ fn hastened(rules: &str) -> Result<String> {
     for line in rules.lines() {
         let line = match line.trim_start().strip_prefix("for: ") {
             Some(time) => format!("        for: {}", time.replace('m', "s")),
+            // These windows bridge missed scrapes. A scrape times out after a second here, so a busy machine misses many.
+            None if line.contains("last_over_time(skep_node_") => line.replace("[5m]", "[20s]"),
             None => line.replace("m]", "s]"),
         };
         text.push_str(&line);
