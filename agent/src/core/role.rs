@@ -57,8 +57,7 @@ pub fn next(own: &Own, told: Option<&SwarmItem>) -> Step {
     }
     let raft_id = told.map(|told| told.raft_id);
     let other_role = raft_id.is_some_and(|id| id != own.certified);
-    let other_roots =
-        told.is_some_and(|told| told.trust_digest != own.trust_digest);
+    let other_roots = told.is_some_and(|told| told.trust_digest != own.trust_digest);
     if other_role || other_roots || own.due {
         return Step::Renew;
     }

@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use skep_tests::suite::report;
 
-use super::layer::{Layer, Job};
+use super::layer::{Job, Layer};
 use super::smoke;
 use super::summary::Outcome;
 use crate::release::trial;
