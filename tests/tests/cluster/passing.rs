@@ -161,8 +161,8 @@ impl Stage {
         }
         let mut warnings = Vec::new();
         for &number in numbers {
-            let pass =
-                json!({"Pass": {"table": {"hosts": hosts, "ports": ports}, "own": self.address(number)}});
+            let table = json!({"hosts": hosts, "ports": ports, "steered_from": "", "in_skep": {}});
+            let pass = json!({"Pass": {"table": table, "own": self.address(number)}});
             let answer = order(self.cluster.node(number), &pass)?;
             warnings.extend(answer.as_array().context("no list")?.iter().cloned());
         }
