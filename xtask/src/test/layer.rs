@@ -81,9 +81,9 @@ pub type Lane = &'static [Layer];
 pub const STAGES: [&[Lane]; 3] = [
     &[&[Layer::Unit]],
     &[
-        &[Layer::Swarm, Layer::Pages],
-        &[Layer::Basics, Layer::Cluster, Layer::Smoke],
-        &[Layer::Oracle, Layer::Web, Layer::Node, Layer::Ebpf],
+        &[Layer::Swarm, Layer::Smoke],
+        &[Layer::Basics, Layer::Cluster, Layer::Web],
+        &[Layer::Pages, Layer::Oracle, Layer::Node, Layer::Ebpf],
     ],
     MEASURING,
 ];
