@@ -117,11 +117,7 @@ fn deepest(functions: &BTreeMap<Place, Function>, place: Place) -> (u32, Vec<Str
 
 #[test]
 fn the_stack_is_deep_enough_on_every_kernel() {
-    let file = include_bytes!(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../target/ebpf/skep-datapath.o"
-    ))
-    .to_vec();
+    let file = skep_ebpf_loader::Build::THIS.object.to_vec();
     let object = object::File::parse(&*file).expect("an ELF file");
     let functions = functions(&object);
     let called: BTreeSet<&Place> = functions.values().flat_map(|function| &function.calls).collect();
