@@ -110,6 +110,7 @@ impl Member {
             stored,
             lock: self.first_lock.clone(),
             is_unsaved: false,
+            newest_level: common.newest_level,
         }));
         let setup = session::Setup {
             view: view.clone(),

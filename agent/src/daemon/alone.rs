@@ -59,10 +59,17 @@ impl Daemon {
         let (_, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let (listen, advertise) = (Some(own.listen), Some(own.advertise.to_string()));
         let desired = move_in_ledger(state_dir, &identity.node_id, own.data_path)?;
-        let running =
-            skep_control::force_new_cluster(state_dir, &identity, lock.clone(), listen, advertise, after)
-                .await
-                .map_err(failed)?;
+        let running = skep_control::force_new_cluster(
+            state_dir,
+            &identity,
+            lock.clone(),
+            listen,
+            advertise,
+            after,
+            self.common.newest_level,
+        )
+        .await
+        .map_err(failed)?;
         let stored = in_place(|| state_dir::stored(state_dir, lock.as_ref())).map_err(failed)?;
         let (facts, identity) = stored.ok_or_else(not_in_a_swarm)?;
         let roster = trust::roster(&running.manager.state().borrow());

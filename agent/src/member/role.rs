@@ -44,6 +44,8 @@ pub struct Setup {
     pub lock: Option<UnlockKey>,
     /// The certificate in use is not on the disk: a full disk must not end this node's membership.
     pub is_unsaved: bool,
+    /// The newest feature level that this node supports.
+    pub newest_level: u32,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -266,6 +268,7 @@ impl Setup {
             self.lock.clone(),
             told,
             clock,
+            self.newest_level,
         )
         .await;
         let running = slot.insert(started.map_err(RoleError::Start)?);

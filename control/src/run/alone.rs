@@ -9,7 +9,7 @@ use skep_swarm::model::{Change, ForceNewCluster};
 
 use super::error::RunError;
 use super::files;
-use super::start::{self, RunningManager};
+use super::start::{self, ManagerConfig, RunningManager};
 use crate::ca::{Identity, UnlockKey};
 use crate::manager::Manager;
 use crate::raft::store::Store;
@@ -23,14 +23,18 @@ pub async fn force_new_cluster(
     listen: Option<SocketAddr>,
     advertise: Option<String>,
     after: u64,
+    newest_level: u32,
 ) -> Result<RunningManager, RunError> {
     let mut facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
     facts.listen = listen.unwrap_or(facts.listen);
     facts.advertise = advertise.unwrap_or(facts.advertise);
     facts.managers = vec![facts.advertise.clone()];
-    let config = facts.manager_config(state_dir, identity.clone(), unlock.clone());
+    let config = ManagerConfig {
+        newest_level,
+        ..facts.manager_config(state_dir, identity.clone(), unlock.clone())
+    };
     let store = Store {
-        newest_level: config.newest_level,
+        newest_level,
         must_exist: true,
         unlock,
         alone_at: Some(facts.advertise.clone()),

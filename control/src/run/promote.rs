@@ -28,10 +28,12 @@ pub async fn promote(
     unlock: Option<UnlockKey>,
     told: Roster,
     clock: Clock,
+    newest_level: u32,
 ) -> Result<RunningManager, RunError> {
     let facts = files::stored_facts(state_dir)?.ok_or(RunError::NotMember)?;
     let config = ManagerConfig {
         raft_id,
+        newest_level,
         told,
         clock,
         ..facts.manager_config(state_dir, identity.clone(), None)

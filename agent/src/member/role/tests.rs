@@ -47,6 +47,7 @@ impl Node {
                 stored: None,
                 lock: None,
                 is_unsaved: false,
+                newest_level: level::NEWEST,
             }))),
             directory,
         }
@@ -182,6 +183,7 @@ async fn a_manager_that_is_demoted_while_it_asks_to_vote_stops_asking() {
         stored: None,
         lock: None,
         is_unsaved: false,
+        newest_level: level::NEWEST,
     };
     let demote = async {
         tokio::task::yield_now().await;

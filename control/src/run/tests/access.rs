@@ -172,7 +172,7 @@ impl Node {
         let (directory, listen) = (self.directory, self.listen);
         let identity = self.running.identity.clone();
         self.running.stop().await;
-        let running = force_new_cluster(directory.path(), &identity, None, None, None, 0)
+        let running = force_new_cluster(directory.path(), &identity, None, None, None, 0, level::NEWEST)
             .await
             .unwrap();
         Node {

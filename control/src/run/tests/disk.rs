@@ -278,7 +278,7 @@ async fn a_backup_of_the_only_manager_is_taken_when_somebody_says_so() {
     let stopped = node.halt().await;
     let (path, identity) = (stopped.directory.path(), stored(stopped.directory.path(), None));
     let (_, identity) = identity.unwrap().unwrap();
-    let running = force_new_cluster(path, &identity, None, None, None, 0)
+    let running = force_new_cluster(path, &identity, None, None, None, 0, level::NEWEST)
         .await
         .unwrap();
     let node = Node {
@@ -374,7 +374,16 @@ async fn a_swarm_that_went_on_without_a_manager_takes_nothing_from_it() {
     three.halt().await;
     let go_on = async |stopped: Stopped, after| {
         let (_, identity) = stored(stopped.directory.path(), None).unwrap().unwrap();
-        let running = force_new_cluster(stopped.directory.path(), &identity, None, None, None, after).await;
+        let running = force_new_cluster(
+            stopped.directory.path(),
+            &identity,
+            None,
+            None,
+            None,
+            after,
+            level::NEWEST,
+        )
+        .await;
         Node {
             running: running.unwrap(),
             directory: stopped.directory,

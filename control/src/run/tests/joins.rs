@@ -24,7 +24,16 @@ impl Node {
             .unwrap();
         let renewed = self.client_of(&worker.identity).renew().await.unwrap();
         let (roster, clock) = (worker.managers.roster, Clock::default());
-        let running = promote(directory.path(), &renewed, renewed.raft_id, None, roster, clock).await;
+        let running = promote(
+            directory.path(),
+            &renewed,
+            renewed.raft_id,
+            None,
+            roster,
+            clock,
+            level::NEWEST,
+        )
+        .await;
         (directory, Arc::new(running.unwrap()))
     }
 

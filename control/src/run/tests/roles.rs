@@ -55,6 +55,7 @@ async fn a_worker_is_promoted_and_demoted_again() {
         None,
         worker.managers.roster.clone(),
         Clock::default(),
+        level::NEWEST,
     )
     .await
     .unwrap();
@@ -207,7 +208,7 @@ async fn a_manager_that_lost_the_others_goes_on_alone_with_what_it_knows() {
     assert!(error.to_string().starts_with("The swarm does not have a leader."));
     let (directory, listen, identity) = (two.directory, two.listen, two.running.identity.clone());
     two.running.stop().await;
-    let running = force_new_cluster(directory.path(), &identity, None, None, None, 0)
+    let running = force_new_cluster(directory.path(), &identity, None, None, None, 0, level::NEWEST)
         .await
         .unwrap();
     let two = Node {

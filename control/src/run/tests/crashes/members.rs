@@ -136,7 +136,16 @@ async fn changes(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
     two.check("take the store back", &[Worker, Manager], open).await?;
     demote(&path, None, 0, None).await.unwrap();
     two.check("demote", &[Manager, Worker], open).await?;
-    let promoted = promote(&path, &identity, 9, None, Roster::default(), Clock::default()).await;
+    let promoted = promote(
+        &path,
+        &identity,
+        9,
+        None,
+        Roster::default(),
+        Clock::default(),
+        level::NEWEST,
+    )
+    .await;
     two.check("promote", &[Worker, Manager], open).await?;
     promoted.unwrap().stop().await;
     whole::begin(&path, Step::Leave).unwrap();
