@@ -4,7 +4,12 @@ import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import { rm, writeFile } from "node:fs/promises";
 
-const shown = (page) => page.locator("#shown").textContent();
+/** Returns the text of `#shown`. The parser can pause between an element and its text, so this waits for the whole document. */
+async function shown(page) {
+  await page.waitForSelector("#shown", { state: "attached" });
+  await page.waitForFunction(() => document.readyState !== "loading");
+  return page.locator("#shown").textContent();
+}
 
 async function submit(page) {
   await page.click("button", { noWaitAfter: true });
