@@ -119,7 +119,7 @@ mod tests {
             mac: vec![0x52, 0x54, 0, 0, 0, index as u8],
             vxlan: None,
             addresses: addresses.iter().map(|text| ip(text)).collect(),
-            subnets: Vec::new(),
+            ..Link::default()
         }
     }
 

@@ -11,7 +11,8 @@
 //! - [`bridges`]: `docker_gwbridge`, and the bridges that containers may reach.
 //! - [`probe_keys`]: the keys that sign probes.
 //! - [`fixed`]: addresses and numbers that are equal on all nodes.
-//! - [`links`]: finds the uplinks, and computes the MTU.
+//! - [`links`]: describes the node's interfaces, and computes the MTU.
+//! - [`uplinks`]: finds the interfaces and addresses that serve clients.
 //! - [`problems`]: faults of the node's network, and their remedies.
 //! - [`limits`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
 //! - [`source_ports`]: keeps outgoing connections away from published ports.
@@ -51,4 +52,5 @@ pub mod source_ports;
 pub mod tables;
 pub mod talk;
 pub mod tunnel;
+pub mod uplinks;
 pub mod wire;

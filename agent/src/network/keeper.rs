@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::{
-    Datapath, DatapathConfig, DropReason, FlowRoutes, FlowTables, GwbridgeEntry, Tables, UplinkEntry, Watch,
-    max_flows,
+    Datapath, DatapathConfig, DropReason, FlowRoutes, FlowTables, GwbridgeEntry, Watch, max_flows,
 };
 use skep_probe::{DEFAULT_PORT, Lease, Peer, Watched};
 use skep_swarm::core::zones::Answering;
@@ -33,12 +32,13 @@ use crate::ingress::io::raw;
 use crate::network::core::bridges::missing_aliases;
 use crate::network::core::firewall::{FirewallInputs, dedicated, script};
 use crate::network::core::fixed::{MESH_ADDRESS, MESH_VNI, MESH_VNI_FORWARDED, RESOLVER};
-use crate::network::core::links::{Snapshot, other_addresses, overlay_mtu, stand, uplinks};
+use crate::network::core::links::{Snapshot, overlay_mtu, stand};
 use crate::network::core::ports::{Port, by_cause, protocol_name, published_ports};
 use crate::network::core::probe_keys::probe_keys;
 use crate::network::core::problems::{Problem, Problems};
 use crate::network::core::records::{Bridges, Local};
 use crate::network::core::tables::{self, Inputs};
+use crate::network::core::uplinks::{other_addresses, primary_addresses, source_address, uplinks};
 use crate::network::core::{limits, passing, problems, source_ports};
 use crate::network::driver::{ApplyRequest, Driver};
 use crate::network::io::guard::Guards;
@@ -170,6 +170,8 @@ pub struct Keeper {
     pub underlay: Result<(), NetworkError>,
     /// Whether the network has been updated successfully at least once.
     pub has_stood: bool,
+    /// Whether the next update also looks for changes that cause no event.
+    pub full_check_due: bool,
 }
 
 impl Keeper {
@@ -225,7 +227,7 @@ impl Keeper {
                         self.zones.forget_limits();
                     }
                 }
-                _ = tick.tick() => {}
+                _ = tick.tick() => self.full_check_due = true,
                 never = &mut collector => match never {},
                 never = &mut announcer => match never {},
             }
@@ -289,15 +291,27 @@ impl Keeper {
         let silent = self.sources.silent.borrow_and_update().clone();
         let withdrawn = self.withdrawn(desired);
         self.keep_links(&snapshot, problems).await?;
+        let source = source_address(&snapshot, self.config.data_path_address);
+        self.repair(&snapshot, &locals, source, problems).await;
         let homes = self.ground(&desired.items, &snapshot, problems);
-        let uplinks = uplinks(&snapshot, self.config.data_path_address);
+        let bridges = self.driver.bridges().await;
+        let ingress = homes
+            .values()
+            .filter_map(|home| Some(home.interface.as_ref()?.index));
+        let uplinks = uplinks(
+            &snapshot,
+            self.config.data_path_address,
+            &ingress.collect(),
+            &bridges.foreign,
+        );
+        let own = primary_addresses(&uplinks);
         let conflicts = self.driver.restore_ports(&snapshot).await;
         problems.extend(
             conflicts
                 .into_iter()
                 .map(|text| Problem::new(text, problems::PORT)),
         );
-        let held = self.guard(&desired.items, &uplinks, problems);
+        let held = self.guard(&desired.items, &own, problems);
         let mtu = *self.sinks.mtu.borrow();
         let tunnel = self.sources.tunnel.borrow_and_update().clone();
         problems.extend(tunnel.problem);
@@ -316,7 +330,6 @@ impl Keeper {
         };
         let mut built = tables::build(&inputs);
         built.tables.other_addresses = other_addresses(&snapshot, &uplinks);
-        let bridges = self.driver.bridges().await;
         built.tables.gwbridge = self.keep_gwbridge(&bridges, &snapshot, &locals, problems).await;
         problems.extend(built.problems);
         match PassingFile::new(&self.config.state_dir).load() {
@@ -349,11 +362,20 @@ impl Keeper {
         publish(&self.sinks.watched, watched(desired));
         let index = self.config.self_index;
         self.zones
-            .follow(&desired.items, &alive, &silent, index, &uplinks, problems)
+            .follow(&desired.items, &alive, &silent, index, &own, problems)
             .await;
-        let open_bridges = bridges.open(&snapshot, &uplinks);
-        self.keep_firewall(desired, &built.tables, &locals, &held, open_bridges, problems)
-            .await?;
+        let firewall = script(&FirewallInputs {
+            ports: &(&published_ports(&desired.items) - &held),
+            dedicated: dedicated(&built.tables),
+            locals: locals.values().collect(),
+            gwbridge: built.tables.gwbridge.as_ref(),
+            open_bridges: bridges.open(&snapshot, &uplinks),
+            mesh_address: MESH_ADDRESS,
+            node_address: source.unwrap_or(self.node_address()?),
+            data_path_port: self.config.data_path_port,
+            limits: limits::chain(&built.tables) + &source_ports::chains(&built.tables),
+        });
+        self.keep_firewall(firewall, &locals, problems).await?;
         attached
     }
 
@@ -367,7 +389,7 @@ impl Keeper {
         snapshot: &Snapshot,
         problems: &mut Problems,
     ) -> Result<(), NetworkError> {
-        let Some(link) = snapshot.links.iter().find(|link| link.index == ifindex) else {
+        let Some(link) = snapshot.by_index(ifindex) else {
             return Ok(());
         };
         let name = link.name.clone();
@@ -449,18 +471,10 @@ impl Keeper {
         if stand(snapshot, [vxlan, tunnel, host, host_peer], mtu, RESOLVER) {
             return Ok(());
         }
-        let node_address = self.node_address()?;
         let links = self
             .driver
             .links()
-            .ensure_node_links(
-                &self.namespace,
-                self.config.data_path_port,
-                mtu,
-                MESH_ADDRESS,
-                node_address,
-                RESOLVER,
-            )
+            .ensure_node_links(&self.namespace, self.config.data_path_port, mtu)
             .await?;
         publish(&self.sinks.mtu, mtu);
         if links != self.links {
@@ -472,6 +486,31 @@ impl Keeper {
             self.links = links;
         }
         Ok(())
+    }
+
+    /// Restores the routes, interface settings and attachments that the kernel or another program has removed.
+    async fn repair(
+        &mut self,
+        snapshot: &Snapshot,
+        locals: &BTreeMap<String, Local>,
+        source: Option<Ipv4Addr>,
+        problems: &mut Problems,
+    ) {
+        let full = std::mem::take(&mut self.full_check_due);
+        let links = self.driver.links();
+        let mut errors = links
+            .repair_endpoints(snapshot, &Vec::from_iter(locals.values()), full)
+            .await;
+        errors.extend(
+            links
+                .ensure_mesh_routes(snapshot, self.links.host, source)
+                .await
+                .err(),
+        );
+        problems.extend(errors.iter().map(ToString::to_string));
+        if full && let Err(error) = block_in_place(|| self.datapath.verify_attachments()) {
+            problems.push(error.to_string());
+        }
     }
 
     /// Gives the local endpoints their aliases on `docker_gwbridge`, and routes the aliases to the data plane.
@@ -504,12 +543,8 @@ impl Keeper {
     }
 
     /// Reserves the published ports, and returns those that another process has already bound.
-    fn guard(&mut self, items: &Items, uplinks: &[UplinkEntry], problems: &mut Problems) -> BTreeSet<Port> {
-        let own: Vec<IpAddr> = uplinks
-            .iter()
-            .flat_map(|uplink| uplink.addresses.iter().copied())
-            .collect();
-        let failed = self.guards.hold(&published_ports(items), &own);
+    fn guard(&mut self, items: &Items, own: &[IpAddr], problems: &mut Problems) -> BTreeSet<Port> {
+        let failed = self.guards.hold(&published_ports(items), own);
         let causes = failed.iter();
         let causes = causes.map(|(port, error)| (port.number, (protocol_name(port.protocol), chain(error))));
         for (ports, (protocol, error)) in by_cause(causes) {
@@ -528,29 +563,10 @@ impl Keeper {
 
     async fn keep_firewall(
         &mut self,
-        desired: &Feed,
-        tables: &Tables,
+        text: String,
         locals: &BTreeMap<String, Local>,
-        held: &BTreeSet<Port>,
-        open_bridges: BTreeSet<u32>,
         problems: &mut Problems,
     ) -> Result<(), NetworkError> {
-        let node_address = self.node_address()?;
-        let ports = published_ports(&desired.items)
-            .difference(held)
-            .copied()
-            .collect();
-        let text = script(&FirewallInputs {
-            ports: &ports,
-            dedicated: dedicated(tables),
-            locals: locals.values().collect(),
-            gwbridge: tables.gwbridge.as_ref(),
-            open_bridges,
-            mesh_address: MESH_ADDRESS,
-            node_address,
-            data_path_port: self.config.data_path_port,
-            limits: limits::chain(tables) + &source_ports::chains(tables),
-        });
         problems.extend(self.sources.lookout.borrow().problems.iter().cloned());
         if text != self.firewall {
             self.firewall.clear();

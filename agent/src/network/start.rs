@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::core::fixed::{MESH_ADDRESS, NAMESPACE, RESOLVER};
+use super::core::fixed::{NAMESPACE, RESOLVER};
 use super::keeper::{Keeper, Sinks, Sources, datapath_config};
 use super::resolvers::Resolvers;
 use super::{
@@ -61,14 +61,7 @@ pub async fn start(
     let namespace = open_namespace(&config, &driver).await?;
     let links = driver
         .links()
-        .ensure_node_links(
-            &namespace,
-            config.data_path_port,
-            mtu,
-            MESH_ADDRESS,
-            node_address,
-            RESOLVER,
-        )
+        .ensure_node_links(&namespace, config.data_path_port, mtu)
         .await?;
     let datapath = block_in_place(|| Datapath::open_at(datapath_config(&config, links), config.hook))?;
     memory::trim();
@@ -140,6 +133,7 @@ pub async fn start(
         firewall: String::new(),
         underlay: Ok(()),
         has_stood: false,
+        full_check_due: false,
     };
     let keeper = tokio::spawn(keeper.run());
     driver.set_plane(Some(Plane {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use skep_control::Identity;
 use skep_dns::Outside;
 use skep_dns::outside::{Busy, try_ports};
-use skep_ebpf_loader::UplinkEntry;
 use skep_ingress::core::table::{State, Table};
 use skep_ingress::feed::{Exposed, Feed};
 use skep_swarm::core::zones::Answering;
@@ -62,13 +61,9 @@ impl Keeper {
         alive: &BTreeMap<u32, bool>,
         silent: &BTreeSet<u32>,
         self_index: u32,
-        uplinks: &[UplinkEntry],
+        own: &[IpAddr],
         problems: &mut Problems,
     ) {
-        let own: Vec<IpAddr> = uplinks
-            .iter()
-            .flat_map(|uplink| uplink.addresses.iter().copied())
-            .collect();
         self.addresses = own.iter().copied().chain(shared(items)).collect();
         if items.zones.is_empty() {
             self.stop();
@@ -104,7 +99,7 @@ impl Keeper {
                 alive,
                 silent,
                 self_index,
-                own: &own,
+                own,
                 hosts: &hosts,
             };
             server.tell(self.addresses.clone(), zones(&scene));

@@ -17,6 +17,7 @@ mod sample;
 mod sockets;
 pub mod state;
 mod tables;
+mod uplink;
 mod verdict;
 
 pub use address::*;
@@ -28,6 +29,7 @@ pub use routing::*;
 pub use sample::*;
 pub use sockets::*;
 pub use tables::*;
+pub use uplink::*;
 pub use verdict::*;
 
 /// Version of the layout of all maps; part of the pin directory's name.

@@ -182,6 +182,8 @@ pub struct NodeValue {
 pub const OWN_INGRESS: u32 = 1;
 /// `OwnAddressValue::flags`: only ports that name the address answer on it.
 pub const OWN_DEDICATED: u32 = 2;
+/// `OwnAddressValue::flags`: the node has several uplinks, so a reply needs a route lookup.
+pub const OWN_MULTIHOMED: u32 = 4;
 
 /// `OWN_ADDRESSES`: by address, what clients may dial at this node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -15,3 +15,4 @@ pub mod rows;
 pub mod sizes;
 pub mod slots;
 pub mod sockets;
+pub mod uplinks;

@@ -113,11 +113,28 @@ pub struct NodeEntry {
 }
 
 /// An interface through which outside clients reach this node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UplinkEntry {
     pub ifindex: u32,
     /// The node's own addresses on which published ports answer.
     pub addresses: Vec<IpAddr>,
+    pub kind: UplinkKind,
+    pub has_default_route: bool,
+    /// The interface has neither the data path address nor a default route, so other nodes are not expected on it.
+    pub is_secondary: bool,
+}
+
+/// Says where an uplink's program is attached, and which headers it finds there.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum UplinkKind {
+    #[default]
+    Ethernet,
+    /// Packets have no link-layer header.
+    RawIp,
+    /// `ports` are interface indexes.
+    Bridge { mac: [u8; 6], ports: Vec<u32> },
+    /// The interface gets no program. Its clients reach published ports through the firewall.
+    Unattached,
 }
 
 /// An overlay network (or the ingress network).

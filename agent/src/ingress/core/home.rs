@@ -148,6 +148,7 @@ mod tests {
             vxlan: None,
             addresses: subnets.iter().map(IpNet::addr).collect(),
             subnets,
+            ..Link::default()
         }
     }
 

@@ -23,7 +23,10 @@ impl Bridges {
     /// The indexes of the bridges into which containers may open connections.
     pub fn open(&self, snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> BTreeSet<u32> {
         let foreign = self.foreign.iter().filter_map(|name| snapshot.by_name(name));
-        let uplinks = uplinks.iter().map(|uplink| uplink.ifindex);
+        let uplinks = uplinks
+            .iter()
+            .filter(|uplink| !uplink.is_secondary)
+            .map(|uplink| uplink.ifindex);
         foreign.map(|link| link.index).chain(uplinks).collect()
     }
 

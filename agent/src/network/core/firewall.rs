@@ -78,7 +78,7 @@ pub fn dedicated(tables: &Tables) -> Vec<Dedicated> {
 /// Returns the script for `nft -f` that replaces the table in one transaction. The rules have these effects:
 ///
 /// - Containers reach the outside with the node's address as their source. Both directions pass through the kernel's stack.
-/// - A container on a bridge may connect to a published port on any address of the node. Bridges have no eBPF program of ours, so the
+/// - A container on a bridge may connect to a published port on any address of the node. Docker's bridges have no program, so the
 ///   rules send the connection into the mesh through `skep0`. Outside clients never reach these rules, because the uplink's program
 ///   takes their packets first. When one of the node's own processes connects, an eBPF socket program redirects it to the mesh
 ///   address. For these processes, the rules only replace a loopback source address.
@@ -312,6 +312,7 @@ pub enum Chain {
     DockerUser,
     Forward,
     Input,
+    Output,
 }
 
 impl Chain {
@@ -320,6 +321,7 @@ impl Chain {
             Chain::DockerUser => "DOCKER-USER",
             Chain::Forward => "FORWARD",
             Chain::Input => "INPUT",
+            Chain::Output => "OUTPUT",
         }
     }
 
@@ -328,14 +330,17 @@ impl Chain {
         match self {
             Chain::DockerUser | Chain::Forward => accept_rules().to_vec(),
             Chain::Input => vec![resolver_rule()],
+            Chain::Output => vec![mesh_rule()],
         }
     }
 }
 
-/// Whether the INPUT chain may block packets from containers to their node, as ufw does. `input` is the output of `iptables -S INPUT`.
-pub fn may_stop_questions(input: &str) -> bool {
-    let mut others = input.lines().filter(|line| !is_own_rule(line));
-    !others.all(|line| line.trim().is_empty() || line == "-P INPUT ACCEPT")
+/// Whether a policy or another program's rule may block packets. `listed` is the output of `iptables -S CHAIN`.
+pub fn may_block(chain: Chain, listed: &str) -> bool {
+    let accepts = format!("-P {} ACCEPT", chain.name());
+    !listed
+        .lines()
+        .all(|line| is_own_rule(line) || line.trim().is_empty() || line == accepts)
 }
 
 /// Chooses the iptables chain for Skep's accept rules, given the output of `iptables -S FORWARD`. Returns DOCKER-USER if that chain is
@@ -346,9 +351,7 @@ pub fn chain_for_rules(forward: &str) -> Option<Chain> {
     if forward.lines().any(|line| line.ends_with(&jump)) {
         return Some(Chain::DockerUser);
     }
-    let mut others = forward.lines().filter(|line| !is_own_rule(line));
-    let lets_all_pass = others.all(|line| line.trim().is_empty() || line == "-P FORWARD ACCEPT");
-    (!lets_all_pass).then_some(Chain::Forward)
+    may_block(Chain::Forward, forward).then_some(Chain::Forward)
 }
 
 /// Whether a line of `iptables -S` is one of [`accept_rules`].
@@ -395,6 +398,12 @@ fn resolver_rule() -> Vec<String> {
         "ACCEPT",
     ];
     words.map(str::to_string).to_vec()
+}
+
+/// The rule that lets the node's processes reach published ports. Oracle's images reject all output to link-local addresses.
+fn mesh_rule() -> Vec<String> {
+    let rule = format!("-o {HOST_NAME} -d 169.254.0.0/16 -m comment --comment {COMMENT} -j ACCEPT");
+    rule.split(' ').map(str::to_string).collect()
 }
 
 /// The rules that let our packets pass. Containers may send anything, but receive only replies and translated connections.
@@ -488,9 +497,10 @@ mod tests {
     #[test]
     fn ufw_does_not_keep_containers_from_their_dns() {
         let own = "-A INPUT -d 169.254.1.53/32 -i skep+ -m comment --comment skep -j ACCEPT";
-        assert!(!may_stop_questions(&format!("-P INPUT ACCEPT\n{own}\n")));
+        assert!(!may_block(Chain::Input, &format!("-P INPUT ACCEPT\n{own}\n")));
         assert!(is_own_rule(&own.replace(" skep ", " \"skep\" ")));
-        assert!(may_stop_questions(
+        assert!(may_block(
+            Chain::Input,
             "-P INPUT DROP\n-A INPUT -j ufw-before-input\n"
         ));
         assert_eq!(Chain::Input.rules()[0][..4].join(" "), "-i skep+ -d 169.254.1.53");

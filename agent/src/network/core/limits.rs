@@ -1,13 +1,15 @@
 //! Enforces `skep.ingress.allow` in two special cases. `swarm/src/core/allow.rs` decides who may connect.
 //! - Ports that the Docker Engine publishes (`mode=host`) get data plane entries of their own.
-//! - Packets that reach the node's network stack, such as packets from a VPN, are checked by firewall rules.
+//! - Packets that reach the node's network stack, such as packets from a GRE tunnel, are checked by firewall rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use skep_ebpf_loader::{IngressEntry, Protocol, PublishedEntry, PublishedTask, Tables, published, rows};
+use skep_ebpf_loader::{
+    IngressEntry, Protocol, PublishedEntry, PublishedTask, Tables, UplinkEntry, published, rows,
+};
 use skep_swarm::model::{Address, Items, PublishMode, TaskItem};
 
 use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME};
@@ -78,7 +80,7 @@ enum Place {
 }
 
 /// Returns the firewall chains that enforce allow lists in the node's stack; empty if no port has a list. Connections are always
-/// allowed from this node's processes, containers and bridges, and from other nodes.
+/// allowed from this node's processes and containers, and from other nodes.
 ///
 /// Packets from uplinks are checked here, too, because the uplink's eBPF program lets through packets that it cannot parse. Examples
 /// are packets with many IPv6 headers or stacked VLAN tags. The stack would deliver these to a host-mode port, or to the mesh.
@@ -116,10 +118,10 @@ pub fn chain(tables: &Tables) -> String {
     let (of_dedicated, of_others) = (rules(true), rules(false));
     let dedicated = tables.ingress.iter().filter(|entry| entry.dedicated);
     let dedicated = accept_v4("ip daddr", dedicated.map(|entry| entry.address));
-    let uplinks = tables.uplinks.iter().map(|uplink| uplink.ifindex.to_string());
-    let uplinks = set(uplinks).unwrap_or("{ 0 }".to_string());
+    let uplinks = interfaces(tables.uplinks.iter());
+    let primary = interfaces(tables.uplinks.iter().filter(|uplink| !uplink.is_secondary));
     let nodes = tables.nodes.iter().map(|node| node.underlay);
-    let nodes = accept_v4(&format!("iif {uplinks} ip saddr"), nodes);
+    let nodes = accept_v4(&format!("iif {primary} ip saddr"), nodes);
     // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets its connection. The client
     // then sends a reset of its own, which tells the task that the connection is over.
     format!(
@@ -133,6 +135,11 @@ pub fn chain(tables: &Tables) -> String {
 {of_dedicated}{dedicated}{of_others}\t}}
 "
     )
+}
+
+/// Formats a set of interfaces. No interface has the index 0.
+fn interfaces<'a>(uplinks: impl Iterator<Item = &'a UplinkEntry>) -> String {
+    set(uplinks.map(|uplink| uplink.ifindex.to_string())).unwrap_or("{ 0 }".to_string())
 }
 
 /// Formats a set in nft's syntax. Returns `None` if there are no elements, because nft has no empty sets.
@@ -193,7 +200,6 @@ fn list_chain(list: usize, allowed: &[IpNet]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use skep_ebpf_loader::UplinkEntry;
     use skep_swarm::model::{PortConfig, TaskState};
 
     use super::*;
@@ -250,6 +256,7 @@ mod tests {
             uplinks: vec![UplinkEntry {
                 ifindex: 7,
                 addresses: vec!["192.0.2.1".parse().unwrap()],
+                ..UplinkEntry::default()
             }],
             ..Tables::default()
         };

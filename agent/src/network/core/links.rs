@@ -1,19 +1,15 @@
-//! Computes the MTU of containers (option `com.docker.network.driver.mtu`), finds the interfaces and addresses on which published
-//! ports answer, and names Skep's own interfaces. `network/io/links.rs` makes the interfaces. The MTU of encrypted networks is in
-//! `network/core/tunnel.rs`.
+//! Describes the node's interfaces, names Skep's own, and computes the MTU of containers (option `com.docker.network.driver.mtu`).
+//! `network/io/links.rs` makes the interfaces. The MTU of encrypted networks is in `network/core/tunnel.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::IpNet;
-use skep_ebpf_loader::UplinkEntry;
+use ipnet::{IpNet, Ipv4Net};
 
 /// The interface group ("sk") for the host side of each container's veth. The nftables rules match on this group.
 pub const ENDPOINT_GROUP: u32 = 0x736b;
 /// The name of each of our interfaces begins with this prefix. The iptables rules match on it.
 pub const NAME_PREFIX: &str = "skep";
-/// Index of `lo` in every network namespace.
-const LOOPBACK: u32 = 1;
 /// The name of the flow-based VXLAN device.
 pub const VXLAN_NAME: &str = "skep-vx";
 /// The name of the flow-based VXLAN device for encrypted networks.
@@ -22,9 +18,13 @@ pub const TUNNEL_NAME: &str = "skep-vxe";
 pub const HOST_NAME: &str = "skep0";
 /// The name of the other end of the node's own veth pair. The data plane's eBPF program is attached to this end.
 pub const HOST_PEER_NAME: &str = "skep1";
+/// The names of the interfaces that every node has.
+pub const NODE_LINKS: [&str; 4] = [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER_NAME];
+/// The MAC address of [`HOST_NAME`]. The eBPF programs contain it, and udev would replace a random one.
+pub const HOST_MAC: [u8; 6] = [0x02, 0x73, 0x6b, 0x65, 0x70, 0x30];
 
 /// An interface with its addresses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Link {
     pub index: u32,
     pub name: String,
@@ -40,6 +40,30 @@ pub struct Link {
     pub addresses: Vec<IpAddr>,
     /// The same addresses as in `addresses`, each with its prefix length.
     pub subnets: Vec<IpNet>,
+    /// Addresses that are local only by a route. Google Cloud adds those of load balancers this way.
+    pub local_routes: Vec<IpAddr>,
+    pub layer: LinkLayer,
+    /// The index of the bridge of which this interface is a port.
+    pub bridge: Option<u32>,
+    pub group: u32,
+}
+
+/// The header in front of the IP packets that an interface receives.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum LinkLayer {
+    #[default]
+    Ethernet,
+    /// No header: tun, WireGuard, PPP.
+    RawIp,
+    /// Any other header, such as that of GRE or InfiniBand.
+    Other,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Route {
+    pub ifindex: u32,
+    /// The preferred source address.
+    pub source: Option<Ipv4Addr>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,9 +83,15 @@ pub struct Snapshot {
     pub routers: BTreeMap<u32, Ipv4Addr>,
     /// The names of the interfaces that are bridges.
     pub bridges: BTreeSet<String>,
+    /// The routes that Skep added to the main table, by destination.
+    pub own_routes: BTreeMap<Ipv4Net, Route>,
 }
 
 impl Snapshot {
+    pub fn by_index(&self, index: u32) -> Option<&Link> {
+        self.links.iter().find(|link| link.index == index)
+    }
+
     pub fn by_name(&self, name: &str) -> Option<&Link> {
         self.links.iter().find(|link| link.name == name)
     }
@@ -71,66 +101,19 @@ impl Snapshot {
     }
 }
 
-/// Whether Skep's four node interfaces are up with the given indexes and MTU, and `skep0` has the resolver's address.
+/// Whether Skep's four node interfaces are up with the given indexes and MTU, and `skep0` has its MAC and the resolver's address.
 pub fn stand(snapshot: &Snapshot, indexes: [u32; 4], mtu: u32, resolver: Ipv4Addr) -> bool {
     let is_right = |name: &str, index: u32| {
         snapshot
             .by_name(name)
             .is_some_and(|link| link.index == index && link.mtu == mtu && link.up)
     };
-    let names = [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER_NAME];
     let host = snapshot.by_name(HOST_NAME);
-    names
+    NODE_LINKS
         .into_iter()
         .zip(indexes)
         .all(|(name, index)| is_right(name, index))
-        && host.is_some_and(|host| host.addresses.contains(&IpAddr::V4(resolver)))
-}
-
-/// Finds the uplinks, through which outside clients come in. An uplink is an interface that has the data path address or a default
-/// route. Each entry lists the addresses on which published ports answer. A reply leaves by the interface that has its source address.
-/// Addresses on the loopback (announced to a router, for example) are assigned to the first uplink.
-pub fn uplinks(snapshot: &Snapshot, data_path_address: IpAddr) -> Vec<UplinkEntry> {
-    let theirs = snapshot.links.iter().filter(|link| {
-        !link.name.starts_with(NAME_PREFIX)
-            && (link.addresses.contains(&data_path_address) || snapshot.default_routes.contains(&link.index))
-    });
-    let mut uplinks: Vec<UplinkEntry> = theirs
-        .map(|link| UplinkEntry {
-            ifindex: link.index,
-            addresses: link.addresses.iter().copied().filter(is_reachable).collect(),
-        })
-        .collect();
-    let loopback = snapshot.links.iter().filter(|link| link.index == LOOPBACK);
-    let anycast = loopback
-        .flat_map(|link| &link.addresses)
-        .copied()
-        .filter(is_reachable);
-    if let Some(first) = uplinks.first_mut() {
-        first.addresses.extend(anycast);
-    }
-    uplinks
-}
-
-/// The node's addresses that belong to no uplink, such as the addresses of bridges.
-pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAddr> {
-    let links = snapshot
-        .links
-        .iter()
-        .filter(|link| !link.name.starts_with(NAME_PREFIX));
-    let addresses = links.flat_map(|link| link.addresses.iter().copied());
-    addresses
-        .filter(|address| is_reachable(address) && !uplinks.iter().any(|u| u.addresses.contains(address)))
-        .collect()
-}
-
-fn is_reachable(address: &IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => {
-            !address.is_loopback() && !address.is_link_local() && *address != Ipv4Addr::UNSPECIFIED
-        }
-        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
-    }
+        && host.is_some_and(|host| host.mac == HOST_MAC && host.addresses.contains(&IpAddr::V4(resolver)))
 }
 
 /// The size in bytes of the largest IP packet that a container may send. This is the underlay's MTU minus the added headers (IP, UDP
@@ -154,50 +137,6 @@ pub fn network_mtu(mtu: u32, option: Option<&str>) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn link(index: u32, name: &str, addresses: &[[u8; 4]]) -> Link {
-        Link {
-            index,
-            name: name.to_string(),
-            mtu: 1500,
-            up: true,
-            running: true,
-            mac: Vec::new(),
-            vxlan: None,
-            addresses: addresses.iter().map(|&octets| IpAddr::from(octets)).collect(),
-            subnets: Vec::new(),
-        }
-    }
-
-    #[test]
-    fn uplinks_and_addresses() {
-        let snapshot = Snapshot {
-            links: vec![
-                link(1, "lo", &[[127, 0, 0, 1], [203, 0, 113, 9]]),
-                link(2, "eth0", &[[192, 0, 2, 1]]),
-                link(3, "eth1", &[[198, 51, 100, 1]]),
-                link(4, "docker0", &[[172, 17, 0, 1]]),
-                link(5, "skep0", &[[169, 254, 1, 53]]),
-            ],
-            default_routes: BTreeSet::from([3]),
-            routers: BTreeMap::new(),
-            bridges: BTreeSet::new(),
-        };
-        let addresses = |octets: &[[u8; 4]]| octets.iter().map(|&octets| IpAddr::from(octets)).collect();
-        let found = uplinks(&snapshot, IpAddr::from([192, 0, 2, 1]));
-        assert_eq!(other_addresses(&snapshot, &found), addresses(&[[172, 17, 0, 1]]));
-        let expected = [
-            UplinkEntry {
-                ifindex: 2,
-                addresses: addresses(&[[192, 0, 2, 1], [203, 0, 113, 9]]),
-            },
-            UplinkEntry {
-                ifindex: 3,
-                addresses: addresses(&[[198, 51, 100, 1]]),
-            },
-        ];
-        assert_eq!(found, expected);
-    }
 
     #[test]
     fn a_network_may_lower_its_mtu() {

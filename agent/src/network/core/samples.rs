@@ -169,6 +169,7 @@ fn limited() -> Tables {
         uplinks: vec![UplinkEntry {
             ifindex: LOOPBACK,
             addresses: networks.to_vec(),
+            ..UplinkEntry::default()
         }],
         ingress,
         ..Tables::default()

@@ -11,7 +11,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::network::core::firewall::{
-    Chain, chain_for_rules, is_own_rule, is_passed_rule_first, may_stop_questions, passed_rule,
+    Chain, chain_for_rules, is_own_rule, is_passed_rule_first, may_block, passed_rule,
 };
 use crate::network::core::refusal::reason;
 use crate::network::io::tool::ToolError;
@@ -19,7 +19,7 @@ use crate::network::io::tool::ToolError;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they are not needed there. If
-/// INPUT may block packets from containers to their node, adds a rule there, too. Returns whether DOCKER-USER is in use. In that case,
+/// INPUT or OUTPUT may block packets to Skep's addresses, adds a rule there, too. Returns whether DOCKER-USER is in use. In that case,
 /// dockerd manages forwarding and sets a policy that blocks unwanted traffic.
 ///
 /// # Errors
@@ -44,9 +44,13 @@ pub async fn ensure() -> Result<bool, ToolError> {
         }
         _ => {}
     }
-    let input = list(Chain::Input).await?.unwrap_or_default();
-    if may_stop_questions(&input) && count(&input) == 0 {
-        add_to(Chain::Input).await?;
+    for chain in [Chain::Input, Chain::Output] {
+        if list(chain)
+            .await?
+            .is_some_and(|rules| may_block(chain, &rules) && count(&rules) == 0)
+        {
+            add_to(chain).await?;
+        }
     }
     Ok(chain == Some(Chain::DockerUser))
 }
@@ -56,7 +60,7 @@ pub async fn ensure() -> Result<bool, ToolError> {
 /// # Errors
 /// When iptables refuses.
 pub async fn remove() -> Result<(), ToolError> {
-    for chain in [Chain::DockerUser, Chain::Forward, Chain::Input] {
+    for chain in [Chain::DockerUser, Chain::Forward, Chain::Input, Chain::Output] {
         if list(chain).await?.is_some_and(|rules| count(&rules) > 0) {
             remove_from(chain).await?;
         }

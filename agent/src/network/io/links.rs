@@ -2,6 +2,7 @@
 //! fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
 
 pub mod read;
+mod repair;
 mod tunnel;
 
 use std::collections::BTreeMap;
@@ -13,26 +14,25 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::link::{InfoData, InfoVeth, LinkMessage};
-use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope, RouteType};
+use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
 use rtnetlink::{
     Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, MulticastGroup, RouteMessageBuilder,
     new_connection, new_multicast_connection,
 };
-use skep_ebpf_loader::{GATEWAY_MAC, STAND_INS, STAND_INS_PREFIX};
+use skep_ebpf_loader::GATEWAY_MAC;
 use skep_plumbing::FileError;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-use self::read::{is_bridge, is_of_the_swarm, read_hops, read_link, read_subnet};
+use self::read::{is_bridge, is_of_the_swarm, read_hops, read_link, read_route, read_subnet};
 use crate::core::causes::chain;
 use crate::network::core::bridges::alias_routes;
-use crate::network::core::fixed::{MESH_ADDRESS, PROTOCOL};
+use crate::network::core::fixed::{MESH_ADDRESS, PROTOCOL, RESOLVER};
 use crate::network::core::links::{
-    ENDPOINT_GROUP, HOST_NAME, HOST_PEER_NAME, Link, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
+    HOST_MAC, HOST_NAME, HOST_PEER_NAME, Link, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
 };
 use crate::network::core::records::mac;
 use crate::network::io::namespace::Namespace;
-use crate::network::io::sysctl;
 
 /// The pause before subscribing to rtnetlink events again after their stream has ended.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
@@ -130,7 +130,7 @@ impl Links {
         Ok(receiver)
     }
 
-    /// Lists all interfaces with their addresses, and the default routes.
+    /// Lists all interfaces with their addresses, and the routes that matter to Skep.
     ///
     /// # Errors
     /// When the kernel does not list them.
@@ -149,11 +149,8 @@ impl Links {
             links: links.collect(),
             ..Snapshot::default()
         };
-        for (interface, router) in self.default_routes().await? {
-            snapshot.default_routes.insert(interface);
-            if let Some(router) = router {
-                snapshot.routers.entry(interface).or_insert(router);
-            }
+        for route in self.routes().await? {
+            read_route(&route, &mut snapshot);
         }
         Ok(snapshot)
     }
@@ -184,8 +181,7 @@ impl Links {
         Ok(subnets)
     }
 
-    /// Returns the interface index and the router of each default route.
-    async fn default_routes(&self) -> Result<Vec<(u32, Option<Ipv4Addr>)>, LinkError> {
+    async fn routes(&self) -> Result<Vec<RouteMessage>, LinkError> {
         let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
         let _listing = self.listing.lock().await;
         let messages = self
@@ -195,11 +191,7 @@ impl Links {
             .execute()
             .try_collect::<Vec<RouteMessage>>()
             .await;
-        let messages = messages.map_err(change("list", "routes"))?;
-        let defaults = messages.iter().filter(|route| {
-            route.header.destination_prefix_length == 0 && route.header.kind == RouteType::Unicast
-        });
-        Ok(defaults.flat_map(read_hops).collect())
+        messages.map_err(change("list", "routes"))
     }
 
     /// Returns the index of the interface through which the kernel routes packets to `address`.
@@ -219,7 +211,7 @@ impl Links {
     }
 
     /// Makes those of the node's own interfaces that are missing. They are the VXLAN devices and one veth pair. The veth pair also
-    /// gets its addresses and routes.
+    /// gets the resolver's address.
     ///
     /// # Errors
     /// When another VXLAN device has the port, or the kernel refuses a change. Earlier changes are not undone.
@@ -228,9 +220,6 @@ impl Links {
         inside: &Namespace,
         port: u16,
         mtu: u32,
-        mesh: Ipv4Addr,
-        node: Ipv4Addr,
-        resolver: Ipv4Addr,
     ) -> Result<NodeLinks, LinkError> {
         let snapshot = self.snapshot().await?;
         self.ensure_vxlan(&snapshot, port).await?;
@@ -238,13 +227,10 @@ impl Links {
         self.ensure_tunnel(&tunnel_links, port).await?;
         if snapshot.by_name(HOST_NAME).is_none() || snapshot.by_name(HOST_PEER_NAME).is_none() {
             self.remove(HOST_NAME).await?;
-            let pair = LinkVeth::new(HOST_NAME, HOST_PEER_NAME);
+            let pair = LinkVeth::new(HOST_NAME, HOST_PEER_NAME).address(HOST_MAC.to_vec());
             self.add(HOST_NAME, pair.build()).await?;
         }
-        for name in [VXLAN_NAME, TUNNEL_NAME, HOST_NAME, HOST_PEER_NAME] {
-            sysctl::container_facing(name)?;
-        }
-        sysctl::route_localnet(HOST_NAME, true)?;
+        repair::set_node_sysctls()?;
         let snapshot = self.snapshot().await?;
         let (vxlan, host) = (find(&snapshot, VXLAN_NAME)?, find(&snapshot, HOST_NAME)?);
         let (tunnel, host_peer) = (find(&snapshot, TUNNEL_NAME)?, find(&snapshot, HOST_PEER_NAME)?);
@@ -254,23 +240,22 @@ impl Links {
                 self.set("set up", &link.name, change).await?;
             }
         }
-        if !host.addresses.contains(&IpAddr::V4(resolver)) {
+        if host.mac != HOST_MAC {
+            let change = LinkUnspec::new_with_index(host.index).address(HOST_MAC.to_vec());
+            self.set("set the MAC address of", HOST_NAME, change.build())
+                .await?;
+        }
+        if !host.addresses.contains(&IpAddr::V4(RESOLVER)) {
             let request = self
                 .handle
                 .address()
-                .add(host.index, IpAddr::V4(resolver), 32)
+                .add(host.index, IpAddr::V4(RESOLVER), 32)
                 .replace();
             request
                 .execute()
                 .await
-                .map_err(change("add address", &resolver))?;
+                .map_err(change("add address", &RESOLVER))?;
         }
-        // With these routes, packets from local processes get the node's address as their source, and need no translation.
-        let stand_ins = Ipv4Addr::from(STAND_INS);
-        for (destination, prefix) in [(mesh, 32), (stand_ins, STAND_INS_PREFIX)] {
-            self.route_to(destination, prefix, host.index, Some(node)).await?;
-        }
-        self.neighbour(mesh, host.index, &host_peer.mac).await?;
         Ok(NodeLinks {
             vxlan: vxlan.index,
             tunnel: tunnel.index,
@@ -348,15 +333,8 @@ impl Links {
             .mtu(mtu)
             .address(GATEWAY_MAC.to_vec());
         self.add(host_name, pair.build()).await?;
-        sysctl::container_facing(host_name)?;
         let index = self.index_of(host_name).await?;
-        let change_up = LinkUnspec::new_with_index(index)
-            .link_group(ENDPOINT_GROUP)
-            .up()
-            .build();
-        self.set("set up", host_name, change_up).await?;
-        self.route_to(address, 32, index, None).await?;
-        self.neighbour(address, index, &mac(address)).await?;
+        self.configure_endpoint(host_name, index, address).await?;
         Ok(index)
     }
 

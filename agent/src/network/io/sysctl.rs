@@ -115,6 +115,10 @@ fn write_ipv4(interface: &str, name: &str, value: &'static str) -> Result<(), Fi
 }
 
 fn write(path: PathBuf, value: &str) -> Result<(), FileError> {
+    // Writing takes the kernel's RTNL lock, and these settings are checked regularly.
+    if fs::read_to_string(&path).is_ok_and(|current| current.trim() == value) {
+        return Ok(());
+    }
     fs::write(&path, value).on_file(&format!("write {value} to"), &path)
 }
 

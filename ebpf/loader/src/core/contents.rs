@@ -10,9 +10,10 @@ use skep_ebpf_common::{
     Address, BackendKey, BackendValue, ENDPOINT_CONTAINER, ENDPOINT_ENCRYPTED, ENDPOINT_SERVING,
     ENDPOINT_VIP, EndpointKey, EndpointValue, HostAliasValue, InterfaceValue, NETWORK_ENCRYPTED,
     NETWORK_INGRESS, NETWORK_INTERNAL, NETWORK_SUBNETS, NO_WAY, NetworkValue, NodeValue, OWN_DEDICATED,
-    OWN_INGRESS, OwnAddressValue, RouterValue, SIDE_V6, SourceKey, SourceValue,
+    OWN_INGRESS, OWN_MULTIHOMED, OwnAddressValue, RouterValue, SIDE_V6, SourceKey, SourceValue, UplinkValue,
 };
 
+use crate::core::uplinks::uplinks;
 use crate::tables::{EndpointEntry, NetworkEntry, RouterEntry, Tables};
 
 /// Calls a macro with all maps that are filled here: the name of the field and of the map, and the types of its keys and values.
@@ -29,6 +30,7 @@ macro_rules! content_maps {
             host_aliases "HOST_ALIASES" u32 HostAliasValue;
             routers "ROUTERS" EndpointKey RouterValue;
             interfaces "INTERFACES" u32 InterfaceValue;
+            uplinks "UPLINKS" u32 UplinkValue;
             own_addresses "OWN_ADDRESSES" Address OwnAddressValue;
         }
     };
@@ -74,6 +76,7 @@ pub fn contents(
         let tunnel = node.tunnel.iter().map(|a| address(IpAddr::V4(*a)));
         contents.peers.extend(tunnel.map(|address| (address, node.index)));
     }
+    contents.uplinks = uplinks(tables);
     contents.own_addresses = own_addresses(tables, macs);
     contents.networks = tables
         .networks
@@ -123,9 +126,15 @@ fn network_order(address: Ipv4Addr) -> u32 {
 /// The holder of an ingress address has it on its interface: it stays the swarm's. Without a MAC address the interface is
 /// not there, and the node cannot hold.
 fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Address, OwnAddressValue> {
+    let multihomed = if tables.uplinks.len() > 1 {
+        OWN_MULTIHOMED
+    } else {
+        0
+    };
     let own = tables.uplinks.iter().flat_map(|uplink| {
         let value = OwnAddressValue {
             ifindex: uplink.ifindex,
+            flags: multihomed,
             ..OwnAddressValue::default()
         };
         uplink.addresses.iter().map(move |a| (address(*a), value))
@@ -137,7 +146,7 @@ fn own_addresses(tables: &Tables, macs: &BTreeMap<u32, [u8; 6]>) -> BTreeMap<Add
         let dedicated = if entry.dedicated { OWN_DEDICATED } else { 0 };
         let value = OwnAddressValue {
             ifindex,
-            flags: OWN_INGRESS | dedicated,
+            flags: OWN_INGRESS | dedicated | multihomed,
             mac,
             pad: 0,
         };

@@ -37,13 +37,16 @@ pub fn stand_ins(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
 
 /// Every address of the node, whatever interface it is on, and the swarm's ingress addresses, whoever holds them now.
 pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, LocalAddressValue> {
-    let uplinks = tables.uplinks.iter().flat_map(|uplink| &uplink.addresses);
+    let uplinks = tables.uplinks.iter().flat_map(|uplink| {
+        let outside = u32::from(!uplink.is_secondary);
+        uplink.addresses.iter().map(move |found| (found, outside))
+    });
     let stand_ins = stand_ins(&tables.ingress);
-    let shared = tables.ingress.iter().map(|entry| &entry.address);
+    let shared = tables.ingress.iter().map(|entry| (&entry.address, 1));
     let others = tables.other_addresses.iter().map(|other| (other, 0));
-    let outside = uplinks.chain(shared).map(|found| (found, 1));
     others
-        .chain(outside)
+        .chain(uplinks)
+        .chain(shared)
         .filter(|(found, _)| found.is_ipv4())
         .map(|(found, outside)| {
             let stand_in = stand_ins.get(found).unwrap_or(&mesh);
@@ -75,6 +78,7 @@ mod tests {
                 ifindex: 2,
                 // The holder has the swarm's addresses among its own.
                 addresses: vec![ip(1), ip(50), ip(51)],
+                ..UplinkEntry::default()
             }],
             other_addresses: vec![IpAddr::from([172, 17, 0, 1]), "fd00::1".parse().unwrap()],
             ingress: vec![ingress(50, false), ingress(51, true), ingress(52, false)],

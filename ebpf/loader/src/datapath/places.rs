@@ -13,6 +13,7 @@ use skep_plumbing::chain;
 
 use super::before::Before;
 use super::{Datapath, DatapathError};
+use crate::core::uplinks::uplinks;
 use crate::io::attach;
 use crate::io::object::Program;
 use crate::io::place::Place;
@@ -66,16 +67,30 @@ impl Datapath {
             program: Program::Container,
             ifindex: l.ifindex,
         }));
-        wanted.extend(tables.uplinks.iter().map(|u| Place {
+        wanted.extend(uplinks(tables).into_keys().map(|ifindex| Place {
             program: Program::Uplink,
-            ifindex: u.ifindex,
-        }));
-        let ingress = tables.ingress.iter().filter(|entry| entry.ifindex != 0);
-        wanted.extend(ingress.map(|entry| Place {
-            program: Program::Uplink,
-            ifindex: entry.ifindex,
+            ifindex,
         }));
         wanted
+    }
+
+    /// Finds programs that are no longer attached, so that the next [`Datapath::sync`] attaches them again. A filter is deleted with
+    /// its qdisc, and an interface may be re-created with the same index. Containers' interfaces are not checked.
+    ///
+    /// # Errors
+    /// When the kernel refuses the check.
+    pub fn verify_attachments(&mut self) -> Result<(), DatapathError> {
+        let places = self
+            .attached
+            .iter()
+            .filter(|place| place.program != Program::Container);
+        for place in places.copied().collect::<Vec<_>>() {
+            if !attach::replace(&mut self.object, &self.pins, place.by(self.hook))? {
+                attach::detach(&self.pins, place.by(self.hook))?;
+                self.attached.remove(&place);
+            }
+        }
+        Ok(())
     }
 
     /// Attaches what is wanted; interfaces that cannot be attached stand in the report.

@@ -358,6 +358,7 @@ impl Lab {
                 .map(IpAddr::V4)
                 .chain(self.has_ipv6.then(|| node_address_v6(node.index).into()))
                 .collect(),
+            ..UplinkEntry::default()
         }];
         for entry in &mut tables.ingress {
             entry.ifindex = node.uplink;

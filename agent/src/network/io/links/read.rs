@@ -1,17 +1,18 @@
-//! Reads interfaces, addresses and default routes from the kernel's rtnetlink messages, and distinguishes ingress addresses from the
+//! Reads interfaces, addresses and routes from the kernel's rtnetlink messages, and distinguishes ingress addresses from the
 //! node's own addresses. `network/core/links.rs` uses the results.
 
 use std::net::Ipv4Addr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressProtocol};
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoData, InfoKind, InfoPortKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType,
+    LinkMessage,
 };
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 
 use crate::network::core::fixed::PROTOCOL;
-use crate::network::core::links::{Link, Vxlan};
+use crate::network::core::links::{Link, LinkLayer, Route, Snapshot, Vxlan};
 
 /// Reads an address and its prefix. Prefers IFA_LOCAL, because IFA_ADDRESS may be the address of a point-to-point peer. Falls back to
 /// IFA_ADDRESS, because IPv6 may omit IFA_LOCAL.
@@ -31,6 +32,45 @@ pub fn read_subnet(message: &AddressMessage) -> Option<IpNet> {
 pub fn is_of_the_swarm(message: &AddressMessage) -> bool {
     let ours = AddressAttribute::Protocol(AddressProtocol::Other(PROTOCOL));
     message.attributes.contains(&ours)
+}
+
+/// Adds an IPv4 route to the snapshot, if it is a default route, one of Skep's, or a local route to a single address.
+pub fn read_route(route: &RouteMessage, snapshot: &mut Snapshot) {
+    let header = &route.header;
+    if header.destination_prefix_length == 0 && header.kind == RouteType::Unicast {
+        for (interface, router) in read_hops(route) {
+            snapshot.default_routes.insert(interface);
+            if let Some(router) = router {
+                snapshot.routers.entry(interface).or_insert(router);
+            }
+        }
+    }
+    let mut destination = None;
+    let mut ifindex = 0;
+    let mut source = None;
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => {
+                destination = Ipv4Net::new(*address, header.destination_prefix_length).ok();
+            }
+            RouteAttribute::Oif(index) => ifindex = *index,
+            RouteAttribute::PrefSource(RouteAddress::Inet(address)) => source = Some(*address),
+            _ => {}
+        }
+    }
+    let Some(destination) = destination else { return };
+    match (header.table, header.protocol) {
+        (libc::RT_TABLE_MAIN, RouteProtocol::Other(PROTOCOL)) => {
+            snapshot.own_routes.insert(destination, Route { ifindex, source });
+        }
+        (_, RouteProtocol::Kernel | RouteProtocol::Other(PROTOCOL)) => {}
+        (libc::RT_TABLE_LOCAL, _) if header.kind == RouteType::Local && destination.prefix_len() == 32 => {
+            if let Some(link) = snapshot.links.iter_mut().find(|link| link.index == ifindex) {
+                link.local_routes.push(destination.addr().into());
+            }
+        }
+        _ => {}
+    }
 }
 
 pub fn read_hops(route: &RouteMessage) -> Vec<(u32, Option<Ipv4Addr>)> {
@@ -57,20 +97,26 @@ pub fn read_link(message: &LinkMessage) -> Link {
     let up = message.header.flags.contains(LinkFlags::Up);
     let mut link = Link {
         index: message.header.index,
-        name: String::new(),
-        mtu: 0,
         up,
         running: up && message.header.flags.contains(LinkFlags::LowerUp),
-        mac: Vec::new(),
-        vxlan: None,
-        addresses: Vec::new(),
-        subnets: Vec::new(),
+        layer: match message.header.link_layer_type {
+            LinkLayerType::Ether => LinkLayer::Ethernet,
+            LinkLayerType::None | LinkLayerType::Ppp | LinkLayerType::Rawip => LinkLayer::RawIp,
+            _ => LinkLayer::Other,
+        },
+        ..Link::default()
     };
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::IfName(name) => link.name.clone_from(name),
             LinkAttribute::Mtu(mtu) => link.mtu = *mtu,
             LinkAttribute::Address(mac) => link.mac.clone_from(mac),
+            LinkAttribute::Group(group) => link.group = *group,
+            LinkAttribute::Controller(index)
+                if has_info(message, &LinkInfo::PortKind(InfoPortKind::Bridge)) =>
+            {
+                link.bridge = Some(*index)
+            }
             LinkAttribute::LinkInfo(infos) => link.vxlan = read_vxlan(infos),
             _ => {}
         }
@@ -79,9 +125,12 @@ pub fn read_link(message: &LinkMessage) -> Link {
 }
 
 pub fn is_bridge(message: &LinkMessage) -> bool {
-    message.attributes.iter().any(|attribute| {
-        matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.contains(&LinkInfo::Kind(InfoKind::Bridge)))
-    })
+    has_info(message, &LinkInfo::Kind(InfoKind::Bridge))
+}
+
+fn has_info(message: &LinkMessage, info: &LinkInfo) -> bool {
+    let mut attributes = message.attributes.iter();
+    attributes.any(|attribute| matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.contains(info)))
 }
 
 fn read_vxlan(infos: &[LinkInfo]) -> Option<Vxlan> {

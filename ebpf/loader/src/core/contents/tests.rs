@@ -119,6 +119,7 @@ fn an_ingress_address_stays_the_swarms_on_its_holder() {
         uplinks: vec![UplinkEntry {
             ifindex: 2,
             addresses: vec![ip(1), ip(100)],
+            ..UplinkEntry::default()
         }],
         ingress: vec![
             IngressEntry {

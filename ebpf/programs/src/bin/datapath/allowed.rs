@@ -7,13 +7,14 @@ use skep_ebpf_common::{AllowedKey, DropReason};
 use skep_ebpf_programs::headers::{FORM_ERROR, TCP, TCP_RST};
 
 use crate::family::Family;
+use crate::link_layer::is_secondary;
 use crate::maps::{ALLOWED, PEERS};
 use crate::verdict::{Code, UNDECIDED, drop, refuse};
 use crate::work::Work;
 
 /// To be asked on the entry node, for each packet to a port that has a set of clients.
 #[inline(never)]
-pub fn check<A: Family>(work: &Work<A>) -> Code {
+pub fn check<A: Family>(work: &Work<A>, ifindex: u32) -> Code {
     let headers = &work.headers;
     // That of the flow, also if the packet is a router's error about it.
     let address = headers.tuple.source_be.address();
@@ -25,7 +26,7 @@ pub fn check<A: Family>(work: &Work<A>) -> Code {
         return UNDECIDED;
     }
     // SAFETY: only its presence matters.
-    if unsafe { PEERS.get(address) }.is_some() {
+    if unsafe { PEERS.get(address) }.is_some() && !is_secondary(ifindex) {
         return UNDECIDED;
     }
     if headers.protocol != TCP || headers.form == FORM_ERROR || headers.opens() {

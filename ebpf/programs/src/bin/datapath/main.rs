@@ -17,6 +17,7 @@ mod gwbridge;
 mod headers;
 mod host;
 mod knock;
+mod link_layer;
 mod loops;
 mod maps;
 mod mesh;
@@ -43,7 +44,7 @@ mod work;
 use aya_ebpf::bindings::TC_ACT_UNSPEC;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
-use skep_ebpf_common::{Address, CONTAINER_V6, DropReason, OVERLAY_V6, UPLINK_V6};
+use skep_ebpf_common::{Address, CONTAINER_V6, DropReason, OVERLAY_V6, UPLINK_SECONDARY, UPLINK_V6};
 
 use family::Family;
 use skb::Skb;
@@ -124,9 +125,16 @@ pub fn from_overlay_v6(context: TcContext) -> i32 {
 /// Ingress of an uplink: what outside clients send.
 #[classifier]
 pub fn from_uplink(context: TcContext) -> i32 {
+    if !is_open() {
+        return TC_ACT_UNSPEC;
+    }
+    let flags = link_layer::normalize(context.skb.skb);
+    if flags == link_layer::IGNORE {
+        return finish(&mut Skb::new(context.skb.skb), verdict::PASS);
+    }
     if shortcut::is_of_tunnel(&context) {
         let mut code = verdict::PASS;
-        if is_open() && shortcut::takes(&context) {
+        if flags & u32::from(UPLINK_SECONDARY) == 0 && shortcut::takes(&context) {
             code = shortcut::unpack(&context);
         }
         return finish(&mut Skb::new(context.skb.skb), code);

@@ -42,7 +42,9 @@ pub static MARKS: HashMap<u32, u32> = HashMap::pinned(16_384, BPF_F_NO_PREALLOC)
 pub static HOLDERS: HashMap<Address, HolderValue> = HashMap::pinned(1024, BPF_F_NO_PREALLOC);
 /// Addresses of this node and of the swarm.
 #[map]
-pub static OWN_ADDRESSES: HashMap<Address, OwnAddressValue> = HashMap::pinned(1024, BPF_F_NO_PREALLOC);
+pub static OWN_ADDRESSES: HashMap<Address, OwnAddressValue> = HashMap::pinned(4096, BPF_F_NO_PREALLOC);
+#[map]
+pub static UPLINKS: HashMap<u32, UplinkValue> = HashMap::pinned(4096, BPF_F_NO_PREALLOC);
 #[map]
 pub static LOCAL_ADDRESSES: HashMap<Address, LocalAddressValue> = HashMap::pinned(4096, BPF_F_NO_PREALLOC);
 #[map]

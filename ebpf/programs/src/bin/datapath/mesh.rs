@@ -6,7 +6,7 @@ use skep_ebpf_common::hash::flow_hash;
 use skep_ebpf_common::{
     Address, DropReason, FLOW_DSR, FLOW_INGRESS, FLOW_MESH, GATEWAY_MAC, HOLDER_IS_OLD_S, MESH_DEDICATED,
     MESH_FORWARD, MESH_INGRESS, MESH_MISS, MESH_UNSETTLED, MeshHeader, ORIGIN_HOST, ORIGIN_UPLINK,
-    PublishedKey, published,
+    OWN_MULTIHOMED, PublishedKey, published,
 };
 use skep_ebpf_programs::headers::{TCP, Tuple};
 use skep_ebpf_programs::mesh::{Action, decide, enter};
@@ -24,7 +24,7 @@ use crate::send::{
 use crate::skb::Skb;
 use crate::verdict::{Code, TOO_BIG, UNDECIDED, drop, refuse};
 use crate::work::{BACK_MESH, Work, read_clock};
-use crate::{flood, flows, row};
+use crate::{flood, flows, link_layer, row};
 
 /// Finds the published port the packet is for, and hashes its flow. `false`: not published.
 #[inline(always)]
@@ -324,6 +324,8 @@ pub fn leave<A: Family>(skb: &mut Skb, source_be: A, client_be: A) -> Code {
         if ifindex == 0 {
             return drop(DropReason::NoRoute);
         }
+    } else if own.flags & OWN_MULTIHOMED != 0 {
+        ifindex = link_layer::reply_interface(ifindex, route(skb, source_be, client_be));
     }
     to_neighbour(skb, ifindex)
 }

@@ -151,10 +151,12 @@ pub fn through_tunnel<A: Family>(skb: &mut Skb, work: &Work<A>, address_be: A, r
 /// Interface by which the route to `destination_be` leaves for a packet from `source_be`; 0: none, or the node itself.
 #[inline(never)]
 pub fn route<A: Family>(skb: &mut Skb, source_be: A, destination_be: A) -> u32 {
-    // SAFETY: all zero is valid: no ports, no length, whose check is skipped then.
+    // SAFETY: all zero is valid.
     let mut question: FibLookup = unsafe { core::mem::zeroed() };
     question.family = A::NUMBER;
     question.ifindex = skb.ifindex();
+    // Without a length, the lookup fails for a packet that exceeds the interface's MTU.
+    question.__bindgen_anon_1.tot_len = A::HEADER as u16;
     A::set_route(&mut question, source_be, destination_be);
     let size = size_of::<FibLookup>() as i32;
     // SAFETY: helper; the question has the size that it is told.

@@ -10,12 +10,12 @@ use aya_ebpf::bindings::{
     BPF_F_RECOMPUTE_CSUM,
 };
 use aya_ebpf::helpers::{
-    bpf_csum_diff, bpf_l3_csum_replace, bpf_l4_csum_replace, bpf_skb_adjust_room, bpf_skb_change_tail,
-    bpf_skb_change_type, bpf_skb_load_bytes, bpf_skb_store_bytes,
+    bpf_csum_diff, bpf_l3_csum_replace, bpf_l4_csum_replace, bpf_skb_adjust_room, bpf_skb_change_head,
+    bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_load_bytes, bpf_skb_store_bytes,
 };
 use skep_ebpf_common::Address;
 use skep_ebpf_programs::headers::ETHERTYPE_IPV6;
-use skep_ebpf_programs::packet::{Packet, Refused};
+use skep_ebpf_programs::packet::{L3, Packet, Refused};
 
 pub struct Skb(*mut __sk_buff);
 
@@ -50,6 +50,25 @@ impl Skb {
     #[inline(always)]
     pub fn is_ipv6(&self) -> bool {
         unsafe { (*self.0).protocol == u32::from(ETHERTYPE_IPV6.to_be()) }
+    }
+
+    #[inline(always)]
+    pub fn ethertype(&self) -> u16 {
+        u16::from_be(unsafe { (*self.0).protocol } as u16)
+    }
+
+    /// Returns 0 for a frame without a tag, or with only a priority.
+    #[inline(always)]
+    pub fn vlan_id(&self) -> u32 {
+        unsafe { (*self.0).vlan_present * ((*self.0).vlan_tci & 0xfff) }
+    }
+
+    /// Prepends an Ethernet header with zero addresses. The stack skips that header if the packet passes (Linux commit 84316ca4e100),
+    /// and a redirect to a device without such headers removes it.
+    #[inline(always)]
+    pub fn push_ethernet(&mut self) -> Result<(), Refused> {
+        check(unsafe { bpf_skb_change_head(self.0, L3 as u32, 0) })?;
+        self.store(L3 - 2, &self.ethertype().to_be_bytes())
     }
 
     /// Payload bytes per segment of a packet that is segmented later; 0 otherwise.

@@ -67,7 +67,7 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     let known = form == FORM_FIRST_FRAGMENT || flows::fragment_ports(work);
     let is_published = known && mesh::look_up(work);
     if is_published && work.published.allowed != 0 {
-        let code = allowed::check(work);
+        let code = allowed::check(work, skb.ifindex());
         if code != UNDECIDED {
             return code;
         }

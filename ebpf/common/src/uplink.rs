@@ -1,0 +1,26 @@
+//! Map entries that describe the interfaces through which clients reach the node.
+
+/// Packets arrive without an Ethernet header, as on tun, WireGuard and PPP devices.
+pub const UPLINK_RAW_IP: u16 = 1;
+/// The interface is a bridge. Its program handles only ARP.
+pub const UPLINK_BRIDGE: u16 = 2;
+/// The interface is a port of a bridge. Its program handles only IP packets for the bridge's MAC address.
+pub const UPLINK_BRIDGE_PORT: u16 = 4;
+/// Other nodes are not expected on this interface, so their source addresses grant nothing.
+pub const UPLINK_SECONDARY: u16 = 8;
+/// A default route leads out of this interface.
+pub const UPLINK_DEFAULT_ROUTE: u16 = 16;
+
+/// `UPLINKS`, by interface index. An interface without an entry has no flags.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[repr(C)]
+pub struct UplinkValue {
+    /// `UPLINK_` bits.
+    pub flags: u16,
+    /// Set only with [`UPLINK_BRIDGE_PORT`].
+    pub bridge_mac: [u8; 6],
+}
+
+// SAFETY: the type is repr(C), Copy, made of integers, and has no padding.
+#[cfg(feature = "user")]
+unsafe impl aya::Pod for UplinkValue {}

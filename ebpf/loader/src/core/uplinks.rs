@@ -1,0 +1,39 @@
+//! Lists the interfaces that get the program `from_uplink`, and tells the program what kind of interface each is.
+
+use std::collections::BTreeMap;
+
+use skep_ebpf_common::{
+    UPLINK_BRIDGE, UPLINK_BRIDGE_PORT, UPLINK_DEFAULT_ROUTE, UPLINK_RAW_IP, UPLINK_SECONDARY, UplinkValue,
+};
+
+use crate::tables::{Tables, UplinkEntry, UplinkKind};
+
+/// Returns the contents of `UPLINKS`. The interface of an ingress address counts as Ethernet unless an uplink describes it.
+pub fn uplinks(tables: &Tables) -> BTreeMap<u32, UplinkValue> {
+    let ingress = tables.ingress.iter().filter(|entry| entry.ifindex != 0);
+    let ingress = ingress.map(|entry| (entry.ifindex, UplinkValue::default()));
+    ingress.chain(tables.uplinks.iter().flat_map(values)).collect()
+}
+
+fn values(uplink: &UplinkEntry) -> Vec<(u32, UplinkValue)> {
+    let secondary = if uplink.is_secondary { UPLINK_SECONDARY } else { 0 };
+    let default_route = if uplink.has_default_route {
+        UPLINK_DEFAULT_ROUTE
+    } else {
+        0
+    };
+    let value = |kind: u16, bridge_mac| UplinkValue {
+        flags: kind | secondary | default_route,
+        bridge_mac,
+    };
+    let own = |kind| (uplink.ifindex, value(kind, [0; 6]));
+    match &uplink.kind {
+        UplinkKind::Ethernet => vec![own(0)],
+        UplinkKind::RawIp => vec![own(UPLINK_RAW_IP)],
+        UplinkKind::Bridge { mac, ports } => {
+            let ports = ports.iter().map(|port| (*port, value(UPLINK_BRIDGE_PORT, *mac)));
+            ports.chain([own(UPLINK_BRIDGE)]).collect()
+        }
+        UplinkKind::Unattached => Vec::new(),
+    }
+}

@@ -1,0 +1,75 @@
+//! Hides the differences between uplinks: Ethernet, bridges, VLAN trunks, and devices without a link-layer header.
+//!
+//! IP packets for a bridge are handled on its ports. With `bridge-nf-call-iptables`, the kernel translates their addresses before they
+//! reach the bridge's own ingress hook (net/bridge/br_netfilter_hooks.c). ARP is handled on the bridge, because a request must still
+//! reach the other ports.
+
+use aya_ebpf::bindings::__sk_buff;
+use skep_ebpf_common::{
+    UPLINK_BRIDGE, UPLINK_BRIDGE_PORT, UPLINK_DEFAULT_ROUTE, UPLINK_RAW_IP, UPLINK_SECONDARY,
+};
+use skep_ebpf_programs::headers::ETHERTYPE_ARP;
+use skep_ebpf_programs::packet::Packet;
+
+use crate::maps::UPLINKS;
+use crate::skb::Skb;
+
+/// A result of [`normalize`]: the program must pass the packet on.
+pub const IGNORE: u32 = u32::MAX;
+
+/// Makes the packet look like a frame from a plain Ethernet interface. Returns the interface's `UPLINK_` bits, or [`IGNORE`].
+/// This is a global function: see `global.rs`.
+#[unsafe(export_name = "link_layer_normalize")]
+#[inline(never)]
+pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
+    let skb = &mut Skb::new(context);
+    // The VLAN's own interface has a program, too.
+    if skb.vlan_id() != 0 {
+        return IGNORE;
+    }
+    // SAFETY, here and below: plain numbers that user space replaces as a whole.
+    let Some(uplink) = (unsafe { UPLINKS.get(skb.ifindex()) }) else {
+        return 0;
+    };
+    let is_arp = skb.ethertype() == ETHERTYPE_ARP;
+    if uplink.flags & UPLINK_BRIDGE != 0 && !is_arp {
+        return IGNORE;
+    }
+    if uplink.flags & UPLINK_BRIDGE_PORT != 0 {
+        if is_arp
+            || !skb
+                .load::<6>(0)
+                .is_ok_and(|mac| as_number(mac) == as_number(uplink.bridge_mac))
+        {
+            return IGNORE;
+        }
+        skb.set_for_this_host();
+    }
+    if uplink.flags & UPLINK_RAW_IP != 0 && skb.push_ethernet().is_err() {
+        return IGNORE;
+    }
+    u32::from(uplink.flags)
+}
+
+/// Comparing arrays would call `memcmp`.
+#[inline(always)]
+fn as_number([a, b, c, d, e, f]: [u8; 6]) -> u64 {
+    u64::from_ne_bytes([a, b, c, d, e, f, 0, 0])
+}
+
+#[inline(always)]
+pub fn is_secondary(ifindex: u32) -> bool {
+    unsafe { UPLINKS.get(ifindex) }.is_some_and(|uplink| uplink.flags & UPLINK_SECONDARY != 0)
+}
+
+/// Chooses the interface for a reply. `owner` has the dialed address, and the route to the client leads out of `routed` (0: no route).
+///
+/// The route decides, because a VPN client may dial the address of another interface. If both interfaces have a default route, the
+/// reply leaves by `owner`, because providers drop packets with another provider's source address.
+#[inline(never)]
+pub fn reply_interface(owner: u32, routed: u32) -> u32 {
+    match unsafe { (UPLINKS.get(owner), UPLINKS.get(routed)) } {
+        (Some(one), Some(other)) if one.flags & other.flags & UPLINK_DEFAULT_ROUTE == 0 => routed,
+        _ => owner,
+    }
+}
