@@ -99,6 +99,11 @@ impl Cluster {
         times?.last().copied().context("no node to kill")
     }
 
+    /// The namespaces of the switch that connects the nodes and the client.
+    pub fn switch(&self) -> &Space {
+        &self.switch
+    }
+
     /// The living nodes.
     pub fn living(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.is_alive())

@@ -20,7 +20,7 @@ const OTHER: &str = "192.168.50.249";
 const BROADCAST: &str = "192.168.50.255";
 /// IPv6 addresses of the client, the first of which is allowed, and of the third node.
 const V6: [&str; 3] = ["fd00:50::a", "fd00:50::b", "fd00:50::3"];
-/// Ends of a cable between the client and the first node that is no uplink.
+/// Ends of a cable between the client and the first node, without a default route.
 const VPN: [&str; 2] = ["10.99.0.1", "10.99.0.2"];
 
 /// What the client hears at `to` if it calls from `source`: the address that the task sees, or the word for its failure.
@@ -145,7 +145,6 @@ fn what_runs_in_the_swarm_may(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-/// No program of Skep's is on that interface: clients are seen under the node's address there.
 fn a_vpn_is_no_way_around(stage: &Stage) -> Result<()> {
     let (node, client) = (stage.node(1).space()?, stage.cluster.client.space());
     let cable = format!("link add vpn0 type veth peer name vpn0 netns {}", node.init().pid);

@@ -25,6 +25,8 @@ pub enum Layer {
     Swarm,
     /// Three such nodes with the HTTP gateway on.
     Web,
+    /// Two such nodes on each kind of host network: routed, behind NAT, on a VPN, on bridges.
+    Topologies,
     /// A node with dockerd's own Swarm mode and one with Skep: the same scripts on both.
     Oracle,
     /// Such nodes under overlapping faults, with clients. Runs one short seed. With --seed or --minutes, it is a search.
@@ -83,7 +85,13 @@ pub const STAGES: [&[Lane]; 3] = [
     &[
         &[Layer::Swarm, Layer::Smoke],
         &[Layer::Basics, Layer::Cluster, Layer::Web],
-        &[Layer::Pages, Layer::Oracle, Layer::Node, Layer::Ebpf],
+        &[
+            Layer::Pages,
+            Layer::Oracle,
+            Layer::Node,
+            Layer::Ebpf,
+            Layer::Topologies,
+        ],
     ],
     MEASURING,
 ];
@@ -131,6 +139,7 @@ impl Layer {
             Layer::Cluster => &[Job::Suite("cluster"), Job::Suite("harness")],
             Layer::Swarm => &[Job::Suite("swarm")],
             Layer::Web => &[Job::Suite("web")],
+            Layer::Topologies => &[Job::Suite("topologies")],
             Layer::Oracle => &[Job::Suite("oracle")],
             Layer::Faults => &[Job::Isolated(&["faults"])],
             Layer::Ingress => &[Job::Suite("ingress")],
@@ -146,6 +155,7 @@ impl Layer {
         match self {
             Layer::Unit | Layer::Disks => &[],
             Layer::Ebpf | Layer::Basics | Layer::Simulation | Layer::Fuzz => &[Purpose::Nodes],
+            Layer::Topologies => &[Purpose::Nodes, Purpose::Tests, Purpose::Benches],
             Layer::Machines => Purpose::TEST_MACHINES,
             Layer::Smoke => &[Purpose::Nodes, Purpose::Certificates, Purpose::Benches],
             _ => Purpose::TEST,
@@ -176,7 +186,7 @@ impl Layer {
     pub fn environment(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Layer::Basics => &[("SKEP_BASICS_ONLY", "1")],
-            Layer::Cluster | Layer::Swarm | Layer::Web => &[(engine::VARIABLE, "newest")],
+            Layer::Cluster | Layer::Swarm | Layer::Web | Layer::Topologies => &[(engine::VARIABLE, "newest")],
             _ => &[],
         }
     }

@@ -1,0 +1,24 @@
+//! Runs the same checks on the kinds of host networks that users have. `table.rs` lists them, as does docs/host-networks.md.
+
+mod checks;
+mod fixture;
+mod local;
+mod repair;
+mod table;
+
+use std::process::ExitCode;
+
+use skep_tests::suite::{self, Test};
+
+const TESTS: &[Test<()>] = &[
+    ("flat", |()| checks::run(&table::FLAT)),
+    ("routed", |()| checks::run(&table::ROUTED)),
+    ("vpn", |()| checks::run(&table::VPN)),
+    ("bridge", |()| checks::run(&table::BRIDGE)),
+    ("two_interfaces", |()| checks::run(&table::TWO_INTERFACES)),
+    ("one_host_on_loopback", |()| local::one_host_on_loopback()),
+];
+
+fn main() -> ExitCode {
+    suite::run(|| Ok(()), TESTS)
+}
