@@ -319,7 +319,9 @@ impl Datapath {
 
 fn need_ipv6(tables: &Tables) -> bool {
     let mut networks = tables.networks.iter();
-    !tables.published_v6.is_empty() || networks.any(|network| network.subnet.addr().is_ipv6())
+    !tables.published_v6.is_empty()
+        || tables.nodes.iter().any(|node| node.underlay.is_ipv6())
+        || networks.any(|network| network.subnet.addr().is_ipv6())
 }
 
 /// MAC addresses of the interfaces of ingress addresses, read anew each time: they change with bonds and bridges.

@@ -2,7 +2,7 @@
 //! not belong to that node. Packets for a network that is not on this node are dropped too. So are packets of an encrypted network
 //! that arrive outside the tunnel. `mesh.rs` handles packets of published ports.
 
-use aya_ebpf::bindings::bpf_tunnel_key;
+use aya_ebpf::bindings::{BPF_F_TUNINFO_IPV6, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_get_tunnel_key;
 use skep_ebpf_common::{
     Address, DropReason, ENDPOINT_ENCRYPTED, ETHERTYPE_ROUTES, ETHERTYPE_TEST, FLOW_INGRESS, MESH_DEDICATED,
@@ -25,23 +25,14 @@ use crate::{flow_routes, flows, mesh, routed, shortcut, vip};
 
 #[inline(always)]
 pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
-    let Some((remote, vni)) = sender(skb) else {
+    work.encrypted = u32::from(skb.ifindex() == tunnel_ifindex());
+    let encrypted = work.encrypted != 0;
+    let Some((peer, vni)) = sender(skb, encrypted) else {
         return drop(DropReason::UnknownPeer);
     };
     let Some(ethernet) = parse::ethernet(skb) else {
         return drop(DropReason::Malformed);
     };
-    work.encrypted = u32::from(skb.ifindex() == tunnel_ifindex());
-    let encrypted = work.encrypted != 0;
-    // Only who has the node's key can send with its address inside the tunnel; outside, anybody can write it.
-    if encrypted != is_of_tunnel(remote) {
-        return drop(DropReason::UnknownPeer);
-    }
-    // SAFETY, here and below: plain numbers that user space replaces as a whole.
-    let Some(peer) = (unsafe { PEERS.get(Address::v4(remote.to_be())) }) else {
-        return drop(DropReason::UnknownPeer);
-    };
-    let peer = *peer;
     if ethernet.ethertype != A::ETHERTYPE {
         return match ethernet.ethertype {
             ETHERTYPE_TEST => PASS,
@@ -70,30 +61,49 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     code
 }
 
-/// Outer source address, host order, and VNI.
+/// Returns the index of the sending node, and the VNI.
 #[inline(always)]
-fn sender(skb: &Skb) -> Option<(u32, u32)> {
+fn sender(skb: &Skb, encrypted: bool) -> Option<(u32, u32)> {
     if let Some(unpacked) = shortcut::unpacked() {
-        return Some((unpacked.remote, unpacked.vni));
+        return Some((ipv4_peer(unpacked.remote, encrypted)?, unpacked.vni));
     }
-    match told_by_device(skb) {
+    match sender_by_tunnel_key(skb, encrypted) {
         0 => None,
         sender => Some((sender as u32, (sender >> 32) as u32)),
     }
 }
 
-/// The same, the VNI in the upper half; 0: not known. A function of its own: its stack is free again when the rest runs.
-#[inline(never)]
-fn told_by_device(skb: &Skb) -> u64 {
-    // SAFETY: all zero is a valid key, and the helper fills 28 bytes of it.
-    let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };
-    // SAFETY: as above.
-    if unsafe { bpf_skb_get_tunnel_key(skb.raw(), &mut key, 28, 0) } != 0 {
-        return 0;
+/// `remote` is in host order. An address inside the tunnel counts only there, because anybody can forge it outside.
+#[inline(always)]
+fn ipv4_peer(remote: u32, encrypted: bool) -> Option<u32> {
+    if encrypted != is_of_tunnel(remote) {
+        return None;
     }
-    // SAFETY: an IPv4 underlay; the helper gives host order.
-    let remote = unsafe { key.__bindgen_anon_1.remote_ipv4 };
-    u64::from(key.tunnel_id) << 32 | u64::from(remote)
+    // SAFETY, here and below: plain numbers that user space replaces as a whole.
+    unsafe { PEERS.get(Address::v4(remote.to_be())) }.copied()
+}
+
+/// Returns the VNI in the upper half and the node in the lower half, or 0. This is a separate function to save stack.
+#[inline(never)]
+fn sender_by_tunnel_key(skb: &Skb, encrypted: bool) -> u64 {
+    // SAFETY: all zero is a valid key. The helper fills 28 bytes, with the address of the requested family.
+    unsafe {
+        let mut key: bpf_tunnel_key = core::mem::zeroed();
+        let peer = if bpf_skb_get_tunnel_key(skb.raw(), &mut key, 28, 0) == 0 {
+            ipv4_peer(key.__bindgen_anon_1.remote_ipv4, encrypted)
+        } else if !encrypted
+            && bpf_skb_get_tunnel_key(skb.raw(), &mut key, 28, u64::from(BPF_F_TUNINFO_IPV6)) == 0
+        {
+            let remote = Address {
+                words_be: key.__bindgen_anon_1.remote_ipv6,
+            };
+            // An IPv4-mapped source would pose as an IPv4 node.
+            PEERS.get(remote).copied().filter(|_| remote.to_v4().is_none())
+        } else {
+            None
+        };
+        peer.map_or(0, |peer| u64::from(key.tunnel_id) << 32 | u64::from(peer))
+    }
 }
 
 #[inline(never)]

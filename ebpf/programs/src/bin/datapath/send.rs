@@ -16,6 +16,9 @@ use crate::skb::Skb;
 use crate::verdict::{AWAY, Code, REDIRECTED, drop};
 use crate::work::Work;
 
+/// An outer address has 32 bits. This number plus a node's index stands for its IPv6 address. No node has a multicast address.
+pub const IPV6_NODE: u32 = 0xe000_0000;
+
 #[inline(always)]
 pub fn set_macs(skb: &mut Skb, destination: [u8; 6], source: [u8; 6]) -> Result<(), Refused> {
     let d = destination;
@@ -76,7 +79,7 @@ pub fn remote_of<A: Family>(work: &mut Work<A>, node: u32) -> u32 {
         return 0;
     };
     if work.encrypted == 0 {
-        return in_the_clear(work, peer);
+        return in_the_clear(work, node, peer);
     }
     narrow(work, peer.encrypted_mtu);
     if peer.tunnel_be == 0 {
@@ -93,16 +96,16 @@ pub fn mesh_remote_of<A: Family>(work: &mut Work<A>, node: u32) -> u32 {
         return 0;
     };
     if peer.mesh_be == 0 {
-        return in_the_clear(work, peer);
+        return in_the_clear(work, node, peer);
     }
     narrow(work, peer.encrypted_mtu);
     u32::from_be(peer.mesh_be)
 }
 
 #[inline(always)]
-fn in_the_clear<A: Family>(work: &mut Work<A>, peer: &NodeValue) -> u32 {
+fn in_the_clear<A: Family>(work: &mut Work<A>, node: u32, peer: &NodeValue) -> u32 {
     narrow(work, peer.mtu);
-    peer.underlay.to_v4().map_or(0, u32::from_be)
+    peer.underlay.to_v4().map_or(IPV6_NODE | node, u32::from_be)
 }
 
 #[inline(always)]

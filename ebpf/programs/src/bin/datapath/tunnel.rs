@@ -1,11 +1,11 @@
 //! The last step for a packet to another node: sends the packet either directly (`shortcut.rs`) or through a VXLAN device.
 
-use aya_ebpf::bindings::{__sk_buff, BPF_F_ZERO_CSUM_TX, bpf_tunnel_key};
+use aya_ebpf::bindings::{__sk_buff, BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX, bpf_tunnel_key};
 use aya_ebpf::helpers::bpf_skb_set_tunnel_key;
 use skep_ebpf_common::{DropReason, is_of_tunnel};
 
-use crate::maps::{tunnel_ifindex, vxlan_ifindex};
-use crate::send::out_by_tunnel;
+use crate::maps::{NODES, node, tunnel_ifindex, vxlan_ifindex};
+use crate::send::{IPV6_NODE, out_by_tunnel};
 use crate::shortcut;
 use crate::skb::Skb;
 use crate::verdict::{AWAY, Code, UNDECIDED, drop};
@@ -26,6 +26,9 @@ extern "C" fn send_away(context: *mut __sk_buff) -> Code {
     let skb = &mut Skb::new(context);
     let (vni, remote) = (skb.note(3), skb.note(4));
     if !is_of_tunnel(remote) {
+        if remote >= IPV6_NODE {
+            return over_ipv6(skb, vni, remote - IPV6_NODE);
+        }
         let code = shortcut::leave(skb, vni, remote);
         if code != UNDECIDED {
             return code;
@@ -58,4 +61,25 @@ fn by_device(skb: &mut Skb, vni: u32, remote: u32) -> Code {
         vxlan_ifindex()
     };
     out_by_tunnel(skb, ifindex)
+}
+
+/// Sets the source address, because a host often has several IPv6 addresses and its peers know only one. The UDP checksum stays on, as
+/// RFC 8200 requires.
+#[inline(always)]
+fn over_ipv6(skb: &mut Skb, vni: u32, peer: u32) -> Code {
+    // SAFETY: plain numbers that user space replaces as a whole.
+    let (Some(peer), Some(own)) = (unsafe { (NODES.get(peer), NODES.get(node())) }) else {
+        return drop(DropReason::DeadNode);
+    };
+    // SAFETY: all zero is a valid key.
+    let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };
+    key.tunnel_id = vni;
+    key.__bindgen_anon_1.remote_ipv6 = peer.underlay.words_be;
+    key.__bindgen_anon_3.local_ipv6 = own.underlay.words_be;
+    let size = size_of::<bpf_tunnel_key>() as u32;
+    // SAFETY: the key has the size given.
+    if unsafe { bpf_skb_set_tunnel_key(skb.raw(), &mut key, size, u64::from(BPF_F_TUNINFO_IPV6)) } != 0 {
+        return drop(DropReason::RewriteFailed);
+    }
+    out_by_tunnel(skb, vxlan_ifindex())
 }
