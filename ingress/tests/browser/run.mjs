@@ -15,9 +15,11 @@ const PYTHON = "/usr/bin/python3";
 
 const [address, http, https, folder] = process.argv.slice(2);
 const settings = [`session.save_path=${folder}`, "upload_max_filesize=20M", "post_max_size=20M", "output_buffering=0"];
+/** By default, gunicorn closes a connection after 2 idle seconds. A busy machine can delay a POST until then. */
+const gunicorn = ["--threads", "4", "--keep-alive", "600", "--timeout", "600"];
 const applications = [
   [8001, "php", [...settings.flatMap((setting) => ["-d", setting]), "-S", `${address}:8001`, "shop.php"]],
-  [8002, PYTHON, ["-m", "gunicorn", "--threads", "4", "--bind", `${address}:8002`, "shop:application"]],
+  [8002, PYTHON, ["-m", "gunicorn", ...gunicorn, "--bind", `${address}:8002`, "shop:application"]],
   [8003, PYTHON, ["echo.py", address, "8003"]],
 ];
 

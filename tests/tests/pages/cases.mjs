@@ -86,15 +86,16 @@ async function late({ page, open }) {
     setInterval(() => frames.splice(0).forEach((draw) => draw(performance.now())), 500);
   });
   await open();
-  await page.getByText("39 of 40 tasks run").waitFor({ timeout: 10000 });
+  await page.getByText("39 of 40 tasks run").waitFor();
 }
 
 /** The page lost its manager, and goes on when it is back. */
 async function reconnects({ manager, page, open, wrong }) {
   await open();
   await page.getByText("39 of 40 tasks run").waitFor();
-  for (const stream of manager.streams) stream.destroy();
+  const resume = manager.disconnect();
   await page.getByText("The connection is lost").waitFor();
+  resume();
   await page.getByText("The connection is lost").waitFor({ state: "detached" });
   const others = wrong.splice(0).filter((text) => !text.includes("ERR_INCOMPLETE_CHUNKED_ENCODING"));
   assert.deepEqual(others, []);
@@ -158,6 +159,7 @@ async function many({ manager, page, open, folder }) {
   manager.show(large());
   await open();
   await page.getByText("All 1,000 tasks run").waitFor();
+  await page.locator(".cell").nth(999).waitFor();
   assert.equal(await page.locator(".cell").count(), 1000);
   const [down, moved] = dies(manager.state, "n7");
   const starts = { tasks: { "t3.1": { ...manager.state.tasks["t3.1"], state: "starting" } } };
@@ -222,6 +224,8 @@ async function changes({ manager, page, open }) {
   await page.getByText("of 9 run").waitFor();
   const [{ version, spec }] = manager.changes;
   assert.deepEqual([version, spec.Mode.Replicated.Replicas], ["7", 9]);
+  // The stream can overtake the response to the change. That response closes all forms.
+  await page.getByRole("button", { name: "Replace tasks", disabled: false }).waitFor();
   await page.getByRole("button", { name: "Update image" }).click();
   await page.getByLabel("Image").fill("nowhere");
   await page.getByRole("button", { name: "Update", exact: true }).click();

@@ -83,7 +83,16 @@ export class Manager {
     return json(response, { message: "page not found" }, 404);
   }
 
-  watch(response) {
+  /** Ends all streams. New streams wait until the returned function is called. */
+  disconnect() {
+    let resume;
+    this.resumed = new Promise((resolve) => (resume = resolve));
+    for (const stream of this.streams) stream.destroy();
+    return resume;
+  }
+
+  async watch(response) {
+    await this.resumed;
     response.writeHead(200, { "Content-Type": "text/event-stream" });
     this.streams.add(response);
     response.on("close", () => this.streams.delete(response));

@@ -32,7 +32,7 @@ switch (parse_url($_SERVER['REQUEST_URI'], PHP_URL_PATH)) {
     case '/stream':
         echo '<p id=first>first</p>';
         flush();
-        for ($left = 600; $left > 0 && !file_exists(getenv('FOLDER') . '/go-on'); $left--) {
+        for ($left = 1200; $left > 0 && !file_exists(getenv('FOLDER') . '/go-on'); $left--) {
             usleep(50000);
         }
         echo '<p id=shown>' . ($left > 0 ? 'in time' : 'held back') . '</p>';

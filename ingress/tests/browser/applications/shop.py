@@ -45,7 +45,7 @@ def upload(request):
 
 def parts():
     yield "<p id=first>first</p>"
-    for _ in range(600):
+    for _ in range(1200):
         if os.path.exists(os.environ["FOLDER"] + "/go-on"):
             yield "<p id=shown>in time</p>"
             return
