@@ -189,6 +189,7 @@ fn a_planned_stop_hands_over_first() {
         sim.set(1, State::Dead);
         sim.run(ms(1000));
         assert_eq!(sim.holders(), [2], "seed {seed}");
+        assert_eq!(reason(&mut sim, 3), Reason::HandedOver(1), "seed {seed}");
     }
 }
 

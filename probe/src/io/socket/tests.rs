@@ -28,7 +28,9 @@ struct Cluster {
 }
 
 fn config(index: u32) -> ProbeConfig {
-    let bind = SocketAddr::from(([127, 0, 0, 100 + index as u8], 0));
+    // The kernel could give an ephemeral port to another test while the probe is stopped.
+    let port = skep_sim::free_address().port();
+    let bind = SocketAddr::from(([127, 0, 0, 100 + index as u8], port));
     ProbeConfig {
         bind,
         self_index: index,

@@ -1,10 +1,8 @@
-//! Tests which node takes over an ingress address when its holder is killed, using real sockets and threads. The tests print the
-//! take-over times, but allow them to vary widely.
-
-use std::sync::atomic::{AtomicU64, Ordering};
+//! Tests which node takes over an ingress address when its holder is killed, using real sockets and threads. A busy machine can
+//! end a lease at any moment, so all checks of times, gaps and pauses are in `simulation/`.
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::*;
 use crate::core::held::Reason;
@@ -15,15 +13,24 @@ const NODES: u32 = 5;
 
 #[derive(Debug)]
 enum Seen {
-    Mark { node: u32, alive: bool },
-    Holds(bool),
+    Mark {
+        node: u32,
+        alive: bool,
+    },
+    /// The node has begun to hold the address, at this time of the probes' clock.
+    Acquired {
+        at: Duration,
+        reason: Reason,
+    },
+    /// The node's lease now ends at this time.
+    Renewed(Duration),
+    Released,
 }
 
-/// Tells when its node's thread said what, and stops that thread when it is told to.
+/// Records the calls of a probe's thread.
 struct Recorder {
     index: u32,
     holds: bool,
-    pause_ms: Arc<AtomicU64>,
     seen: mpsc::UnboundedSender<(Instant, u32, Seen)>,
 }
 
@@ -44,16 +51,25 @@ impl Sink for Recorder {
         self.tell(Seen::Mark { node, alive });
     }
 
-    fn lease(&mut self, _: u32, _: &Held, own_until_ns: Option<u64>) {
-        if self.holds != own_until_ns.is_some() {
-            self.holds = own_until_ns.is_some();
-            self.tell(Seen::Holds(self.holds));
+    fn lease(&mut self, _: u32, held: &Held, own_until_ns: Option<u64>) {
+        match own_until_ns {
+            Some(until) => {
+                if !self.holds {
+                    let at = clock::monotonic().unwrap();
+                    self.tell(Seen::Acquired {
+                        at,
+                        reason: held.reason,
+                    });
+                }
+                self.tell(Seen::Renewed(Duration::from_nanos(until)));
+            }
+            None if self.holds => self.tell(Seen::Released),
+            None => {}
         }
+        self.holds = own_until_ns.is_some();
     }
 
     fn may_hold(&mut self, _: u32, _: bool) -> bool {
-        let pause = self.pause_ms.swap(0, Ordering::Relaxed);
-        std::thread::sleep(Duration::from_millis(pause));
         true
     }
 }
@@ -63,7 +79,6 @@ struct Swarm {
     key: [u8; 32],
     probes: BTreeMap<u32, Probe>,
     watched: watch::Sender<Arc<Watched>>,
-    pause_ms: Arc<AtomicU64>,
     seen: mpsc::UnboundedReceiver<(Instant, u32, Seen)>,
     tell: mpsc::UnboundedSender<(Instant, u32, Seen)>,
 }
@@ -76,7 +91,6 @@ impl Swarm {
             key: [number; 32],
             probes: BTreeMap::new(),
             watched,
-            pause_ms: Arc::default(),
             seen,
             tell,
         };
@@ -108,59 +122,84 @@ impl Swarm {
         let recorder = Recorder {
             index: config.self_index,
             holds: false,
-            pause_ms: Arc::clone(&self.pause_ms),
             seen: self.tell.clone(),
         };
         start(config, self.watched.subscribe(), Box::new(recorder)).unwrap()
     }
 
-    async fn next(&mut self) -> (Instant, u32, Seen) {
-        timeout(PATIENCE, self.seen.recv()).await.unwrap().unwrap()
+    /// Returns the events since the last call.
+    fn events(&mut self) -> Vec<(Instant, u32, Seen)> {
+        std::iter::from_fn(|| self.seen.try_recv().ok()).collect()
     }
 
-    /// Waits until everybody knows the same holder.
-    async fn holder(&mut self) -> u32 {
-        let begin = Instant::now();
-        loop {
-            let held = |probe: &Probe| probe.held.borrow().get(&ADDRESS).and_then(|held| held.holder);
-            let holders: BTreeSet<Option<u32>> = self.probes.values().map(held).collect();
-            if let (1, Some(Some(holder))) = (holders.len(), holders.first()) {
-                return *holder;
-            }
-            assert!(begin.elapsed() < PATIENCE, "{holders:?}");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    /// Returns the holder, if all nodes agree on one.
+    fn agreed_holder(&self) -> Option<u32> {
+        let held = |probe: &Probe| probe.held.borrow().get(&ADDRESS).and_then(|held| held.holder);
+        let mut holders = self.probes.values().map(held);
+        let first = holders.next()?;
+        first.filter(|_| holders.all(|holder| holder == first))
     }
 
-    /// Kills the holder; answers after what time another one held, and after what time all others had marked it.
+    async fn holder(&self) -> u32 {
+        until("a holder", || self.agreed_holder()).await
+    }
+
+    async fn successor(&self, old: u32) -> u32 {
+        until("a new holder", || {
+            self.agreed_holder().filter(|holder| *holder != old)
+        })
+        .await
+    }
+
+    /// Kills and restarts the holder. Returns the times until another node held the address, and until all had marked the dead node.
     async fn kill(&mut self) -> (Duration, Duration) {
         let dead = self.holder().await;
-        while self.seen.try_recv().is_ok() {}
-        let begin = Instant::now();
         let probe = self.probes.remove(&dead).unwrap();
         let address = probe.local_addr();
         drop(probe);
-        let (mut taken, mut marks, mut marked) = (None, 0, begin);
-        while taken.is_none() || marks < NODES - 1 {
-            match self.next().await {
-                (at, _, Seen::Holds(true)) => taken = Some(taken.unwrap_or(at)),
-                (at, _, Seen::Mark { node, alive: false }) if node == dead => {
-                    marks += 1;
-                    marked = at;
+        let begin = Instant::now();
+        self.successor(dead).await;
+        let has_marked = |probe: &Probe| probe.alive.borrow().get(&dead) == Some(&false);
+        until("all marks", || self.probes.values().all(has_marked).then_some(())).await;
+
+        let mut lease_end = Duration::ZERO;
+        let mut taken = begin;
+        let mut marked = begin;
+        for (time, by, seen) in self.events() {
+            match seen {
+                Seen::Renewed(end) if by == dead => lease_end = end,
+                Seen::Released if by == dead => lease_end = Duration::ZERO,
+                Seen::Acquired { at, reason } if reason == Reason::LeaseEnded(dead) && time > begin => {
+                    assert!(
+                        at >= lease_end,
+                        "node {by} took over during the lease of node {dead}"
+                    );
+                    taken = time;
                 }
+                Seen::Mark { node, alive: false } if node == dead => marked = time,
                 _ => {}
             }
         }
-        self.holder().await;
         let again = ProbeConfig {
             bind: address,
-            ..config(dead)
+            self_index: dead,
         };
         self.probes.insert(dead, self.probe(again));
         self.holder().await;
-        // Its quiet time.
+        // A restarted node grants no lease at first, which would distort the next measurement.
         tokio::time::sleep(Duration::from_millis(600)).await;
-        (taken.unwrap() - begin, marked - begin)
+        (taken - begin, marked.saturating_duration_since(begin))
+    }
+}
+
+async fn until<T>(what: &str, check: impl Fn() -> Option<T>) -> T {
+    let begin = Instant::now();
+    loop {
+        if let Some(value) = check() {
+            return value;
+        }
+        assert!(begin.elapsed() < PATIENCE, "timeout while waiting for {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
@@ -198,51 +237,28 @@ fn print(what: &str, sorted: &[Duration]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_holder_is_replaced() {
+async fn a_killed_holder_is_replaced_after_its_lease() {
     let (taken, marked) = kills(4, 5).await;
     print("another holder after", &taken);
     print("marked by all after", &marked);
-    // The lease of the dead one has to end first, and a busy machine is late, but not by much.
-    assert!(taken[0] > Duration::from_millis(250), "{taken:?}");
-    assert!(*taken.last().unwrap() < Duration::from_secs(5), "{taken:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_planned_stop_hands_over_at_once() {
+async fn a_planned_stop_hands_over_while_the_probe_runs() {
     let mut swarm = Swarm::start(11).await;
-    let before = swarm.holder().await;
-    while swarm.seen.try_recv().is_ok() {}
-    let probe = swarm.probes.remove(&before).unwrap();
-    let begin = Instant::now();
-    probe.hand_over_all(PATIENCE).await;
-    assert_ne!(probe.held.borrow()[&ADDRESS].holder, Some(before));
-    drop(probe);
-    println!("handed over in {:?}", begin.elapsed());
-    // The next one holds before the old one lets go.
-    assert!(matches!(swarm.next().await, (_, _, Seen::Holds(true))));
-    assert!(matches!(swarm.next().await, (_, node, Seen::Holds(false)) if node == before));
-    let holder = swarm.holder().await;
-    let held = swarm.probes[&4].held.borrow()[&ADDRESS].clone();
-    assert_eq!(
-        (held.holder, held.reason),
-        (Some(holder), Reason::HandedOver(before))
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_pause_of_300_ms_marks_nobody() {
-    let mut swarm = Swarm::start(12).await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    while swarm.seen.try_recv().is_ok() {}
-    for _ in 0..3 {
-        // The holder asks whether it may hold with its next claim, on its thread.
-        swarm.pause_ms.store(300, Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_millis(1500)).await;
-        assert_eq!(swarm.pause_ms.load(Ordering::Relaxed), 0, "it has paused");
-    }
-    while let Ok((_, by, seen)) = swarm.seen.try_recv() {
-        assert!(!matches!(seen, Seen::Mark { .. }), "node {by}: {seen:?}");
-    }
+    let old = swarm.holder().await;
+    swarm.probes[&old].hand_over_all(PATIENCE).await;
+    assert_ne!(swarm.probes[&old].held.borrow()[&ADDRESS].holder, Some(old));
+    let new = swarm.successor(old).await;
+    let events = swarm.events();
+    let events_of = |node| {
+        events
+            .iter()
+            .filter(move |event| event.1 == node)
+            .map(|event| &event.2)
+    };
+    assert!(events_of(new).any(|seen| matches!(seen, Seen::Acquired { .. })));
+    assert!(events_of(old).any(|seen| matches!(seen, Seen::Released)));
 }
 
 /// By hand, under any load: `SKEP_SECONDS=60 cargo test -p skep-probe --lib measure_ -- --ignored --nocapture`.
@@ -260,7 +276,7 @@ async fn measure_false_marks_and_detection() {
     let (mut marks, mut moves) = (0, 0);
     while let Ok((_, _, seen)) = swarm.seen.try_recv() {
         marks += usize::from(matches!(seen, Seen::Mark { alive: false, .. }));
-        moves += usize::from(matches!(seen, Seen::Holds(true)));
+        moves += usize::from(matches!(seen, Seen::Acquired { .. }));
     }
     println!("{NODES} nodes, {seconds} s, nobody dead: {marks} false marks, {moves} changes of holder");
     drop(swarm);
