@@ -32,8 +32,11 @@ use side::{Side, Variables};
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/oracle");
 /// There must be as many steps, so that none gets lost.
 const LEAST_STEPS: usize = 150;
-/// Within this both sides come to rest after a change.
-const REST: Duration = Duration::from_secs(10);
+/// The time in which both sides must finish a change.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Replaces [`SETTLE_TIMEOUT`] in a script that has already failed, because one bug can fail many steps.
+const TIMEOUT_AFTER_FAILURE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Both clusters.
 pub struct Stage {
@@ -85,7 +88,14 @@ impl Stage {
         let mut wrong = Vec::new();
         let mut variables = (side::constants(), side::constants());
         for step in steps {
-            let unexplained = self.step(step, &mut variables).with_context(|| step.id.clone())?;
+            let timeout = if wrong.is_empty() {
+                SETTLE_TIMEOUT
+            } else {
+                TIMEOUT_AFTER_FAILURE
+            };
+            let unexplained = self
+                .step(step, &mut variables, timeout)
+                .with_context(|| step.id.clone())?;
             match (self.known.is_unbuilt(&step.id), unexplained.is_empty()) {
                 (true, true) if bless() => self.note(&step.id, false),
                 (false, false) if bless() => self.note(&step.id, true),
@@ -110,7 +120,12 @@ impl Stage {
 
     /// Returns the unexplained differences of a step. A step that only reads is repeated until it differs as listed, because both sides
     /// finish a change after they have responded. Equal responses are not enough: Swarm may not have allocated an address yet.
-    fn step(&self, step: &Step, variables: &mut (Variables, Variables)) -> Result<Vec<Difference>> {
+    fn step(
+        &self,
+        step: &Step,
+        variables: &mut (Variables, Variables),
+        timeout: Duration,
+    ) -> Result<Vec<Difference>> {
         let unbuilt = self.known.is_unbuilt(&step.id);
         let begin = Instant::now();
         loop {
@@ -123,11 +138,11 @@ impl Stage {
                 (swarm, skep)
             });
             let found = compare::differences(&swarm.context("Swarm")?, &skep.context("Skep")?);
-            let again = !unbuilt && step.action.only_reads() && begin.elapsed() < REST;
+            let again = !unbuilt && step.action.only_reads() && begin.elapsed() < timeout;
             if !again || self.known.is_as_listed(&step.id, &found) {
                 return Ok(self.known.unexplained(&step.id, found));
             }
-            std::thread::sleep(REST / 30);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

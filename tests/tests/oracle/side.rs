@@ -183,7 +183,7 @@ impl Side {
         let networks = "network ls --filter type=custom --format {{.Name}}";
         for name in self.docker(networks)?.ok()?.lines() {
             if !["ingress", "docker_gwbridge"].contains(&name) {
-                let output = self.docker(&format!("network rm {name}"))?;
+                let output = self.docker_past_race(&format!("network rm {name}"))?;
                 // A stack that was just removed takes its networks with it.
                 if !output.stderr.contains("not found") {
                     output.ok()?;
