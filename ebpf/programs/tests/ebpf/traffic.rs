@@ -2,8 +2,8 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
@@ -13,9 +13,11 @@ use skep_ebpf_loader::Datapath;
 use crate::peers::retransmitted;
 use crate::space::Space;
 
-/// What is under way when the sender ends may take this long.
-const GRACE: Duration = Duration::from_millis(700);
-/// A connection that took longer lost a packet: the kernel sends a SYN again after a second, and data after 0.2 s at least.
+/// The timeout for a response. A busy machine delays responses without losing them.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which a receiver checks whether the sender has stopped.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The kernel repeats a lost SYN after a second.
 const LATE: Duration = Duration::from_millis(900);
 const BETWEEN_CONNECTS: Duration = Duration::from_millis(8);
 
@@ -84,6 +86,8 @@ fn make_room(socket: &UdpSocket) {
 struct Lane {
     name: &'static str,
     socket: Arc<UdpSocket>,
+    /// The number of sent datagrams, set when the sender has stopped.
+    sent: Arc<OnceLock<u64>>,
     receiver: JoinHandle<u64>,
     connects: JoinHandle<(u64, Vec<String>)>,
     stream: JoinHandle<(u32, Vec<String>)>,
@@ -110,6 +114,9 @@ impl Load {
     pub fn finish(self) -> Vec<Lost> {
         self.stop.store(true, Ordering::Relaxed);
         let sent = self.sender.join().expect("sender");
+        for (lane, sent) in self.lanes.iter().zip(&sent) {
+            lane.sent.set(*sent).expect("set only here");
+        }
         let lanes = self.lanes.into_iter().zip(sent);
         lanes
             .map(|(lane, sent)| {
@@ -139,7 +146,7 @@ impl Lane {
         });
         let socket = Arc::new(socket.expect("a socket"));
         make_room(&socket);
-        socket.set_read_timeout(Some(GRACE)).expect("timeout");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("timeout");
         // Neighbours are known before the counting begins.
         for _ in 0..3 {
             socket.send(&u64::MAX.to_ne_bytes()).expect("send");
@@ -148,11 +155,13 @@ impl Lane {
         let (to, space) = (route.to, route.from.name.clone());
         let stream = route.from.run(|| TcpStream::connect(to)).expect("connect");
         let (first, second) = (stop.clone(), stop.clone());
+        let sent = Arc::new(OnceLock::new());
         Self {
             name: route.name,
             receiver: {
-                let (socket, stop) = (socket.clone(), stop.clone());
-                spawn(move || receive(&socket, &stop))
+                let socket = socket.clone();
+                let sent = sent.clone();
+                spawn(move || receive(&socket, &sent))
             },
             connects: spawn(move || {
                 Space::enter(&space);
@@ -160,6 +169,7 @@ impl Lane {
             }),
             stream: spawn(move || talk(stream, &second)),
             socket,
+            sent,
         }
     }
 }
@@ -170,7 +180,8 @@ fn send(sockets: &[Arc<UdpSocket>], rate: u64, stop: &AtomicBool) -> Vec<u64> {
     let mut sent = 0_u64;
     while !stop.load(Ordering::Relaxed) {
         let due = (Datapath::now().expect("a clock") - begin).as_micros() as u64 * rate / 1_000_000;
-        while sent < due {
+        // On a busy machine, the sender can be many seconds behind.
+        while sent < due && !stop.load(Ordering::Relaxed) {
             for socket in sockets {
                 // A refusal of the datagram before would be told here: it is counted as lost already.
                 if socket.send(&sent.to_ne_bytes()).is_err() {
@@ -184,19 +195,22 @@ fn send(sockets: &[Arc<UdpSocket>], rate: u64, stop: &AtomicBool) -> Vec<u64> {
     vec![sent; sockets.len()]
 }
 
-/// How many different datagrams came back.
-fn receive(socket: &UdpSocket, stop: &AtomicBool) -> u64 {
+/// Counts the different datagrams that come back. Returns when all have arrived, or after [`TIMEOUT`] of silence at the end.
+fn receive(socket: &UdpSocket, sent: &OnceLock<u64>) -> u64 {
+    socket.set_read_timeout(Some(POLL_INTERVAL)).expect("timeout");
     let mut seen = std::collections::HashSet::new();
     let mut buffer = [0; 8];
-    loop {
+    let mut silence = Duration::ZERO;
+    while silence < TIMEOUT && sent.get() != Some(&(seen.len() as u64)) {
         match socket.recv(&mut buffer) {
             Ok(_) => {
                 seen.insert(u64::from_ne_bytes(buffer));
             }
-            Err(_) if stop.load(Ordering::Relaxed) => return seen.len() as u64,
+            Err(_) if sent.get().is_some() => silence += POLL_INTERVAL,
             Err(_) => {}
         }
     }
+    seen.len() as u64
 }
 
 /// Short connections one after the other, each with a question and its answer.
@@ -208,8 +222,11 @@ fn connect(to: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
         let took = Datapath::now().expect("a clock") - begin;
         count += 1;
         match asked {
-            Ok(9) if took < LATE => {}
-            Ok(length) => failed.push(format!("{length} bytes after {took:?}")),
+            // A delay without a retransmission comes from the scheduler.
+            Ok((9, resent)) if resent == 0 || took < LATE => {}
+            Ok((length, resent)) => failed.push(format!(
+                "{length} bytes after {took:?} and {resent} retransmissions"
+            )),
             Err(error) => failed.push(format!("{error} after {took:?}")),
         }
         sleep(BETWEEN_CONNECTS);
@@ -217,19 +234,19 @@ fn connect(to: SocketAddr, stop: &AtomicBool) -> (u64, Vec<String>) {
     (count, failed)
 }
 
-fn ask(to: SocketAddr) -> std::io::Result<usize> {
-    let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(3))?;
-    stream.set_read_timeout(Some(Duration::from_secs(3)))?;
+/// Returns the length of the response, and the number of retransmitted segments.
+fn ask(to: SocketAddr) -> std::io::Result<(usize, u32)> {
+    let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"question\n")?;
-    BufReader::new(stream).read_line(&mut String::new())
+    let length = BufReader::new(&stream).read_line(&mut String::new())?;
+    Ok((length, retransmitted(&stream)))
 }
 
 /// One connection that says a line every few milliseconds. Answers how many segments went twice.
 fn talk(stream: TcpStream, stop: &AtomicBool) -> (u32, Vec<String>) {
     stream.set_nodelay(true).expect("no delay");
-    stream
-        .set_read_timeout(Some(Duration::from_secs(3)))
-        .expect("timeout");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("timeout");
     let mut lines = BufReader::new(stream);
     let mut broken = Vec::new();
     while !stop.load(Ordering::Relaxed) && broken.is_empty() {
