@@ -18,7 +18,7 @@ const CPUS: &str = "2";
 const BEGIN: &str = "skep-vm: begin";
 const END: &str = "skep-vm: end ";
 
-/// The number of random packets for each eBPF program in a foreign guest. The usual three million take hours there.
+/// The number of random packets for each eBPF program in a foreign guest. The usual number takes too long there.
 const FOREIGN_PACKETS: u32 = 100_000;
 
 /// How the guest's processor runs.

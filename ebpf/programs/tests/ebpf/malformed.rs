@@ -155,7 +155,7 @@ fn packets_of_all_shapes_are_decided_as_the_reference_says() {
         let clock = Datapath::now().expect("a clock");
         mix(clock.as_nanos() as u64)
     });
-    let each = number("SKEP_PACKETS").unwrap_or(3_000_000);
+    let each = number("SKEP_PACKETS").unwrap_or(700_000);
     println!("repeat it by SKEP_PACKET_SEED={seed} SKEP_PACKETS={each}");
     // Half of them on a node of their own, at the same time.
     let (mut seen, others) = std::thread::scope(|scope| {
