@@ -7,6 +7,9 @@ use anyhow::{Result, bail};
 /// The environment variable with a whole number that multiplies all waits and the deadlines of commands, for emulated processors.
 pub const SLOWNESS: &str = "SKEP_TEST_SLOWNESS";
 
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_millis(400);
+
 /// Multiplies `time` by [`SLOWNESS`].
 pub(crate) fn stretched(time: Duration) -> Duration {
     let factor = std::env::var(SLOWNESS).ok().and_then(|text| text.parse().ok());
@@ -15,22 +18,35 @@ pub(crate) fn stretched(time: Duration) -> Duration {
 
 /// Asks `probe` until it gives a value; an error or `None` means not yet. Returns the value and how
 /// long it took. At the deadline the error says `what` was waited for and what the last answer was.
+///
+/// The pause between two calls grows with the wait. Most probes start a program, which takes CPU time from the nodes.
 pub fn until<T>(
     what: &str,
     deadline: Duration,
     probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<(T, Duration)> {
-    every(Duration::from_millis(50), what, deadline, probe)
+    let pause = |waited: Duration| (waited / 8).clamp(MIN_PAUSE, MAX_PAUSE);
+    poll(pause, what, deadline, probe)
 }
 
-/// Like [`until`], with `pause` between two calls of `probe`.
+/// Like [`until`], with a constant `pause` between two calls of `probe`. Use this function to measure a time.
 pub fn every<T>(
     pause: Duration,
     what: &str,
     deadline: Duration,
+    probe: impl FnMut() -> Result<Option<T>>,
+) -> Result<(T, Duration)> {
+    poll(|_| pause, what, deadline, probe)
+}
+
+fn poll<T>(
+    pause: impl Fn(Duration) -> Duration,
+    what: &str,
+    deadline: Duration,
     mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<(T, Duration)> {
-    let (begin, pause, deadline) = (Instant::now(), stretched(pause), stretched(deadline));
+    let begin = Instant::now();
+    let deadline = stretched(deadline);
     loop {
         let last = match probe() {
             Ok(Some(value)) => return Ok((value, begin.elapsed())),
@@ -43,7 +59,7 @@ pub fn every<T>(
                 None => bail!("{what}: not within {deadline:?}"),
             }
         }
-        std::thread::sleep(pause);
+        std::thread::sleep(stretched(pause(begin.elapsed())));
     }
 }
 

@@ -147,7 +147,8 @@ fn replace(cluster: &Cluster) -> Result<Duration> {
         .next()
         .context("no task")?;
     cluster.node(victim.node).docker_ok(&["kill", &victim.name])?;
-    let ((), took) = until("the replacement", PATIENCE, || {
+    let pause = Duration::from_millis(50);
+    let ((), took) = skep_tests::wait::every(pause, "the replacement", PATIENCE, || {
         let now = swarm::containers(cluster, "web")?;
         Ok((now.len() == REPLICAS && !now.contains(&victim)).then_some(()))
     })?;
