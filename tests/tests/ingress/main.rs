@@ -39,12 +39,15 @@ fn main() -> ExitCode {
         marks::TESTS,
         alone::TESTS,
         holder::TESTS,
+        scaling::BEGIN,
         managers::TESTS,
     ]
     .concat();
-    suite::all([
+    let code = suite::all([
         suite::run_with_reset(|| Stage::build("ingress", 5, 3), Stage::mend, &five),
         suite::run_with_reset(|| Stage::build("pair", 2, 2), Stage::mend, pair::TESTS),
-        suite::run(|| Stage::build("scaling", 7, 1), scaling::TESTS),
-    ])
+        suite::run(|| Ok(()), scaling::END),
+    ]);
+    scaling::clean_up();
+    code
 }

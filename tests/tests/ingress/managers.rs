@@ -62,7 +62,7 @@ fn without_a_quorum_everything_that_runs_goes_on(stage: &Stage) -> Result<()> {
     })?;
     println!("    {} holds the address, seen after {took:.1?}", holder.name());
     let mut round = 0;
-    while begin.elapsed() < no_quorum() {
+    while round < 2 || begin.elapsed() < no_quorum() {
         all_answers(stage, &tasks[0])?;
         if round == 0 {
             let victim = tasks

@@ -1,19 +1,30 @@
 //! Tests on seven nodes that no connection ends when a service grows from 1 to 20 replicas, and the holder of its address then dies.
+//!
+//! More than a minute must pass between the two steps. So each step is a test, and other tests with little load run between them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 use skep_tests::suite::Test;
-use skep_tests::{Session, SessionKind, until};
+use skep_tests::{Session, SessionKind, swarm, until};
 
 use super::PATIENCE;
 use super::load::{Crowd, hosts_on, lived};
 use super::stage::{ADDRESS, PORT, Stage};
 
-pub const TESTS: &[Test<Stage>] = &[(
-    "flows_survive_scaling_and_the_death_of_the_holder",
-    flows_survive_scaling_and_the_death_of_the_holder,
-)];
+/// The first step. It runs in the suite of another swarm, so that its load disturbs no test of that swarm.
+pub const BEGIN: &[Test<Stage>] = &[("flows_survive_scaling", |other| {
+    *SCALED.lock() = Some(scale()?);
+    swarm::wait_for_nodes(other.node(1), other.cluster.nodes.len(), PATIENCE).map(drop)
+})];
+
+pub const END: &[Test<()>] = &[("scaled_flows_survive_the_death_of_the_holder", |()| {
+    let scaled = SCALED.lock().take();
+    kill_holder(scaled.map_or_else(scale, Ok)?)
+})];
+
+static SCALED: Mutex<Option<Scaled>> = Mutex::new(None);
 
 /// Longer than nodes search a row's history after a change. Afterwards, only announced routes lead to the old tasks.
 const SETTLE_TIME: Duration = Duration::from_secs(65);
@@ -24,7 +35,24 @@ const KINDS: [(SessionKind, usize, u64); 3] = [
     (SessionKind::Udp, 50, 100),
 ];
 
-fn flows_survive_scaling_and_the_death_of_the_holder(stage: &Stage) -> Result<()> {
+/// A swarm whose service has grown under open connections.
+struct Scaled {
+    /// The connections through the ingress address.
+    floating: Vec<Crowd>,
+    tasks: Vec<swarm::TaskContainer>,
+    /// The number of the node that holds the address.
+    holder: usize,
+    at: Instant,
+    stage: Stage,
+}
+
+/// Removes the swarm if only the first step has run.
+pub fn clean_up() {
+    *SCALED.lock() = None;
+}
+
+fn scale() -> Result<Scaled> {
+    let stage = Stage::build("scaling", 7, 1)?;
     let manager = stage.leader()?;
     manager.skep(&["ingress", "address", "add", &format!("{ADDRESS}/24")])?;
     let mut tasks = stage.create("web", 1, PORT, &[])?;
@@ -37,26 +65,38 @@ fn flows_survive_scaling_and_the_death_of_the_holder(stage: &Stage) -> Result<()
     let mut floating = Vec::new();
     for replicas in [3, 20] {
         direct.push(Crowd::start(
-            stage,
+            &stage,
             &format!("{}:{PORT}", manager.address()),
             &KINDS,
         )?);
-        floating.push(Crowd::start(stage, &format!("{ADDRESS}:{PORT}"), &KINDS)?);
+        floating.push(Crowd::start(&stage, &format!("{ADDRESS}:{PORT}"), &KINDS)?);
         manager.docker_ok(&["service", "scale", "--detach", &format!("web={replicas}")])?;
         tasks = stage.settled("web", replicas)?;
     }
     for crowd in direct {
         lived(&crowd.stop()?.iter().collect::<Vec<_>>())?;
     }
+    Ok(Scaled {
+        floating,
+        tasks,
+        holder: victim.number(),
+        at: Instant::now(),
+        stage,
+    })
+}
 
-    std::thread::sleep(SETTLE_TIME);
+fn kill_holder(scaled: Scaled) -> Result<()> {
+    std::thread::sleep(SETTLE_TIME.saturating_sub(scaled.at.elapsed()));
+    let stage = &scaled.stage;
+    let manager = stage.leader()?;
+    let victim = stage.node(scaled.holder);
     stage.agreed(ADDRESS, victim.number())?;
     victim.kill_now()?;
     until("a new holder", PATIENCE, || {
         Ok((stage.holder(manager, ADDRESS)?.number() != victim.number()).then_some(()))
     })?;
-    let dead = hosts_on(&tasks, &[victim.number()]);
-    for crowd in floating {
+    let dead = hosts_on(&scaled.tasks, &[victim.number()]);
+    for crowd in scaled.floating {
         let sessions = crowd.stop()?;
         let survivors: Vec<&Session> = sessions
             .iter()
