@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
@@ -29,6 +29,8 @@ const BOOT: &str = include_str!("machines/boot.sh");
 const PATIENCE: Duration = Duration::from_secs(90);
 /// Installing a package restarts Docker.
 const DEADLINE: Duration = Duration::from_secs(180);
+/// The number of the machine that has only cgroup v2. The others have the host's hierarchies.
+const CGROUP_V2_MACHINE: usize = 2;
 
 /// A client and some machines on one switch. Dropping it removes everything.
 pub struct Machines {
@@ -111,6 +113,10 @@ impl Machines {
             machine.start()?;
             machine.put(images, "/root/images.tar")?;
             machine.docker_ok(&["load", "--quiet", "--input", "/root/images.tar"])?;
+            if machine.number == CGROUP_V2_MACHINE {
+                let version = machine.docker_ok(&["info", "--format", "{{.CgroupVersion}}"])?;
+                ensure!(version == "2", "Docker uses cgroup v{version} instead of v2");
+            }
             Ok(())
         })?;
         machines.built_in = begin.elapsed();
@@ -174,6 +180,7 @@ impl Machine {
             .args([&self.tree, &self.directory])
             .args([&self.name, &network.netns(), &self.run.cgroup()?])
             .arg(self.memory.to_string())
+            .arg((self.number == CGROUP_V2_MACHINE).to_string())
             .stdin(Stdio::null())
             .stdout(console.try_clone()?)
             .stderr(console);

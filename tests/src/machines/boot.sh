@@ -1,6 +1,7 @@
 # Boots a machine. Runs in a mount namespace of its own, so that all mounts go with the machine.
-# Arguments: the common tree, the machine's folder, its name, its network namespace, its run's cgroup, its memory in bytes.
-tree=$1 own=$2 name=$3 network=$4 group=$5 memory=$6
+# Arguments: the common tree, the machine's folder, its name, its network namespace, its run's cgroup, its memory in bytes,
+# and whether it has only cgroup v2.
+tree=$1 own=$2 name=$3 network=$4 group=$5 memory=$6 cgroup_v2=$7
 
 # A cgroup of the run, so that nothing is left when the run is removed.
 for hierarchy in /sys/fs/cgroup/*/ /sys/fs/cgroup/; do
@@ -62,6 +63,7 @@ UNIT
   done
 fi
 
+[ "$cgroup_v2" = false ] || export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
 export SYSTEMD_NSPAWN_API_VFS_WRITABLE=yes
 # systemd-nspawn keeps files by the name in --machine, so that name differs between runs.
 # /var/lib/docker is a plain folder: Docker's overlays do not stand on an overlay.
