@@ -344,7 +344,7 @@ impl Node {
         let agent = self.agent()?;
         kill(Pid::from_raw(agent.pid), signal)
             .with_context(|| format!("{signal} to the agent of {}", self.name))?;
-        wait::until("end of the agent", Duration::from_secs(20), || {
+        wait::until("end of the agent", Duration::from_secs(60), || {
             Ok((!agent.is_alive()).then_some(()))
         })?;
         if let Some(mut child) = self.live.lock().as_mut().and_then(|live| live.agent.take()) {

@@ -99,7 +99,7 @@ pub fn form_by(cluster: &Cluster, managers: usize, options: &[&str]) -> Result<(
             &format!("{}:2377", first.address()),
         ])?;
     }
-    wait_for_nodes(first, cluster.nodes.len(), Duration::from_secs(30))?;
+    wait_for_nodes(first, cluster.nodes.len(), PATIENCE)?;
     Ok(())
 }
 

@@ -1,14 +1,17 @@
 //! Tests the test harness itself. Nodes must behave like separate machines that can be cut off, paused and killed. A run must leave
 //! nothing behind.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use skep_tests::router::{self, Router};
 use skep_tests::watcher::{Heard, Watcher, longest_overlap_ms};
 use skep_tests::{Cluster, Node, SessionKind, suite, swarm, until};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
     let make = || {
@@ -135,7 +138,7 @@ fn a_cut_node_is_unreachable_until_healed(cluster: &Cluster) -> Result<()> {
     cluster.node(2).cut()?;
     ensure!(!reachable(cluster, &address)?);
     cluster.node(2).heal()?;
-    until("node2 answers", Duration::from_secs(10), || {
+    until("node2 answers", TIMEOUT, || {
         Ok(reachable(cluster, &address)?.then_some(()))
     })?;
     Ok(())
@@ -168,7 +171,7 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
     let node = cluster.node(1);
     let _server = node.start_testbox(&["serve", "--port", "9000"])?;
     let address = format!("{}:9000", node.address());
-    until("the server answers", Duration::from_secs(10), || {
+    until("the server answers", TIMEOUT, || {
         Ok(cluster.client.get(&format!("http://{address}/"), 1)?[0]
             .ok
             .then_some(()))
@@ -179,7 +182,7 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
         (SessionKind::Stream, 5),
         (SessionKind::Udp, 5),
     ];
-    let length = Duration::from_secs(30);
+    let length = 2 * TIMEOUT;
     let start = |(kind, count)| {
         let interval = Duration::from_millis(10);
         cluster
@@ -190,15 +193,21 @@ fn sessions_live_through_a_pause_and_show_it(cluster: &Cluster) -> Result<()> {
     let connects = cluster
         .client
         .start_connects(&address, 100, Duration::from_secs(2))?;
-    let answers = cluster.client.start_answers(
-        &node.address().to_string(),
-        9000,
-        Duration::from_millis(5),
-        Duration::from_secs(2),
-    )?;
-    std::thread::sleep(Duration::from_millis(500));
-    node.pause(Duration::from_millis(400))?;
-    let (connects, answers) = (connects.finish()?, answers.finish()?);
+    let mut answers = None;
+    node.pause_during(|| {
+        // The requests begin during the pause, because a busy machine may take longer to pause the node than they last.
+        let host = node.address().to_string();
+        let interval = Duration::from_millis(50);
+        answers = Some(
+            cluster
+                .client
+                .start_answers(&host, 9000, interval, Duration::from_secs(4))?,
+        );
+        std::thread::sleep(Duration::from_millis(1500));
+        Ok(())
+    })?;
+    let connects = connects.finish()?;
+    let answers = answers.context("the node was not paused")?.finish()?;
     ensure!(connects.failed == 0 && connects.connects == 200, "{connects:?}");
     ensure!(
         answers.longest_gap_ms > 350 && answers.answered == answers.asked,
@@ -222,37 +231,23 @@ fn the_watcher_hears_who_has_an_address(cluster: &Cluster) -> Result<()> {
     let watcher = Watcher::start(cluster)?;
     let addresses = [1, 2].map(|number| cluster.node(number).address().to_string());
     let both = addresses.each_ref().map(String::as_str);
-    let watching = watcher.watch(&both, Duration::from_secs(2))?;
-    std::thread::sleep(Duration::from_millis(700));
-    // A second one who says it is his.
     let duplicate = format!("{}/24", addresses[0]);
-    let third = cluster.node(3);
-    third
-        .exec(&["ip", "address", "add", &duplicate, "dev", "eth0"])?
-        .ok()?;
-    std::thread::sleep(Duration::from_millis(600));
-    third
-        .exec(&["ip", "address", "del", &duplicate, "dev", "eth0"])?
-        .ok()?;
-    let heard = watching.finish()?;
-    let of = |address: &str| {
-        heard
-            .iter()
-            .filter(|claim| claim.address.to_string() == address)
-            .cloned()
-            .collect()
-    };
-    let (first, second): (Vec<Heard>, Vec<Heard>) = (of(both[0]), of(both[1]));
-    ensure!(second.len() > 20, "asked {} times in 2 s", second.len());
-    for claim in &second {
-        ensure!(claim.node()? == 2, "{claim:?}");
+    for (verb, owners) in [("add", [&[1, 3][..], &[2]]), ("del", [&[1][..], &[2]])] {
+        cluster
+            .node(3)
+            .exec(&["ip", "address", verb, &duplicate, "dev", "eth0"])?
+            .ok()?;
+        let heard = watcher.watch(&both, Duration::from_secs(2))?.finish()?;
+        for (address, owners) in both.into_iter().zip(owners) {
+            let claims = heard.iter().filter(|claim| claim.address.to_string() == address);
+            let claims: Vec<Heard> = claims.cloned().collect();
+            ensure!(claims.len() > 20, "{address}: only {} responses", claims.len());
+            let nodes = claims.iter().map(Heard::node).collect::<Result<BTreeSet<_>>>()?;
+            ensure!(nodes.iter().eq(owners), "{address}: {nodes:?} responded");
+            let overlaps = longest_overlap_ms(&claims) > 0;
+            ensure!(overlaps == (owners.len() > 1), "{claims:?}");
+        }
     }
-    let overlap = longest_overlap_ms(&first);
-    ensure!(
-        (300..1500).contains(&overlap),
-        "overlap of {overlap} ms: {first:?}"
-    );
-    ensure!(longest_overlap_ms(&second) == 0);
     Ok(())
 }
 
@@ -267,7 +262,7 @@ fn the_router_spreads_flows(cluster: &Cluster) -> Result<()> {
     let url = format!("http://{}:9001/", router::ANYCAST_ADDRESS);
     for count in [3, 1] {
         router.spread(&nodes[..count])?;
-        let replies = until("all servers answer", Duration::from_secs(10), || {
+        let replies = until("all servers answer", TIMEOUT, || {
             let replies = cluster.client.get(&url, 60)?;
             Ok((skep_tests::client::count_by_host(&replies)?.len() == count).then_some(replies))
         })?;

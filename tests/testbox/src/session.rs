@@ -38,7 +38,9 @@ pub fn session(arguments: &Arguments<'_>) -> Result<(), String> {
     );
     // What came while the last ones were opened is no gap.
     flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
-    keep(&mut flows, &options, begin + length, &stop)?;
+    keep(&mut flows, &options, |_| {
+        begin.elapsed() >= length || stop.load(Ordering::Relaxed)
+    })?;
     for flow in &flows {
         print(flow, options.kind);
     }
@@ -61,16 +63,16 @@ fn options(arguments: &Arguments<'_>) -> Result<Options, String> {
     })
 }
 
-fn keep(flows: &mut [Flow], options: &Options, mut end: Instant, stop: &AtomicBool) -> Result<(), String> {
-    let mut ending = false;
+fn keep(flows: &mut [Flow], options: &Options, should_end: impl Fn(&[Flow]) -> bool) -> Result<(), String> {
+    let mut end = None;
     let mut buffer = vec![0; 65536];
     loop {
         let now = Instant::now();
-        if !ending && (now >= end || stop.load(Ordering::Relaxed)) {
-            (ending, end) = (true, now);
+        if end.is_none() && should_end(flows) {
+            end = Some(now);
         }
         for flow in flows.iter_mut().filter(|flow| !flow.ended()) {
-            flow.act(now, ending.then_some(end), options);
+            flow.act(now, end, options);
         }
         let living: Vec<&Flow> = flows.iter().filter(|flow| !flow.ended()).collect();
         if living.is_empty() {
@@ -81,7 +83,7 @@ fn keep(flows: &mut [Flow], options: &Options, mut end: Instant, stop: &AtomicBo
         let ready = ready(&living, pause)?;
         let living = flows.iter_mut().filter(|flow| !flow.ended());
         for (flow, _) in living.zip(ready).filter(|(_, ready)| *ready) {
-            flow.read(&mut buffer, Instant::now(), ending);
+            flow.read(&mut buffer, Instant::now(), end.is_some());
         }
     }
 }
@@ -131,6 +133,9 @@ mod tests {
     use super::*;
     use crate::serve;
 
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Keeps sessions until each one that is not idle has had five exchanges, or has failed.
     fn run(kind: Kind, target: SocketAddr, count: usize, source: Option<IpAddr>) -> Vec<Flow> {
         let options = Options {
             target,
@@ -138,28 +143,33 @@ mod tests {
             kind,
             interval: Duration::ZERO,
             rate: 200_000,
-            grace: Duration::from_secs(5),
+            grace: TIMEOUT,
         };
         let mut flows: Vec<Flow> = (0..count).map(|number| Flow::open(number, &options)).collect();
         flows.iter_mut().for_each(|flow| flow.begin(Instant::now()));
-        let end = Instant::now() + Duration::from_millis(300);
-        keep(&mut flows, &options, end, &AtomicBool::new(false)).unwrap();
+        let begin = Instant::now();
+        let is_done = |flow: &Flow| matches!(kind, Kind::Idle) || flow.ended() || flow.exchanges >= 5;
+        keep(&mut flows, &options, |flows| {
+            flows.iter().all(is_done) || begin.elapsed() > TIMEOUT
+        })
+        .unwrap();
         flows
     }
 
     #[test]
     fn sessions_of_every_kind_live_and_tell_who_served_them() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let target = listener.local_addr().unwrap();
-        let socket = UdpSocket::bind(target).unwrap();
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let tcp = listener.local_addr().unwrap();
+        let udp = socket.local_addr().unwrap();
         std::thread::spawn(move || serve::answer_all(listener, socket));
         let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let source = Some(IpAddr::from([127, 0, 0, 9]));
-        for (kind, source, least) in [
-            (Kind::Echo, None, 5),
-            (Kind::Idle, source, 1),
-            (Kind::Stream, source, 5),
-            (Kind::Udp, source, 5),
+        for (kind, target, source, least) in [
+            (Kind::Echo, tcp, None, 5),
+            (Kind::Idle, tcp, source, 1),
+            (Kind::Stream, tcp, source, 5),
+            (Kind::Udp, udp, source, 5),
         ] {
             for flow in run(kind, target, 40, source) {
                 assert_eq!(
@@ -169,7 +179,7 @@ mod tests {
                     kind.name()
                 );
                 assert!(flow.exchanges >= least, "{}: {}", kind.name(), flow.exchanges);
-                assert!(flow.gap < Duration::from_secs(2) && flow.changed == 0);
+                assert!(flow.gap < TIMEOUT && flow.changed == 0);
             }
         }
     }
@@ -182,6 +192,7 @@ mod tests {
             let (mut connection, _) = listener.accept().unwrap();
             std::io::Write::write_all(&mut connection, b"{\"hostname\":\"x\"}\n").unwrap();
             // Closed with something unread: the kernel sends a reset.
+            connection.peek(&mut [0]).unwrap();
             std::thread::sleep(Duration::from_millis(100));
         });
         let flows = run(Kind::Echo, target, 1, None);

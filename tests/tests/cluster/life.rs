@@ -8,13 +8,13 @@ mod plugins;
 use std::io::Write;
 use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
-use std::thread::sleep;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use skep_tests::suite::Test;
-use skep_tests::{Cluster, Node, swarm, until};
+use skep_tests::{Cluster, Node, swarm, until, wait};
 
 use super::PATIENCE;
 
@@ -24,8 +24,6 @@ pub const TESTS: &[Test<()>] = &[(
 )];
 
 const PORT: &str = "8125";
-/// Longer than anything takes that does not wait for a driver which is gone.
-const AT_ONCE: Duration = Duration::from_secs(8);
 
 fn a_node_lives_through_changes_and_leaves_nothing(_: &()) -> Result<()> {
     let cluster = Cluster::builder("life").build()?;
@@ -159,10 +157,20 @@ socketserver.ThreadingUnixStreamServer("/run/docker/plugins/shelf.sock", Driver)
 /// The Engine's own lists of drivers and volumes, that is: after a crash the socket is still there.
 fn a_dead_agent_holds_nobody_up(node: &Node) -> Result<()> {
     node.stop_agent(Signal::SIGKILL)?;
-    let begin = Instant::now();
+    let retries = plugin_retries(node)?;
     node.engine(&["volume", "ls"])?.ok()?;
-    ensure!(begin.elapsed() < AT_ONCE, "volume ls took {:?}", begin.elapsed());
+    ensure!(
+        plugin_retries(node)? == retries,
+        "volume ls waited for the driver"
+    );
     node.start_agent()
+}
+
+/// Counts how often dockerd has waited for a plugin that is missing or does not respond.
+fn plugin_retries(node: &Node) -> Result<usize> {
+    let log = std::fs::read_to_string(node.log("dockerd")).context("read the log of dockerd")?;
+    let messages = ["Unable to connect to plugin", "Unable to locate plugin"];
+    Ok(messages.iter().map(|message| log.matches(message).count()).sum())
 }
 
 /// While the mount hangs, the Engine answers no inspection of that container. An agent that starts inspects all containers.
@@ -214,8 +222,11 @@ fn is_reached_at(cluster: &Cluster, address: Ipv4Addr) -> Result<()> {
     Ok(())
 }
 
-/// Sends a request, and goes away before it is answered.
+/// Sends an init or a leave, and disconnects as soon as the state directory shows that the agent has begun it.
 fn interrupted(node: &Node, path: &str, body: &str) -> Result<()> {
+    let state = PathBuf::from(format!("/proc/{}/root/var/lib/skep", node.agent()?.pid));
+    let files = || [skep_control::state_dir::MARK, "node.json"].map(|name| state.join(name).exists());
+    let before = files();
     let host = node.docker_host();
     let socket = host.strip_prefix("unix://").context("no Unix socket")?;
     let mut stream = UnixStream::connect(socket).with_context(|| format!("connect to {socket}"))?;
@@ -224,11 +235,18 @@ fn interrupted(node: &Node, path: &str, body: &str) -> Result<()> {
         "POST {path} HTTP/1.1\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     )?;
-    sleep(Duration::from_millis(100));
+    wait::every(Duration::from_millis(5), path, PATIENCE, || {
+        Ok((files() != before).then_some(()))
+    })?;
     Ok(())
 }
 
 fn leaves_at_once(node: &Node) -> Result<()> {
+    // A leave that waited for this task would exceed the timeout of the command.
+    let create = "service create --quiet --detach --name lasting --stop-signal SIGURG --stop-grace-period 1h skep-test";
+    node.docker_ok(&create.split_whitespace().collect::<Vec<_>>())?;
+    swarm::wait_for_replicas(node, "lasting", "1/1", PATIENCE)?;
+    let retries = plugin_retries(node)?;
     let begin = Instant::now();
     interrupted(node, "/swarm/leave?force=1", "")?;
     // The second request waits for the first.
@@ -236,7 +254,10 @@ fn leaves_at_once(node: &Node) -> Result<()> {
     let took = begin.elapsed();
     ensure!(error.contains("This node is not part of a swarm"), "{error}");
     println!("    left in {took:.1?}, with a task that does not stop");
-    ensure!(took < AT_ONCE, "the leave took {took:?}");
+    ensure!(
+        plugin_retries(node)? == retries,
+        "the leave waited for the driver"
+    );
     let tasks = [
         "ps",
         "--all",

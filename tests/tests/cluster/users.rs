@@ -173,6 +173,15 @@ fn containers_reach_the_outside_and_its_names(cluster: &Cluster) -> Result<()> {
         .client
         .start(&["names", &format!("www.example {outside}"), "--listen", &outside])?;
     let server = cluster.client.start(&["serve", "--port", "80"])?;
+    until("the start of both servers", PATIENCE, || {
+        cluster
+            .client
+            .testbox(&["resolve", "www.example", "--server", &outside])?
+            .ok()?;
+        cluster.client.get(&format!("http://{outside}/"), 1)?[0]
+            .seen()
+            .map(Some)
+    })?;
     let tasks = swarm::containers(cluster, "web")?;
     for number in 1..=3 {
         let task = tasks

@@ -140,8 +140,7 @@ fn a_global_service_is_updated_on_every_node(stage: &Stage) -> Result<()> {
     wait(stage, "all", "3/3")?;
     let after = swarm::containers(&stage.cluster, "all")?;
     ensure!(after.iter().all(|c| !before.contains(c)), "{before:?} {after:?}");
-    let state = stage.docker(&["service", "inspect", "--format", "{{.UpdateStatus.State}}", "all"])?;
-    ensure!(state == "completed", "{state}");
+    super::updates::wait_for_status(stage, "all", "completed")?;
     // Nodes that meet a new constraint keep their task; others lose it.
     let only = format!("node.hostname=={}", stage.node(2).name());
     stage.docker(&[

@@ -53,18 +53,21 @@ pub fn wait_for_status(stage: &Stage, service: &str, wanted: &str) -> Result<Str
 }
 
 fn an_update_that_fails_pauses_or_turns_back(stage: &Stage) -> Result<()> {
-    let options = [
-        "--restart-delay",
-        "1s",
-        "--update-monitor",
-        "2s",
-        "--rollback-monitor",
-        "1s",
-    ];
+    // A failure counts only during this time, and a busy node reports it late.
+    const UNTIL_FAILURE: &str = "--update-monitor=60s";
+    let options = ["--restart-delay", "1s", "--rollback-monitor", "1s"];
     create(stage, "web", &options, &[])?;
     swarm::wait_for_replicas(stage.node(1), "web", "1/1", PATIENCE)?;
     // One replica is enough to fail. The CLI waits for the end, and says what it was.
-    let text = stage.refused(&["service", "update", "--quiet", "--args", "false", "web"])?;
+    let text = stage.refused(&[
+        "service",
+        "update",
+        "--quiet",
+        UNTIL_FAILURE,
+        "--args",
+        "false",
+        "web",
+    ])?;
     let paused = "update paused due to failure or early termination of task";
     ensure!(text.contains(paused), "{text}");
     let (state, message) = status(stage, "web")?;
@@ -79,6 +82,7 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Stage) -> Result<()> {
         "--quiet",
         "--replicas",
         "2",
+        "--update-monitor=1s",
         "--args",
         "skep-testbox serve",
         "web",
@@ -88,6 +92,7 @@ fn an_update_that_fails_pauses_or_turns_back(stage: &Stage) -> Result<()> {
     let text = stage.docker(&[
         "service",
         "update",
+        UNTIL_FAILURE,
         "--update-failure-action",
         "rollback",
         "--args",
@@ -235,8 +240,11 @@ fn only_healthy_tasks_run_and_are_found(stage: &Stage) -> Result<()> {
             .docker_ok(&["inspect", "--format", format, &first.id])?;
         Ok((checks != "0").then_some(()))
     })?;
-    let shown = stage.docker(&states)?;
-    ensure!(shown.starts_with("Starting"), "{shown}");
+    until("the report of its start", PATIENCE, || {
+        let shown = stage.docker(&states)?;
+        ensure!(shown.starts_with("Starting"), "{shown}");
+        Ok(Some(()))
+    })?;
     ensure!(
         found().map_or(true, |addresses| addresses.is_empty()),
         "found before it is healthy"
