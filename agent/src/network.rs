@@ -2,25 +2,25 @@
 //! `network/driver.rs` connects containers to overlays, and `network/tunnel.rs` handles encryption.
 //!
 //! The agent calls [`serve_driver`] first, even without a swarm, because Docker waits for that socket when it starts. The agent calls
-//! [`start`] once this node is in a swarm. After a boot, the agent reads from disk whether the node is in a swarm. The desired state
+//! `start` once this node is in a swarm. After a boot, the agent reads from disk whether the node is in a swarm. The desired state
 //! of the network is computed from four inputs: the items that the managers send, node liveness, local endpoints and interfaces. When
 //! an input changes, the desired state is computed again and compared with the actual state.
 //!
 //! - [`core`]: pure functions that check Docker's requests and compute the data plane's tables and the firewall's rules;
 //! - `inputs`, `error`: the network's settings and error type;
-//! - [`start`](mod@start): brings the network up;
+//! - `start`: brings the network up;
 //! - [`driver`]: the Docker network driver and its records;
 //! - `bridges`: the task that finds out which bridges are Docker's;
-//! - [`flows`]: cleans and counts the flow tables;
-//! - [`keeper`]: the task that owns the data plane and keeps it up to date;
-//! - [`lookout`]: the task that notices when others change the firewall;
+//! - `flows`: cleans and counts the flow tables;
+//! - `keeper`: the task that owns the data plane and keeps it up to date;
+//! - `lookout`: the task that notices when others change the firewall;
 //! - [`reach`]: the task that tests the network to other nodes;
 //! - [`tunnel`]: the task that maintains the WireGuard devices of encrypted networks;
 //! - [`resolvers`]: the DNS listeners inside containers;
 //! - `zones`: the DNS server for clients outside the swarm, which runs if the swarm has DNS zones;
-//! - [`twins`]: the Engine's local networks, one for each of the swarm's networks that is used here;
-//! - [`watching`]: reports this node's connections while `skep flows` runs;
-//! - [`remove`]: removes the leftovers of a network that is not running;
+//! - `twins`: the Engine's local networks, one for each of the swarm's networks that is used here;
+//! - `watching`: reports this node's connections while `skep flows` runs;
+//! - `remove`: removes the leftovers of a network that is not running;
 //! - [`io`]: rtnetlink, nft, iptables, firewalld, sysctls, guard sockets, the driver's socket, files.
 
 mod bridges;

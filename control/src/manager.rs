@@ -66,7 +66,7 @@ pub trait Manage: Send + Sync + 'static {
     fn notice(&self) -> Option<String>;
     /// The address of another manager in reach that leads, or hears a leader that has a quorum.
     async fn led_elsewhere(&self) -> Option<String>;
-    /// Why this manager stopped, if it did ([`crate::raft::halt`]).
+    /// Why this manager stopped, if it did (`crate::raft::halt`).
     fn halted(&self) -> watch::Receiver<Option<String>>;
     /// Another manager may be at this `host:port`. This manager looks there while it has no leader.
     fn look_at(&self, address: &str);

@@ -4,8 +4,8 @@
 //! The crate knows nothing of services or Raft: the agent hands over whole tables. In reading order:
 //! - [`table`]: the data an answer is made from;
 //! - [`core`]: pure functions: look-ups, messages, caches;
-//! - [`service`]: turns the bytes of a query into the bytes of a reply, for UDP and TCP;
-//! - [`io`]: UDP and TCP listeners, and the exchange with upstream servers;
+//! - `service`: turns the bytes of a query into the bytes of a reply, for UDP and TCP;
+//! - `io`: UDP and TCP listeners, and the exchange with upstream servers;
 //! - [`server`]: start and stop;
 //! - [`zones`] and [`outside`]: the data and the server for clients outside the swarm.
 //!

@@ -22,7 +22,7 @@ use crate::certificates::core::names::stored_as;
 pub enum AlertCommand {
     /// Have alerts sent to an address, in place of an older one
     Set {
-        /// E.g. https://hooks.slack.com/services/...; '-' reads it from the standard input, so that no history has it
+        /// E.g. `https://hooks.slack.com/services/...`; '-' reads it from the standard input, so that no history has it
         url: String,
         /// Send 'Authorization: Bearer SECRET' with each alert, for servers that want it
         #[arg(long)]

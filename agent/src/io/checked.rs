@@ -21,7 +21,7 @@ pub enum Content {
     Damaged(String),
 }
 
-/// Reads a file that [`write`] made. Whatever is wrong with it is damage: there is nothing else to do about it.
+/// Reads a file that [`write()`] made. Whatever is wrong with it is damage: there is nothing else to do about it.
 pub fn read(path: &Path) -> Content {
     let mut bytes = match in_place(|| disk::read(path)) {
         Ok(bytes) => bytes,

@@ -62,7 +62,7 @@ pub enum ControlError {
     /// No manager in reach has all changes.
     #[error("{0}")]
     Behind(String),
-    /// It must not take part any more ([`crate::raft::halt`]).
+    /// It must not take part any more (`crate::raft::halt`).
     #[error("the manager of this node has stopped: {0}")]
     Halted(String),
 }

@@ -20,7 +20,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the manager of a member whose certificate says that it is one. It is no Raft member before [`enter`].
 /// `raft_id` is what the swarm gave it. A store with another id is left from an earlier time as a manager, and is
-/// removed. `told`: see [`ManagerConfig::told`].
+/// removed. `told`: see `ManagerConfig::told`.
 pub async fn promote(
     state_dir: &Path,
     identity: &Identity,
@@ -73,7 +73,7 @@ pub async fn enter(running: &RunningManager, managers: Managers) -> Result<(), J
 
 /// Stops the manager of a node that is a worker from now on, if it runs, and removes its store. `generation` is that of the
 /// swarm. If it is later than the manager knew, the swarm went on without this manager, and the store is kept
-/// ([`super::kept`]), locked with `lock`.
+/// (`super::kept`), locked with `lock`.
 pub async fn demote(
     state_dir: &Path,
     running: Option<RunningManager>,

@@ -74,7 +74,7 @@ impl Facts {
         }
     }
 
-    /// What [`start`] takes.
+    /// What `start` takes.
     pub fn manager_config(
         &self,
         state_dir: &Path,

@@ -59,7 +59,7 @@ impl Cache {
     }
 
     /// Keeps an answer if it may be kept. When the cache is full of living entries it is not kept:
-    /// they go within [`MAX_AGE`], and a flood of random names shall not drive out useful ones.
+    /// they go within `MAX_AGE`, and a flood of random names shall not drive out useful ones.
     pub fn put(&mut self, query: &Query, message: &Message, now: Duration) {
         let Some(age) = age(message) else { return };
         let key = key(query);

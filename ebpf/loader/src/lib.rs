@@ -1,6 +1,6 @@
 //! The user-space half of the data plane: loads the eBPF programs, attaches them to interfaces, and fills their maps.
 //!
-//! In reading order: [`tables`] is the caller's input, `core` turns it into map contents without side effects, `io` talks to the
+//! In reading order: `tables` is the caller's input, `core` turns it into map contents without side effects, `io` talks to the
 //! kernel, and [`Datapath`] ties them together.
 
 mod core;

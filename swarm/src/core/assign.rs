@@ -4,7 +4,7 @@
 //! Nodes are told nothing else about the state.
 //!
 //! [`assign`] defines the items of one node, and reads the whole state for that. The leader serves thousands of nodes, so it uses a
-//! [`catalog::Catalog`], which must arrive at the same items. A new kind of item belongs into [`common_items`] or [`volume_items`], which
+//! [`catalog::Catalog`], which must arrive at the same items. A new kind of item belongs into `common_items` or `volume_items`, which
 //! both ways share.
 
 pub mod catalog;

@@ -354,7 +354,7 @@ pub fn chain_for_rules(forward: &str) -> Option<Chain> {
     may_block(Chain::Forward, forward).then_some(Chain::Forward)
 }
 
-/// Whether a line of `iptables -S` is one of [`accept_rules`].
+/// Whether a line of `iptables -S` is one of `accept_rules`.
 pub fn is_own_rule(line: &str) -> bool {
     // Some versions of iptables print the comment in quotes.
     line.replace('"', "").contains(&format!("--comment {COMMENT} "))

@@ -42,7 +42,7 @@ impl Places {
         })
     }
 
-    /// See [`super::place::cut_bundles`].
+    /// See [`skep_tests::network::cut_bundles`].
     pub fn cut_bundles(&self, cut: bool) -> Result<()> {
         self.plain.get().map_or(Ok(()), |plain| plain.cut_bundles(cut))?;
         self.swarm.get().map_or(Ok(()), |swarm| swarm.cut_bundles(cut))?;

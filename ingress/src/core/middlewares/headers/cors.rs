@@ -1,5 +1,5 @@
 //! The CORS options (`headers.accesscontrol*`), which let scripts of other sites read answers. See
-//! https://fetch.spec.whatwg.org/#http-cors-protocol.
+//! <https://fetch.spec.whatwg.org/#http-cors-protocol>.
 
 use http::header::{self, HeaderName, ORIGIN, VARY};
 use http::{HeaderValue, Method, StatusCode};
