@@ -153,7 +153,8 @@ impl Daemon {
     /// Ends the membership's tasks; containers, tables and forwarding stay.
     pub async fn shut_down(&self) {
         let member = self.turn().await.take();
-        self.state.send_replace(State::Inactive);
+        // `Inactive` would say that the node has left its swarm.
+        self.state.send_replace(State::Pending(String::new()));
         if let Some(member) = member {
             for error in member.stop(false).await {
                 tracing::warn!(error, "stop");

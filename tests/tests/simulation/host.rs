@@ -238,6 +238,10 @@ async fn run_agent(state_dir: PathBuf, engine_socket: PathBuf, newest_level: u32
     tokio::spawn(async move {
         tokio::join!(api, resume(&daemon));
         daemon.shut_down().await;
+        assert!(
+            !matches!(daemon.membership(), Membership::Inactive),
+            "a stopped agent claims to be in no swarm"
+        );
         handles.has_stopped.cancel();
     });
     std::future::pending().await
