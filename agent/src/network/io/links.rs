@@ -29,10 +29,11 @@ use crate::core::causes::chain;
 use crate::network::core::bridges::alias_routes;
 use crate::network::core::fixed::{MESH_ADDRESS, PROTOCOL, RESOLVER};
 use crate::network::core::links::{
-    HOST_MAC, HOST_NAME, HOST_PEER_NAME, Link, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
+    HOST_MAC, HOST_NAME, HOST_PEER_NAME, Link, NODE_LINKS, Snapshot, TUNNEL_NAME, VXLAN_NAME, Vxlan,
 };
 use crate::network::core::records::mac;
 use crate::network::io::namespace::Namespace;
+use crate::network::io::sysctl;
 
 /// The pause before subscribing to rtnetlink events again after their stream has ended.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
@@ -230,7 +231,7 @@ impl Links {
             let pair = LinkVeth::new(HOST_NAME, HOST_PEER_NAME).address(HOST_MAC.to_vec());
             self.add(HOST_NAME, pair.build()).await?;
         }
-        repair::set_node_sysctls()?;
+        set_node_sysctls()?;
         let snapshot = self.snapshot().await?;
         let (vxlan, host) = (find(&snapshot, VXLAN_NAME)?, find(&snapshot, HOST_NAME)?);
         let (tunnel, host_peer) = (find(&snapshot, TUNNEL_NAME)?, find(&snapshot, HOST_PEER_NAME)?);
@@ -424,6 +425,11 @@ impl Links {
         let request = request.link_layer_address(mac).replace();
         request.execute().await.map_err(change("add neighbour", &address))
     }
+}
+
+fn set_node_sysctls() -> Result<(), LinkError> {
+    NODE_LINKS.into_iter().try_for_each(sysctl::container_facing)?;
+    Ok(sysctl::route_localnet(HOST_NAME, true)?)
 }
 
 fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static, LinkError> {

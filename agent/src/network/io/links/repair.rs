@@ -12,9 +12,9 @@ use netlink_packet_route::neighbour::{
 use rtnetlink::LinkUnspec;
 use skep_ebpf_loader::{GATEWAY_MAC, STAND_INS, STAND_INS_PREFIX};
 
-use super::{LinkError, Links, change};
+use super::{LinkError, Links, change, set_node_sysctls};
 use crate::network::core::fixed::MESH_ADDRESS;
-use crate::network::core::links::{ENDPOINT_GROUP, HOST_NAME, NODE_LINKS, Route, Snapshot};
+use crate::network::core::links::{ENDPOINT_GROUP, Route, Snapshot};
 use crate::network::core::records::{Local, mac};
 use crate::network::io::sysctl;
 
@@ -130,9 +130,4 @@ impl Links {
         });
         Ok(pairs.collect())
     }
-}
-
-pub(super) fn set_node_sysctls() -> Result<(), LinkError> {
-    NODE_LINKS.into_iter().try_for_each(sysctl::container_facing)?;
-    Ok(sysctl::route_localnet(HOST_NAME, true)?)
 }
