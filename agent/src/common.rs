@@ -48,7 +48,7 @@ pub struct Common {
     pub driver: Driver,
     /// False only in the simulation, whose hosts have no kernel of their own. Their containers get no networks.
     pub has_data_plane: bool,
-    /// Command that is told of ingress addresses this node takes over.
+    /// The program that moves ingress addresses through a cloud provider's API.
     pub ingress_hook: Option<PathBuf>,
     /// The newest level of the swarm that this agent knows.
     pub newest_level: u32,

@@ -2,8 +2,8 @@
 //! `probe/src/core/lease.rs` decides which node holds an address, and `ingress/core/home.rs` chooses the interface.
 //!
 //! A takeover has two parts. First, [`io::sink`] updates the kernel's map of holders and sends ARP, on the thread of [`skep_probe`].
-//! Then [`io::caretaker`] adds the address to the interface, runs the hook and writes the log. The caretaker is a separate task, and
-//! reads the holders from a watch channel.
+//! Then [`io::caretaker`] adds the address to the interface and writes the log. The caretaker is a separate task, and
+//! reads the holders from a watch channel. In clouds, [`io::provider`] also moves the address through the provider's API.
 //!
 //! - [`core`]: pure functions: which interface an address belongs on, ARP packets and their schedule, ended tasks;
 //! - [`io`]: raw sockets, rtnetlink, the hook, the sink of the probes.

@@ -68,6 +68,7 @@ use crate::gateway::core::tally::Tally;
 use crate::ingress::LocalIngress;
 use crate::ingress::io::caretaker::Caretaker;
 use crate::ingress::io::foreign::Finding;
+use crate::ingress::io::provider;
 use crate::io::docker::Engine;
 use crate::network::core::problems::Problem;
 use crate::network::io::driver_socket;
@@ -114,6 +115,7 @@ pub struct Network {
     dns_counts: Arc<skep_dns::Counts>,
     probe: Probe,
     caretaker: Mutex<Option<Caretaker>>,
+    provider: Option<watch::Receiver<provider::Statuses>>,
     finding: watch::Receiver<Finding>,
     reach: watch::Receiver<Arc<reach::Report>>,
     requests: watch::Receiver<Tally>,
@@ -177,6 +179,11 @@ impl Network {
     /// The node that currently holds each ingress address, by the address's index.
     pub fn held(&self) -> watch::Receiver<Arc<BTreeMap<u32, Held>>> {
         self.probe.held.clone()
+    }
+
+    /// The cloud provider's view of the addresses that this node holds. `None` without an ingress hook.
+    pub fn provider(&self) -> Option<watch::Receiver<provider::Statuses>> {
+        self.provider.clone()
     }
 
     /// The size in bytes of the largest IP packet that containers on other nodes can send here without fragmentation.

@@ -34,8 +34,7 @@ pub struct Options {
     /// How programs get onto interfaces
     #[arg(long, env = "SKEP_ATTACH", value_enum, default_value_t = Attach::Auto)]
     pub attach: Attach,
-    /// Command that is run as COMMAND ADDRESS OLD NEW (names of nodes, - for none) when this node takes an ingress
-    /// address over
+    /// Program that moves ingress addresses through a cloud provider's API, e.g. /usr/share/skep/hooks/hetzner
     #[arg(long, value_name = "COMMAND", env = "SKEP_INGRESS_HOOK")]
     pub ingress_hook: Option<PathBuf>,
     /// The newest feature level that this agent claims to support. Only for tests: a later release gives the next level other rules

@@ -13,6 +13,8 @@ use super::{Output, show};
 
 /// How long a move may take until the node holds the address: it must have been seen to answer for some seconds.
 const MOVE_DEADLINE: Duration = Duration::from_secs(20);
+/// How long a cloud provider may take after that.
+const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
@@ -53,7 +55,8 @@ pub enum AddressCommand {
         /// With prefix length, e.g. 192.168.50.100/24
         #[arg(value_name = "ADDRESS/PREFIX")]
         address: String,
-        /// Interface that carries it on every node; by default the one with an address of the same network
+        /// Interface that carries it on every node; by default the one in the same network, or else that of the default route (public
+        /// addresses) or of the data path
         #[arg(long)]
         interface: Option<String>,
         /// Placement constraint that a node must meet to hold it, e.g. node.labels.edge==true; may be repeated
@@ -179,8 +182,30 @@ async fn move_to(address: &str, node: &str, detach: bool) -> anyhow::Result<()> 
             }
         ),
     }
+    wait_for_provider(address).await?;
     say!("{address} is held by {node}");
     Ok(())
+}
+
+/// The previous holder carries the traffic until the provider has moved the address, so it must not be shut down earlier.
+async fn wait_for_provider(address: &str) -> anyhow::Result<()> {
+    let deadline = tokio::time::Instant::now() + PROVIDER_TIMEOUT;
+    loop {
+        let addresses = held().await?;
+        let row = row_of(&addresses, address).with_context(|| format!("{address} was removed"))?;
+        let status = &row["provider"];
+        if !row["holder"].is_null() && (status.is_null() || status["state"] == "assigned") {
+            return Ok(());
+        }
+        if tokio::time::Instant::now() >= deadline {
+            bail!(
+                "the provider has not moved {address} after {} s ({})",
+                PROVIDER_TIMEOUT.as_secs(),
+                show::provider(status)
+            );
+        }
+        tokio::time::sleep(LOOK).await;
+    }
 }
 
 fn text<'a>(answer: &'a Value, key: &str) -> anyhow::Result<&'a str> {
@@ -189,8 +214,11 @@ fn text<'a>(answer: &'a Value, key: &str) -> anyhow::Result<&'a str> {
 }
 
 fn holder_of<'a>(addresses: &'a Value, address: &str) -> Option<&'a str> {
-    let mut rows = addresses.as_array()?.iter();
-    rows.find(|row| row["address"] == address)?["holder"].as_str()
+    row_of(addresses, address)?["holder"].as_str()
+}
+
+fn row_of<'a>(addresses: &'a Value, address: &str) -> Option<&'a Value> {
+    addresses.as_array()?.iter().find(|row| row["address"] == address)
 }
 
 #[cfg(test)]

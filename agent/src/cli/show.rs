@@ -107,21 +107,35 @@ pub fn licences(parts: &[Value]) -> String {
 
 /// Who holds which address.
 pub fn ingress(addresses: &Value) -> String {
-    let mut shown = table(&["ADDRESS", "HOLDER", "SINCE", "REASON", "PREVIOUS", "OWNERS"]);
+    let has_provider = list(addresses).iter().any(|row| !row["provider"].is_null());
+    let mut header = vec!["ADDRESS", "HOLDER", "SINCE", "REASON", "PREVIOUS", "OWNERS"];
+    header.extend(has_provider.then_some("PROVIDER"));
+    let mut shown = table(&header);
     for row in list(addresses) {
         let holder = some(&row["holder"], "nobody");
         let previous = some(&row["previous"], "-");
         let fact = |key: &str| text(&row[key]);
-        shown.add_row([
+        let mut cells = vec![
             fact("address"),
             holder,
             fact("since"),
             fact("reason"),
             previous,
             joined(&row["owners"], "nobody"),
-        ]);
+        ];
+        cells.extend(has_provider.then(|| provider(&row["provider"])));
+        shown.add_row(cells);
     }
     or_none(addresses, &shown)
+}
+
+/// The cloud provider's view of an ingress address.
+pub fn provider(status: &Value) -> String {
+    let state = some(&status["state"], "-");
+    match text(&status["detail"]).as_str() {
+        "" => state,
+        detail => format!("{state}: {detail}"),
+    }
 }
 
 /// What was asked for, and who may hold what.

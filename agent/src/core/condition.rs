@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_control::{Hello, Reach};
-use skep_swarm::model::{NodeDescription, TunnelKey};
+use skep_swarm::model::{NodeDescription, ProviderReport, TunnelKey};
 
 use crate::core::finding::Finding;
 
@@ -69,6 +69,8 @@ pub struct Condition {
     /// Largest IP packet, in bytes, that containers of other nodes can send here; 0 until the network is up.
     pub mtu: u32,
     pub tunnel_keys: Vec<TunnelKey>,
+    /// `None` without an ingress hook.
+    pub provider: Option<ProviderReport>,
     /// Indexes of the nodes with which overlay networks do not work; `None` until all were tested.
     pub cut: Option<BTreeSet<u32>>,
 }
@@ -111,6 +113,7 @@ impl Condition {
                 dsr_text: self.dsr.1.clone(),
                 mtu: self.mtu,
                 tunnel_keys: self.tunnel_keys.clone(),
+                provider: self.provider.clone(),
                 ..engine
             }),
             message: texts.join("; "),

@@ -1,10 +1,11 @@
-//! The I/O for ingress addresses. `caretaker.rs` puts addresses on interfaces, and `hook.rs` runs the `--ingress-hook`. At a takeover,
+//! The I/O for ingress addresses. `caretaker.rs` puts addresses on interfaces, and `provider.rs` moves them in clouds. At a takeover,
 //! `sink.rs` sends ARP and updates the kernel's maps. `router.rs` checks the router, and `foreign.rs` tests mode `dsr`.
 
 pub mod caretaker;
 pub mod foreign;
 pub mod hook;
 pub mod interfaces;
+pub mod provider;
 pub mod raw;
 pub mod router;
 pub mod sink;

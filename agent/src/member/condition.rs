@@ -5,6 +5,7 @@ use std::future::pending;
 
 use futures_util::future::{BoxFuture, select_all};
 use skep_control::ControlError;
+use skep_swarm::model::ProviderReport;
 use tokio::sync::watch;
 
 use crate::common::View;
@@ -38,6 +39,9 @@ pub async fn run(view: View) {
             condition.dsr = (foreign.dsr, foreign.text);
             condition.mtu = changes.read(network.mtu());
             condition.tunnel_keys = changes.read(network.tunnel()).keys;
+            condition.provider = network.provider().map(|statuses| ProviderReport {
+                addresses: changes.read(statuses),
+            });
         });
         select_all(changes.0).await;
     }

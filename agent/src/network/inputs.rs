@@ -35,7 +35,7 @@ pub struct NetworkConfig {
     pub hook: Hook,
     /// This node's memory in bytes. It sets the size of the flow tables.
     pub memory: u64,
-    /// The command to run when this node takes over an ingress address.
+    /// The program that moves ingress addresses through a cloud provider's API.
     pub ingress_hook: Option<PathBuf>,
     /// The node's identity. The DNS server may present the node's certificate to outside clients that use DNS over TLS.
     pub identity: watch::Receiver<Identity>,

@@ -1,7 +1,7 @@
 //! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. The start fails if the
 //! data path address is not IPv4, or if no interface has that address. `member/network.rs` decides when to try again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -24,6 +24,8 @@ use crate::gateway::core::tally::Tally;
 use crate::gateway::io::socket;
 use crate::ingress::io::caretaker::{self, Caretaker};
 use crate::ingress::io::foreign::{self, Finding};
+use crate::ingress::io::hook::Hook;
+use crate::ingress::io::provider;
 use crate::ingress::io::raw::RawSocket;
 use crate::ingress::io::router;
 use crate::ingress::io::sink::NodeSink;
@@ -98,7 +100,7 @@ pub async fn start(
         alive: peers.probe.alive.clone(),
         silent: peers.probe.silent.clone(),
         withdrawn: peers.probe.withdrawn.clone(),
-        ingress_problems: peers.caretaker.problems(),
+        ingress_problems: peers.provider_problems,
         tunnel: tunnel.state.clone(),
         locals: driver.locals(),
         link_changes: Links::watch()?,
@@ -160,6 +162,7 @@ pub async fn start(
         dns: Mutex::new(Some(dns)),
         probe: peers.probe,
         caretaker: Mutex::new(Some(peers.caretaker)),
+        provider: peers.provider,
         finding: peers.finding,
         reach,
         requests,
@@ -190,6 +193,8 @@ async fn open_namespace(config: &NetworkConfig, driver: &Driver) -> Result<Arc<N
 struct Peers {
     probe: Probe,
     caretaker: Caretaker,
+    provider: Option<watch::Receiver<provider::Statuses>>,
+    provider_problems: watch::Receiver<Vec<String>>,
     finding: watch::Receiver<Finding>,
     helpers: Vec<AbortOnDropHandle<()>>,
 }
@@ -213,7 +218,10 @@ fn watch_peers(
         routers,
         faults: fault_sender,
         announced: BTreeMap::new(),
+        leases: watch::Sender::default(),
+        dead: BTreeSet::new(),
     };
+    let leases = sink.leases.subscribe();
     let probe = skep_probe::start(probe_config, sinks.watched.subscribe(), Box::new(sink))?;
     let (finding_sender, finding) = watch::channel(Finding::default());
     let foreign = foreign::run(foreign::Setup {
@@ -226,22 +234,31 @@ fn watch_peers(
     });
     let router = router::run(sinks.local_ingress.subscribe(), answers);
     let care = caretaker::Sources {
-        desired: desired.clone(),
         local_ingress: sinks.local_ingress.subscribe(),
         held: probe.held.clone(),
         alive: probe.alive.clone(),
         rtt: probe.rtt.clone(),
         faults,
     };
-    let hook = config.ingress_hook.clone();
+    let mut helpers = vec![
+        AbortOnDropHandle::new(tokio::spawn(foreign)),
+        AbortOnDropHandle::new(tokio::spawn(router)),
+    ];
+    let outputs = provider::Outputs::default();
+    let provider_problems = outputs.problems.subscribe();
+    let mut statuses = None;
+    if let Some(path) = &config.ingress_hook {
+        statuses = Some(outputs.statuses.subscribe());
+        let reconcile = provider::run(Arc::new(Hook(path.clone())), leases, outputs);
+        helpers.push(AbortOnDropHandle::new(tokio::spawn(reconcile)));
+    }
     Ok(Peers {
-        caretaker: Caretaker::start(config.self_index, hook, care, datapath.liveness()?)?,
+        caretaker: Caretaker::start(config.self_index, care, datapath.liveness()?)?,
+        provider: statuses,
+        provider_problems,
         probe,
         finding,
-        helpers: vec![
-            AbortOnDropHandle::new(tokio::spawn(foreign)),
-            AbortOnDropHandle::new(tokio::spawn(router)),
-        ],
+        helpers,
     })
 }
 

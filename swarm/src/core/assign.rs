@@ -265,7 +265,20 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressItem> {
         .values()
         .filter_map(|s| ingress::scope_of(s))
         .collect();
+    let reports: BTreeMap<u32, &ProviderReport> = state
+        .nodes
+        .values()
+        .filter_map(|node| Some((node.index, node.description.as_ref()?.provider.as_ref()?)))
+        .collect();
     let item = |address: &IngressAddress| {
+        let provider = address.owners.iter().filter_map(|owner| {
+            let status = match reports.get(owner)?.addresses.get(&address.index) {
+                // A node's text is not trusted to be short.
+                Some(status) => ProviderStatus::new(status.state(), &status.detail),
+                None => ProviderStatus::default(),
+            };
+            Some((*owner, status))
+        });
         let own: Address = address.spec.address.parse().ok()?;
         Some(IngressAddressItem {
             id: address.id.clone(),
@@ -276,6 +289,7 @@ fn ingress_addresses(state: &ClusterState) -> Vec<IngressAddressItem> {
             owners: address.owners.clone(),
             observers: address.observers.clone(),
             dedicated: asked.contains(&own.ip()),
+            provider: provider.collect(),
         })
     };
     state.ingress_addresses.values().filter_map(|a| item(a)).collect()

@@ -19,6 +19,7 @@ use super::container::Driver;
 use super::json::{Labels, Word};
 use super::network::IpamConfig;
 use super::object::*;
+use super::provider::ProviderStatus;
 use super::shared::Shared;
 use super::spec::*;
 use super::time::{Nanos, Timestamp};
@@ -182,8 +183,7 @@ pub struct IngressAddressItem {
     pub index: u32,
     #[prost(message, required, tag = "3")]
     pub address: Address,
-    /// The interface that carries the address on every owner. If empty, each owner takes its interface in the same subnet, or else the
-    /// data path's interface.
+    /// The interface that carries the address on every owner. If empty, each owner chooses an interface.
     #[prost(string, tag = "4")]
     pub interface: String,
     /// Rises with every change of owners or observers.
@@ -198,6 +198,9 @@ pub struct IngressAddressItem {
     /// Only services that name this address in their label answer on it.
     #[prost(bool, tag = "8")]
     pub dedicated: bool,
+    /// The reports of the owners that have an ingress hook, by node index. Empty if ARP alone moves the address.
+    #[prost(btree_map = "uint32, message", tag = "9")]
+    pub provider: BTreeMap<u32, ProviderStatus>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

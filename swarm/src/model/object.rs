@@ -13,6 +13,7 @@ use super::join_token::JoinToken;
 use super::json::{Labels, Word};
 use super::network::{IpamConfig, NetworkSpec};
 use super::probe_key::ProbeKeyChange;
+use super::provider::ProviderReport;
 use super::shared::Shared;
 use super::spec::*;
 use super::time::Timestamp;
@@ -250,6 +251,9 @@ pub struct NodeDescription {
     /// The networks that the node reaches without the swarm, as CIDR texts. Automatically chosen subnets avoid these networks.
     #[prost(string, repeated, tag = "13")]
     pub local_networks: Vec<String>,
+    /// Absent if the node has no ingress hook.
+    #[prost(message, optional, tag = "14")]
+    pub provider: Option<ProviderReport>,
 }
 
 /// A node's public WireGuard key. A node has two keys while a new key replaces the old key.

@@ -1,9 +1,10 @@
 //! Basic tests on three nodes with the stock docker CLI. Most tests share one swarm and run in a fixed order, beginning with `points`
-//! (the first service). Three groups have their own clusters: `lone` with `recovery` (locked managers, a lost quorum), `life` (one
-//! node) and `rescue` (migration from Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
+//! (the first service). Four groups have their own clusters: `lone` with `recovery` (locked managers, a lost quorum), `life` (one
+//! node), `cloud` and `rescue` (migration from Docker Swarm). `tests/tests/swarm/` has more tests, sorted by topic.
 
 mod alerts;
 mod causes;
+mod cloud;
 mod doctor;
 mod faults;
 mod life;
@@ -51,9 +52,9 @@ fn main() -> ExitCode {
     ]
     .concat();
     let shared = suite::run(build, &tests);
-    // `lone` mostly waits for time-outs.
+    // `lone` and `cloud` mostly wait for time-outs.
     let [lone, others, moves] = std::thread::scope(|scope| {
-        let lone = scope.spawn(|| suite::run(|| Ok(()), lone::TESTS));
+        let lone = scope.spawn(|| suite::all([suite::run(|| Ok(()), lone::TESTS), cloud::run()]));
         let others = suite::run(
             || Ok(()),
             &[life::TESTS, rescue::TESTS, passing::TESTS, &moves::full::tests()].concat(),

@@ -108,8 +108,12 @@ fn a_holder_that_runs_tasks_is_killed(stage: &Stage) -> Result<()> {
     taken_over(stage, ADDRESS, (&[number], killed_ms), answers, &heard)?;
     judge(&crowd.stop()?, killed_ms, &dead)?;
     let new = stage.holder(stage.other_than(&[number])?, ADDRESS)?;
-    let line = format!("{ADDRESS} {} {}", victim.name(), new.name());
-    ensure!(stage.hook_log(new)?.contains(&line), "{:?}", stage.hook_log(new)?);
+    let now = entry(new, ADDRESS)?;
+    // The new holder is its own predecessor if its lease has lapsed once.
+    ensure!(
+        [Some(victim.name()), Some(new.name())].contains(&now.previous.as_deref()),
+        "{now:?}"
+    );
     stage.revive()
 }
 

@@ -1,8 +1,6 @@
 //! Builds the swarm that the ingress tests share, and repairs it after a failed test. Has helpers to move addresses and create
 //! services. Also tests that a node takes each new address, and that invalid addresses are refused.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -10,7 +8,7 @@ use serde::Deserialize;
 use skep_tests::suite::Test;
 use skep_tests::swarm::{self, TaskContainer};
 use skep_tests::watcher::Watcher;
-use skep_tests::{Cluster, Node, target_dir, until};
+use skep_tests::{Cluster, Node, until};
 
 use super::PATIENCE;
 
@@ -39,6 +37,7 @@ pub struct Stage {
 pub struct Entry {
     pub address: String,
     pub holder: Option<String>,
+    pub previous: Option<String>,
     pub since: Option<String>,
     pub reason: Option<String>,
 }
@@ -46,16 +45,9 @@ pub struct Entry {
 /// The CLI watches a service for this long after the service has converged.
 const BRIEFLY: &str = "--update-monitor=1s";
 
-/// Where each node writes what its hook was called with.
-const HOOK_LOG: &str = "/run/skep/hook.log";
-
 impl Stage {
     pub fn build(label: &str, nodes: usize, managers: usize) -> Result<Self> {
-        let hook = hook()?;
-        let cluster = Cluster::builder(label)
-            .nodes(nodes)
-            .agent_options(&["--ingress-hook", &hook])
-            .build()?;
+        let cluster = Cluster::builder(label).nodes(nodes).build()?;
         println!("{}", cluster.summary());
         // Another port than everywhere else.
         swarm::form_by(&cluster, managers, &["--data-path-port", "5789"])?;
@@ -259,20 +251,6 @@ impl Stage {
         })?;
         Ok(())
     }
-
-    /// Lines that the hook of a node wrote: address, old and new holder.
-    pub fn hook_log(&self, node: &Node) -> Result<Vec<String>> {
-        let output = node.exec(&["cat", HOOK_LOG])?;
-        Ok(output.stdout.lines().map(ToString::to_string).collect())
-    }
-}
-
-/// A script that writes down its arguments.
-fn hook() -> Result<String> {
-    let path = target_dir().join("ingress-hook.sh");
-    fs::write(&path, format!("#!/bin/sh\necho \"$@\" >>{HOOK_LOG}\n"))?;
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
-    Ok(path.canonicalize()?.display().to_string())
 }
 
 /// What `asked` says of the address.
@@ -305,7 +283,7 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
         Some("first holder") => entry.holder.as_deref(),
         reason => reason.and_then(|reason| reason.strip_prefix("handed over by ")),
     };
-    let first = stage.named(first.with_context(|| format!("no first holder: {entry:?}"))?)?;
+    stage.named(first.with_context(|| format!("no first holder: {entry:?}"))?)?;
     until("agreement on the holder", PATIENCE, || {
         let holder = stage.holder(node, ADDRESS)?.name();
         for other in stage.cluster.living() {
@@ -331,11 +309,6 @@ fn an_address_is_held_and_answers(stage: &Stage) -> Result<()> {
     for claim in heard {
         ensure!([before, after].contains(&claim.node()?), "{claim:?}");
     }
-    // The first holder's hook was told.
-    let line = format!("{ADDRESS} - {}", first.name());
-    until("the hook", PATIENCE, || {
-        Ok(stage.hook_log(first)?.contains(&line).then_some(()))
-    })?;
     Ok(())
 }
 

@@ -10,6 +10,8 @@ use super::fixture::Fixture;
 const INGRESS: &str = "192.168.50.100";
 /// The ingress hook of both nodes: what it is told goes into a file beside it.
 pub const HOOK: &str = "/var/lib/skep/hook";
+const SCRIPT: &str = r#"#!/bin/sh
+if [ $1 = assign ]; then echo "$2" >>$0.told; elif [ -s $0.told ]; then echo here; else echo elsewhere; fi"#;
 
 fn carries(node: &Node) -> Result<bool> {
     let addresses = node.exec(&["ip", "-4", "address", "show", "dev", "eth0"])?.ok()?;
@@ -45,10 +47,8 @@ fn told(node: &Node) -> Result<String> {
 pub fn an_ingress_address_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
     let (one, two) = (fixture.cluster.node(1), fixture.cluster.node(2));
     for node in [one, two] {
-        let make = format!(
-            "rm -f {HOOK}.told; printf '#!/bin/sh\\necho \"$@\" >> {HOOK}.told\\n' > {HOOK}; chmod +x {HOOK}"
-        );
-        node.exec(&["sh", "-c", &make])?.ok()?;
+        let install = "rm -f $0.told; echo \"$1\" >$0; chmod +x $0";
+        node.exec(&["sh", "-ec", install, HOOK, SCRIPT])?.ok()?;
     }
     let wait_for = |holder: &Node, other: &Node| {
         until("the holder alone carries the address", PATIENCE, || {
@@ -72,7 +72,6 @@ pub fn an_ingress_address_lives_on_its_holder(fixture: &Fixture) -> Result<()> {
     until("both hooks", PATIENCE, || {
         Ok((!told(one)?.is_empty() && !told(two)?.is_empty()).then_some(()))
     })?;
-    // Nodes of this test have no names.
     ensure!(told(one)?.starts_with(INGRESS), "{}", told(one)?);
     ensure!(told(two)?.lines().count() == 1, "{}", told(two)?);
 

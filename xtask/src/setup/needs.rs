@@ -235,6 +235,13 @@ pub const NEEDS: &[Need] = &[
     },
     Need {
         purpose: Purpose::Tests,
+        what: "jq and the AWS CLI",
+        why: "the hooks for floating IPs use them",
+        source: Source::Packages(&["jq", "awscli"]),
+        is_there: || in_path("jq") && in_path("aws"),
+    },
+    Need {
+        purpose: Purpose::Tests,
         what: "the newest nft of Debian",
         why: "tests that it takes the agent's rules, too",
         source: Source::Other("mmdebstrap, a few seconds", newest_nft::install),

@@ -83,6 +83,7 @@ mod tests {
                 dedicated: false,
                 interface: Some(interface),
                 pair: false,
+                unconfirmed: BTreeSet::new(),
             };
             (u32::from(n), home)
         };

@@ -1,13 +1,14 @@
 //! Chooses the interface for an ingress address. The choices are the interface given with `--interface`, an interface in the address's
-//! subnet, and the data path's interface. Also decides whether the swarm is too small for a majority. The nodes of such a swarm must
-//! check whether the router answers.
+//! subnet, the default route's interface, and the data path's interface. Also decides whether the swarm is too small for a majority.
+//! The nodes of such a swarm must check whether the router answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use skep_ebpf_loader::IngressEntry;
-use skep_swarm::model::{IngressAddressItem, Items};
+use skep_probe::Held;
+use skep_swarm::model::{IngressAddressItem, Items, ProviderState};
 
 use crate::network::core::links::{Link, NAME_PREFIX, Snapshot};
 
@@ -25,6 +26,20 @@ pub struct Home {
     pub interface: Option<Interface>,
     /// The swarm is too small for a majority, so a node that misses the other looks at its own connection.
     pub pair: bool,
+    /// The owners that have an ingress hook and have not confirmed that the provider routes the address to them.
+    pub unconfirmed: BTreeSet<u32>,
+}
+
+impl Home {
+    /// Whether the provider may still route the address to a living previous holder. Clouds filter source addresses, so replies
+    /// must not leave through the new holder yet.
+    pub fn awaits_provider(&self, held: &Held, dead: &BTreeSet<u32>) -> bool {
+        let is_unconfirmed = match held.holder {
+            Some(holder) => self.unconfirmed.contains(&holder),
+            None => !self.unconfirmed.is_empty(),
+        };
+        is_unconfirmed && held.previous.is_none_or(|previous| !dead.contains(&previous))
+    }
 }
 
 /// The interface that an address belongs on.
@@ -62,11 +77,26 @@ pub fn homes(
                 "this node cannot hold ingress address {address}: it has no interface {name}"
             ));
         }
+        let interface = link.and_then(|link| interface(link, subnet, snapshot));
+        if let Some(link) = link
+            && interface.is_none()
+            && item.owners.contains(&self_index)
+        {
+            let name = &link.name;
+            problems.push(format!(
+                "this node cannot hold ingress address {address}: {name} is not an Ethernet interface"
+            ));
+        }
+        let unconfirmed = item
+            .provider
+            .iter()
+            .filter(|(_, status)| status.state() != ProviderState::Assigned);
         let home = Home {
             address,
             dedicated: item.dedicated,
-            interface: link.and_then(|link| interface(link, subnet, snapshot)),
+            interface,
             pair: item.observers.len() <= PAIR,
+            unconfirmed: unconfirmed.map(|(node, _)| *node).collect(),
         };
         homes.insert(item.index, home);
     }
@@ -83,7 +113,8 @@ pub fn entries(homes: &Homes) -> Vec<IngressEntry> {
     entries.collect()
 }
 
-/// The named one; else the one with an address of the same subnet; else the data path's.
+/// Prefers the named interface, then one in the address's subnet. Otherwise the address is routed: a public address arrives on the
+/// interface of the default route, and a private one on that of the data path.
 fn choose<'a>(
     item: &IngressAddressItem,
     subnet: IpNet,
@@ -93,13 +124,32 @@ fn choose<'a>(
     if !item.interface.is_empty() {
         return snapshot.by_name(&item.interface);
     }
-    let mut outside = snapshot
+    let outside = snapshot
         .links
         .iter()
         .filter(|link| link.index != LOOPBACK && !link.name.starts_with(NAME_PREFIX));
-    outside
-        .find(|link| link.addresses.iter().any(|own| subnet.contains(own)))
-        .or_else(|| snapshot.by_address(data_path_address))
+    let address = subnet.addr();
+    let data_path = snapshot.by_address(data_path_address);
+    let has_default_route =
+        |link: &&Link| snapshot.default_routes.contains(&link.index) && link.mac.len() == 6;
+    let public = data_path
+        .into_iter()
+        .chain(outside.clone())
+        .find(has_default_route);
+    let same_subnet = outside
+        .clone()
+        .find(|link| link.addresses.iter().any(|own| subnet.contains(own)));
+    let wider_subnet = outside
+        .clone()
+        .find(|link| link.subnets.iter().any(|own| own.contains(&address)));
+    let is_private = match address {
+        IpAddr::V4(address) => address.is_private(),
+        IpAddr::V6(address) => address.is_unique_local(),
+    };
+    same_subnet
+        .or(wider_subnet)
+        .or(public.filter(|_| !is_private))
+        .or(data_path)
 }
 
 /// None: it has no Ethernet address, so nothing could be announced on it.
@@ -161,6 +211,7 @@ mod tests {
                 link(4, "eth2", &[]),
             ],
             routers: BTreeMap::from([(3, Ipv4Addr::new(192, 168, 50, 254))]),
+            default_routes: [3].into(),
             bridges: Default::default(),
             ..Snapshot::default()
         }
@@ -202,6 +253,34 @@ mod tests {
         assert_eq!(interface.route, Some("172.20.0.0/16".parse().unwrap()));
         // A single address names no subnet.
         assert_eq!(home("172.20.0.9", "").0.interface.unwrap().route, None);
+    }
+
+    #[test]
+    fn a_single_address_goes_to_the_interface_on_which_it_arrives() {
+        for (address, name) in [
+            ("203.0.113.7/32", "eth1"),
+            ("192.168.50.7/32", "eth1"),
+            ("10.9.0.7/32", "eth0"),
+        ] {
+            assert_eq!(home(address, "").0.interface.unwrap().name, name, "{address}");
+        }
+    }
+
+    #[test]
+    fn replies_wait_for_the_provider_unless_the_previous_holder_is_dead() {
+        let mut home = home("203.0.113.7/32", "").0;
+        let held = Held {
+            holder: Some(2),
+            since_unix_ms: 0,
+            previous: Some(1),
+            reason: skep_probe::Reason::HandedOver(1),
+        };
+        assert!(!home.awaits_provider(&held, &[].into()));
+        home.unconfirmed = [1, 2].into();
+        assert!(home.awaits_provider(&held, &[].into()));
+        assert!(!home.awaits_provider(&held, &[1].into()));
+        home.unconfirmed = [1].into();
+        assert!(!home.awaits_provider(&held, &[].into()));
     }
 
     #[test]

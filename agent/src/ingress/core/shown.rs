@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skep_probe::Held;
-use skep_swarm::model::Items;
+use skep_swarm::model::{IngressAddressItem, Items, ProviderState};
 
 use crate::ingress::core::home::Homes;
 
@@ -29,12 +29,29 @@ pub fn shown(items: &Items, homes: &Homes, held: &BTreeMap<u32, Held>) -> Vec<Va
                 "interface": interface.map_or(item.interface.as_str(), |interface| &interface.name),
                 "owners": item.owners.iter().copied().map(name).collect::<Vec<_>>(),
                 "epoch": item.epoch,
+                "provider": held.and_then(|held| provider(item, held.holder?)),
             });
             (item.address.to_string(), row)
         })
         .collect();
     rows.sort_by(|(one, _), (other, _)| one.cmp(other));
     rows.into_iter().map(|(_, row)| row).collect()
+}
+
+/// The provider's view, as the holder reported it. `None` if no owner has an ingress hook.
+fn provider(item: &IngressAddressItem, holder: u32) -> Option<Value> {
+    if item.provider.is_empty() {
+        return None;
+    }
+    let status = item.provider.get(&holder);
+    let state = match status.map(|status| status.state()) {
+        None if item.owners.contains(&holder) => "no-hook",
+        None | Some(ProviderState::Unknown) => "checking",
+        Some(ProviderState::Moving) => "moving",
+        Some(ProviderState::Assigned) => "assigned",
+        Some(ProviderState::Failed) => "failed",
+    };
+    Some(json!({"state": state, "detail": status.map_or("", |status| &status.detail)}))
 }
 
 /// RFC 3339.
@@ -51,7 +68,7 @@ pub fn node_name(items: &Items, node: u32) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use skep_swarm::model::{IngressAddressItem, PeerItem};
+    use skep_swarm::model::PeerItem;
 
     use super::*;
     use skep_probe::Reason;
@@ -96,12 +113,12 @@ mod tests {
         let expected = json!([
             {
                 "address": "192.168.50.100/24", "holder": null, "since": null, "reason": null, "previous": null,
-                "interface": "eth1", "owners": ["host2", "host1"], "epoch": 4,
+                "interface": "eth1", "owners": ["host2", "host1"], "epoch": 4, "provider": null,
             },
             {
                 "address": "192.168.50.101/24", "holder": "host2", "since": "2023-11-14T22:13:20.123Z",
                 "reason": "lease of node 3 ended", "previous": "node 3",
-                "interface": "eth1", "owners": ["host2", "host1"], "epoch": 4,
+                "interface": "eth1", "owners": ["host2", "host1"], "epoch": 4, "provider": null,
             },
         ]);
         assert_eq!(Value::from(rows), expected);

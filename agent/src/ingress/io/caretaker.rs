@@ -1,9 +1,7 @@
 //! Does the slow work of holding ingress addresses: keeps them on this node's interfaces, renews them regularly, and logs each
-//! addition and removal. Limits how many takeovers may wait for the `--ingress-hook` (`hook.rs` sets its timeout). An earlier agent
-//! may have marked nodes as dead in the kernel, and the caretaker also removes these marks.
+//! addition and removal. An earlier agent may have marked nodes as dead in the kernel, and the caretaker also removes these marks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,22 +15,16 @@ use crate::core::causes::chain;
 use crate::ingress::LocalIngress;
 use crate::ingress::core::carry::{Change, changes};
 use crate::ingress::core::home::Homes;
-use crate::ingress::core::shown::node_name;
-use crate::ingress::io::hook;
 use crate::ingress::io::interfaces::Interfaces;
-use crate::network::Feed;
 use crate::network::io::links::LinkError;
 
 /// Addresses live three times as long.
 const RENEW: Duration = Duration::from_secs(3);
-/// Take-overs that wait for the hook at most; more are told as a problem.
-const HOOKS: usize = 64;
 /// The kernel answers at once unless something is badly wrong.
 const GOODBYE: Duration = Duration::from_secs(2);
 
 /// What the task listens to.
 pub struct Sources {
-    pub desired: watch::Receiver<Feed>,
     pub local_ingress: watch::Receiver<Arc<LocalIngress>>,
     pub held: watch::Receiver<Arc<BTreeMap<u32, Held>>>,
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
@@ -46,7 +38,6 @@ pub struct Sources {
 pub struct Caretaker {
     stop: oneshot::Sender<bool>,
     task: JoinHandle<()>,
-    problems: watch::Receiver<Vec<String>>,
 }
 
 impl Caretaker {
@@ -54,17 +45,10 @@ impl Caretaker {
     /// When the kernel gives no socket, or the marks cannot be read.
     pub fn start(
         self_index: u32,
-        hook: Option<PathBuf>,
         sources: Sources,
         liveness: Liveness,
     ) -> Result<Self, crate::network::NetworkError> {
         let (stop, stopped) = oneshot::channel();
-        let (problems_sender, problems) = watch::channel(Vec::new());
-        let takeovers = hook.map(|hook| {
-            let (sender, queue) = mpsc::channel(HOOKS);
-            tokio::spawn(run_hooks(hook, queue, problems_sender.clone()));
-            sender
-        });
         let care = Care {
             self_index,
             stale: liveness.marked()?,
@@ -73,16 +57,9 @@ impl Caretaker {
             interfaces: Interfaces::open()?,
             known: Homes::new(),
             own: BTreeSet::new(),
-            takeovers,
-            problems: problems_sender,
         };
         let task = tokio::spawn(care.run(stopped));
-        Ok(Self { stop, task, problems })
-    }
-
-    /// What did not work, in words.
-    pub fn problems(&self) -> watch::Receiver<Vec<String>> {
-        self.problems.clone()
+        Ok(Self { stop, task })
     }
 
     /// Puts all addresses down. `remove`: routes as well.
@@ -92,13 +69,6 @@ impl Caretaker {
             self.task.abort();
         }
     }
-}
-
-/// A take-over, as the hook is told.
-struct TakeOver {
-    address: String,
-    old: String,
-    new: String,
 }
 
 struct Care {
@@ -112,8 +82,6 @@ struct Care {
     own: BTreeSet<u32>,
     /// Marks of an agent before this one, of which the probes have not said anything yet.
     stale: BTreeSet<u32>,
-    takeovers: Option<mpsc::Sender<TakeOver>>,
-    problems: watch::Sender<Vec<String>>,
 }
 
 impl Care {
@@ -147,7 +115,7 @@ impl Care {
         self.carry(&homes, &BTreeSet::new()).await;
     }
 
-    /// Learns what this node holds, and tells the hook what is new.
+    /// Learns what this node holds, and logs the changes.
     fn look(&mut self) {
         let homes = self.sources.local_ingress.borrow_and_update().homes.clone();
         for (index, old) in &self.known {
@@ -169,7 +137,6 @@ impl Care {
             own.insert(index);
             if !self.own.contains(&index) {
                 tracing::info!(address = %home.address, reason = %held.reason, "this node holds the address now");
-                self.tell_hook(&home.address.to_string(), held);
             }
         }
         for index in self.own.difference(&own) {
@@ -179,21 +146,6 @@ impl Care {
             }
         }
         (self.known, self.own) = (homes, own);
-    }
-
-    fn tell_hook(&self, address: &str, held: &Held) {
-        let Some(takeovers) = &self.takeovers else { return };
-        let items = self.sources.desired.borrow().items.clone();
-        let name = |node| node_name(&items, node).unwrap_or_else(|| "-".to_string());
-        let takeover = TakeOver {
-            address: address.to_string(),
-            old: held.previous.map_or_else(|| "-".to_string(), name),
-            new: name(self.self_index),
-        };
-        if takeovers.try_send(takeover).is_err() {
-            let problem = format!("ingress hook for {address} was not run: too many take-overs wait");
-            self.problems.send_modify(|problems| problems.push(problem));
-        }
     }
 
     async fn carry(&self, homes: &Homes, own: &BTreeSet<u32>) {
@@ -234,24 +186,5 @@ impl Care {
                 }
             }
         }
-    }
-}
-
-/// One after the other, so that the last take-over is what the network was told last.
-async fn run_hooks(hook: PathBuf, mut queue: mpsc::Receiver<TakeOver>, problems: watch::Sender<Vec<String>>) {
-    let mut failed: BTreeMap<String, String> = BTreeMap::new();
-    while let Some(TakeOver { address, old, new }) = queue.recv().await {
-        tracing::info!(address, old, new, "ingress hook");
-        match hook::run(&hook, [&address, &old, &new]).await {
-            Ok(()) => {
-                failed.remove(&address);
-            }
-            Err(error) => {
-                tracing::warn!(address, error = %chain(&error), "ingress hook");
-                let problem = format!("ingress hook for {address}: {error}");
-                failed.insert(address, problem);
-            }
-        }
-        problems.send_replace(failed.values().cloned().collect());
     }
 }

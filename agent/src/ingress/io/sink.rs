@@ -5,12 +5,13 @@
 //! This code runs on the probe thread, so it must never block. Each map update is one system call, and the raw socket drops packets
 //! that it cannot send. Errors are queued for the log of `caretaker.rs`, and are dropped if the queue is full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_ebpf_loader::Liveness;
+use skep_probe::io::clock::monotonic;
 use skep_probe::{Held, Sink};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 use crate::ingress::LocalIngress;
 use crate::ingress::core::announce::{announcement, due};
 use crate::ingress::core::home::Interface;
+use crate::ingress::io::provider::{Lease, Leases};
 use crate::ingress::io::raw::RawSocket;
 use crate::ingress::io::router::Answers;
 
@@ -34,6 +36,10 @@ pub struct NodeSink {
     pub faults: mpsc::Sender<String>,
     /// Addresses that this node holds.
     pub announced: BTreeMap<u32, Announced>,
+    /// The leases of this node, for `provider.rs`.
+    pub leases: watch::Sender<Leases>,
+    /// Nodes whose kernel no longer forwards packets.
+    pub dead: BTreeSet<u32>,
 }
 
 /// How far a take-over has been told.
@@ -45,12 +51,18 @@ pub struct Announced {
 
 impl Sink for NodeSink {
     fn mark(&mut self, node: u32, alive: bool) {
+        if alive {
+            self.dead.remove(&node);
+        } else {
+            self.dead.insert(node);
+        }
         if let Err(error) = self.liveness.mark(node, alive) {
             self.fault(format!("node {node} not marked: {error}"));
         }
     }
 
     fn silent(&mut self, node: u32) {
+        self.dead.remove(&node);
         if let Err(error) = self.liveness.silent(node) {
             self.fault(format!("node {node} not marked as silent: {error}"));
         }
@@ -60,10 +72,20 @@ impl Sink for NodeSink {
         let local_ingress = self.local_ingress.borrow().clone();
         let Some(home) = local_ingress.homes.get(&index) else {
             // The managers have removed it; the caretaker has told the kernel.
+            self.end_lease(index);
             self.announced.remove(&index);
             return;
         };
-        if let Err(error) = self.liveness.hold(home.address, held.holder, own_until_ns) {
+        match own_until_ns {
+            Some(until_ns) => self.renew_lease(index, home.address, until_ns),
+            None => self.end_lease(index),
+        }
+        let written = if home.awaits_provider(held, &self.dead) {
+            self.liveness.hold_in_transit(home.address, own_until_ns)
+        } else {
+            self.liveness.hold(home.address, held.holder, own_until_ns)
+        };
+        if let Err(error) = written {
             self.fault(format!("holder of {} not told: {error}", home.address));
         }
         let (IpAddr::V4(address), Some(interface)) = (home.address, &home.interface) else {
@@ -107,6 +129,34 @@ impl Sink for NodeSink {
 }
 
 impl NodeSink {
+    fn renew_lease(&self, index: u32, address: IpAddr, until_ns: u64) {
+        // This clock is read first, so that a pause before the next line shortens the lease.
+        let now = Instant::now();
+        let expires = match monotonic() {
+            Ok(uptime) => now + Duration::from_nanos(until_ns).saturating_sub(uptime),
+            Err(error) => return self.fault(format!("cannot read the clock: {error}")),
+        };
+        self.leases.send_if_modified(|leases| {
+            let old = leases.get(&index).copied();
+            let acquired = old.map_or(now, |old| old.acquired);
+            leases.insert(
+                index,
+                Lease {
+                    address,
+                    acquired,
+                    expires,
+                },
+            );
+            // Readers wait only for a lease that is missing or has expired.
+            old.is_none_or(|old| old.expires <= Instant::now())
+        });
+    }
+
+    fn end_lease(&self, index: u32) {
+        self.leases
+            .send_if_modified(|leases| leases.remove(&index).is_some());
+    }
+
     fn announce(&self, local_ingress: &LocalIngress, interface: &Interface, address: std::net::Ipv4Addr) {
         let Some(device) = local_ingress.devices.get(&interface.index) else {
             return self.fault(format!(

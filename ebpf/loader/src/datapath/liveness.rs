@@ -110,6 +110,26 @@ impl Liveness {
         )?)
     }
 
+    /// Like [`Self::hold`], while the network may still route the address to another node. Each reply leaves through the node that
+    /// received the client's last packet.
+    ///
+    /// # Errors
+    /// When the map cannot be written.
+    pub fn hold_in_transit(&mut self, address: IpAddr, until_ns: Option<u64>) -> Result<(), DatapathError> {
+        // The programs ignore a holder whose `told_s` is old.
+        let value = HolderValue {
+            node: 0,
+            told_s: 0,
+            until_ns: until_ns.unwrap_or(0),
+        };
+        Ok(table::insert(
+            &mut self.holders,
+            "HOLDERS",
+            self::address(address),
+            value,
+        )?)
+    }
+
     /// The address belongs to the swarm no more.
     ///
     /// # Errors

@@ -1,0 +1,12 @@
+//! Tests ingress in routed networks, where ARP moves no address. `cloud/fixture.rs` builds the network.
+
+mod fixture;
+mod floating;
+
+use std::process::ExitCode;
+
+use skep_tests::suite;
+
+pub fn run() -> ExitCode {
+    suite::run(fixture::Cloud::build, floating::TESTS)
+}

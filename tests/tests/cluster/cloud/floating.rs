@@ -1,0 +1,142 @@
+//! Runs the packaged hooks against an imitated provider that delays, reorders and rejects requests.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use skep_tests::session::Sessions;
+use skep_tests::suite::Test;
+use skep_tests::{SessionKind, wait};
+
+use super::fixture::{Cloud, FLOATING_IP};
+use crate::PATIENCE;
+
+/// The last test kills a node.
+pub const TESTS: &[Test<Cloud>] = &[
+    (
+        "cloud_hooks_assign_addresses_and_report_errors",
+        hooks_assign_addresses_and_report_errors,
+    ),
+    (
+        "cloud_floating_ip_moves_despite_the_provider",
+        floating_ip_moves_despite_the_provider,
+    ),
+];
+
+fn hooks_assign_addresses_and_report_errors(cloud: &Cloud) -> Result<()> {
+    let aws = |node, operation| {
+        cloud
+            .cluster
+            .node(node)
+            .exec(&["/run/aws", operation, "10.1.0.9"])
+    };
+    cloud.control("throttle/1")?;
+    let error = aws(2, "assign")?.refused()?;
+    ensure!(error.contains("RequestLimitExceeded"), "{error}");
+    aws(2, "assign")?.ok()?;
+    for (node, expected) in [(2, "here"), (3, "elsewhere eni-2")] {
+        let status = aws(node, "status")?.ok()?;
+        ensure!(status.trim() == expected, "{status}");
+    }
+    let error = cloud
+        .cluster
+        .node(2)
+        .exec(&["/run/hetzner", "status", "192.0.2.9"])?
+        .refused()?;
+    ensure!(error.contains("192.0.2.9 is not a floating IP"), "{error}");
+    Ok(())
+}
+
+fn floating_ip_moves_despite_the_provider(cloud: &Cloud) -> Result<()> {
+    let manager = cloud.cluster.node(1);
+    cloud.control("throttle/1000")?;
+    manager.skep(&[
+        "ingress",
+        "address",
+        "add",
+        &format!("{FLOATING_IP}/32"),
+        "--nodes=node.role==worker",
+    ])?;
+    eventually("the error in the list and in the status", || {
+        for command in [&["ingress", "ls"][..], &["status"]] {
+            let text = manager.skep_output(command)?.stdout;
+            ensure!(text.contains("responded with 429"), "{text}");
+        }
+        Ok(())
+    })?;
+    cloud.control("throttle/0")?;
+    manager.skep(&["ingress", "move", FLOATING_IP, "node2"])?;
+    wait_until_assigned(cloud, 2)?;
+    let idle = open(cloud, SessionKind::Idle)?;
+    manager.skep(&["ingress", "move", FLOATING_IP, "node3"])?;
+    wait_until_assigned(cloud, 3)?;
+
+    // The old holder carries requests and replies until the provider acts.
+    let busy = open(cloud, SessionKind::Echo)?;
+    cloud.control("stall/1")?;
+    manager.skep(&["ingress", "move", "--detach", FLOATING_IP, "node2"])?;
+    eventually("a stalled request", || {
+        let row = row(cloud)?;
+        ensure!(
+            row["holder"] == "node2" && row["provider"]["detail"] == "server 3",
+            "{row}"
+        );
+        ensure!(cloud.control("show")?["stalled"] != 0);
+        Ok(())
+    })?;
+    cloud.wait_for_response(FLOATING_IP)?;
+    close(busy)?;
+
+    // The request of node2 takes effect after node2 has died and node3 has verified the address.
+    cloud.control("stall/0")?;
+    cloud.cluster.node(2).kill_now()?;
+    wait_until_assigned(cloud, 3)?;
+    cloud.control("throttle/2")?;
+    let provider = cloud.control("release")?;
+    ensure!(provider["server"] == 2, "{provider}");
+    wait_until_assigned(cloud, 3)?;
+    close(idle)
+}
+
+fn eventually(what: &str, check: impl Fn() -> Result<()>) -> Result<()> {
+    wait::every(Duration::from_millis(250), what, PATIENCE * 2, || {
+        check().map(Some)
+    })
+    .map(drop)
+}
+
+fn row(cloud: &Cloud) -> Result<Value> {
+    let text = cloud.cluster.node(1).skep(&["ingress", "ls", "-o", "json"])?;
+    Ok(serde_json::from_str::<Value>(&text)?[0].take())
+}
+
+fn wait_until_assigned(cloud: &Cloud, node: usize) -> Result<()> {
+    eventually(&format!("the address on node{node}"), || {
+        let provider = cloud.control("show")?;
+        ensure!(provider["server"] == node, "{provider}");
+        let row = row(cloud)?;
+        ensure!(
+            row["holder"] == format!("node{node}") && row["provider"]["state"] == "assigned",
+            "{row}"
+        );
+        Ok(())
+    })?;
+    cloud.wait_for_response(FLOATING_IP)
+}
+
+fn open(cloud: &Cloud, kind: SessionKind) -> Result<Sessions> {
+    let target = format!("{FLOATING_IP}:8080");
+    cloud
+        .cluster
+        .client
+        .start_sessions(&target, kind, 10, PATIENCE * 10, Duration::from_millis(100))
+}
+
+fn close(sessions: Sessions) -> Result<()> {
+    let sessions = sessions.stop()?;
+    ensure!(
+        sessions.len() == 10 && sessions.iter().all(|session| session.ok),
+        "{sessions:?}"
+    );
+    Ok(())
+}
