@@ -1,5 +1,5 @@
 //! The gateway's logic as pure functions, which use no clock, randomness, file or socket. In reading order:
-//! - [`request`] defines requests and answers, and [`path`] normalizes paths.
+//! - [`request`] defines requests and answers, and [`path`] normalizes paths. [`proxy_protocol`] parses a load balancer's header.
 //! - [`rule`] handles routing rules such as ``Host(`a.example.com`)``, and [`pattern`] handles regular expressions in Go's syntax.
 //! - [`supported`] lists the known labels, [`labels`] parses them, and [`problem`] describes mistakes in them.
 //! - [`middlewares`] implements passwords, redirects, headers and limits. [`chain`] runs a router's middlewares.
@@ -19,6 +19,7 @@ pub mod middlewares;
 pub mod path;
 pub mod pattern;
 pub mod problem;
+pub mod proxy_protocol;
 pub mod report;
 pub mod request;
 pub mod rule;

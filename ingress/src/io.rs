@@ -18,6 +18,7 @@ mod http2;
 mod limits;
 mod passwords;
 mod proxy;
+mod proxy_protocol;
 mod room;
 mod state;
 pub mod supervisor;

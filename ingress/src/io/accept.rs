@@ -1,6 +1,7 @@
 //! Accepts connections, applies the limits, performs the TLS handshake, and then serves HTTP/1 or HTTP/2 requests.
 
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -10,15 +11,16 @@ use pingora_core::protocols::http::v2::server::{H2Options, default_h2_options};
 use pingora_core::server::ShutdownWatch;
 use pingora_core::server::configuration::ServerConf;
 use pingora_proxy::{HttpProxy, http_proxy};
-use skep_plumbing::next_connection;
+use skep_plumbing::{chain, next_connection};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use super::connection::{Connection, Link, Socket};
 use super::http2::{WINDOW_OF_CONNECTION, Watched};
-use super::limits::{CONNECTION, REQUEST, STREAMS};
+use super::limits::{CONNECTION, REQUEST, STREAMS, Ticket};
 use super::proxy::Proxy;
+use super::proxy_protocol::read_client;
 use super::state::Gateway;
 use super::tls;
 use super::transit::Transit;
@@ -91,15 +93,38 @@ impl Server {
         }
     }
 
-    async fn serve(&self, stream: TcpStream, peer: SocketAddr, is_tls: bool) {
-        let peer = peer.ip().to_canonical();
-        let is_trusted = self.gateway.state.load().trusted.contains(peer);
-        let Some(ticket) = self.gateway.limits.admit(peer, is_trusted) else {
+    async fn serve(&self, mut stream: TcpStream, peer: SocketAddr, is_tls: bool) {
+        let Some((peer, ticket)) = self.admit(&mut stream, peer.ip().to_canonical()).await else {
             return;
         };
         let transit = Transit::new(ticket.place.clone());
         let link = Link::new(peer, ticket, transit.clone());
         transit.carry(pin!(self.talk(stream, link, is_tls))).await;
+    }
+
+    /// Returns the client's address and its share of the limits. A trusted proxy may name the client in a PROXY header.
+    async fn admit(&self, stream: &mut TcpStream, peer: IpAddr) -> Option<(IpAddr, Ticket)> {
+        let limits = &self.gateway.limits;
+        let is_trusted = |address| self.gateway.state.load().trusted.contains(address);
+        if !is_trusted(peer) {
+            return Some((peer, limits.admit(peer, false)?));
+        }
+        let ticket = limits.admit(peer, true)?;
+        let client = tokio::select! {
+            client = tokio::time::timeout(limits.times.head, read_client(stream)) => client.ok()?,
+            () = ticket.place.lost() => return None,
+        };
+        match client {
+            Ok(Some(client)) => Some((client, limits.admit(client, is_trusted(client))?)),
+            Ok(None) => Some((peer, ticket)),
+            Err(error) => {
+                // Other errors are routine: TCP health checks connect and close.
+                if error.kind() == ErrorKind::InvalidData {
+                    tracing::warn!(%peer, error = %chain(&error), "invalid PROXY protocol header");
+                }
+                None
+            }
+        }
     }
 
     async fn talk(&self, stream: TcpStream, link: Link, is_tls: bool) {

@@ -12,6 +12,7 @@ mod crowd;
 mod habits;
 mod labels;
 mod middlewares;
+mod proxy_protocol;
 mod requests;
 mod stage;
 mod task;

@@ -3,6 +3,7 @@
 //!
 //! The tests share the swarm. They print timings, but fail only if a guarantee is broken.
 
+mod balancer;
 mod certificates;
 mod changes;
 mod live;
@@ -28,6 +29,7 @@ fn main() -> ExitCode {
         routes::TESTS,
         stacks::TESTS,
         networks::TESTS,
+        balancer::TESTS,
         page::TESTS,
         certificates::TESTS,
         changes::TESTS,

@@ -235,6 +235,13 @@ pub const NEEDS: &[Need] = &[
     },
     Need {
         purpose: Purpose::Tests,
+        what: "HAProxy",
+        why: "sends the PROXY protocol to the gateway",
+        source: Source::Packages(&["haproxy"]),
+        is_there: || in_path("haproxy"),
+    },
+    Need {
+        purpose: Purpose::Tests,
         what: "jq and the AWS CLI",
         why: "the hooks for floating IPs use them",
         source: Source::Packages(&["jq", "awscli"]),

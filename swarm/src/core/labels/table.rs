@@ -118,7 +118,7 @@ pub const LABELS: &[Label] = &[
     label("skep.gateway.https-port", &[Gateway], Number(1, 65535), &[], "`443`",
         "The port that redirects lead to"),
     label("skep.gateway.trusted-ips", &[Gateway], Networks, &[""], "none",
-        "Proxies in front of the gateway, whose forwarding headers count"),
+        "Proxies in front of the gateway, whose forwarding and PROXY headers count"),
     label("skep.gateway.access-log", &[Gateway], Keyword, &["json", "off", ""], "`off`",
         "Logs one line for each request"),
     label("skep.gateway.acme", &[Gateway, Secret, Config], Text, &[], "`off`",

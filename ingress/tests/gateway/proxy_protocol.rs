@@ -1,0 +1,98 @@
+//! Tests who may send a PROXY header, and which limits then apply. `tests/tests/web/balancer.rs` tests with HAProxy.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::client::{raw, rest};
+use crate::stage::{Setting, Stage, until};
+use crate::task::{Task, feed};
+
+const HEADER: &str = "PROXY TCP4 203.0.113.7 192.0.2.1 4711 80\r\n";
+const REQUEST: &str =
+    "GET / HTTP/1.1\r\nHost: web.test\r\nX-Forwarded-For: 10.9.9.9\r\nConnection: close\r\n\r\n";
+
+async fn trusting(network: &str, setting: Setting, task: &Task) -> Stage {
+    let mut feed = feed(&[task]);
+    feed.settings
+        .insert("skep.gateway.trusted-ips".into(), network.into());
+    Stage::with(setting, feed).await
+}
+
+async fn send(stage: &Stage, text: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(stage.http()).await.unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
+    stream
+}
+
+#[tokio::test]
+async fn a_split_header_names_a_client_that_is_not_trusted_itself() {
+    let task = Task::new("a").await;
+    let stage = trusting("127.0.0.1", Setting::new(), &task).await;
+    let mut stream = send(&stage, &HEADER[..2]).await;
+    for piece in [&HEADER[2..20], &HEADER[20..], REQUEST] {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        stream.write_all(piece.as_bytes()).await.unwrap();
+    }
+    let response = rest(&mut stream).await;
+    assert!(
+        response.contains(r#""x-forwarded-for":["203.0.113.7"]"#),
+        "{response}"
+    );
+}
+
+#[tokio::test]
+async fn a_header_from_another_address_is_refused() {
+    let task = Task::new("a").await;
+    let stage = trusting("10.0.0.0/8", Setting::new(), &task).await;
+    let response = raw(stage.http(), &format!("{HEADER}{REQUEST}")).await;
+    assert!(response.starts_with("HTTP/1.1 400"), "{response}");
+}
+
+#[tokio::test]
+async fn invalid_and_truncated_headers_close_the_connection() {
+    let task = Task::new("a").await;
+    let stage = trusting("127.0.0.1", Setting::new(), &task).await;
+    let mut invalid = send(&stage, &format!("PROXY TCP4 x\r\n{REQUEST}")).await;
+    assert!(invalid.read_u8().await.is_err());
+    until(|| stage.log().contains("invalid PROXY protocol header")).await;
+    let mut truncated = send(&stage, "PROXY TCP4").await;
+    truncated.shutdown().await.unwrap();
+    assert!(truncated.read_u8().await.is_err());
+}
+
+#[tokio::test]
+async fn a_slow_header_times_out() {
+    let task = Task::new("a").await;
+    let stage = trusting(
+        "127.0.0.1",
+        Setting {
+            patience: Some(200),
+            ..Setting::new()
+        },
+        &task,
+    )
+    .await;
+    assert!(send(&stage, "PROXY TCP4").await.read_u8().await.is_err());
+}
+
+#[tokio::test]
+async fn connections_count_for_the_client_in_the_header() {
+    let task = Task::new("a").await;
+    let stage = trusting(
+        "127.0.0.1",
+        Setting {
+            connections: 1,
+            ..Setting::new()
+        },
+        &task,
+    )
+    .await;
+    let request = format!("{HEADER}GET / HTTP/1.1\r\nHost: web.test\r\n\r\n");
+    let mut first = send(&stage, &request).await;
+    first.read_u8().await.unwrap();
+    assert!(send(&stage, &request).await.read_u8().await.is_err());
+    let mut other = send(&stage, &request.replace("113.7", "113.8")).await;
+    other.read_u8().await.unwrap();
+}
