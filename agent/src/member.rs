@@ -16,6 +16,7 @@ use crate::logs::Logs;
 use crate::network::Leftover;
 use crate::{alerts, backups, certificates, copies, leases, metrics, moves, reconciler, session, ui};
 
+mod anycast;
 mod attachments;
 mod autostart;
 mod condition;
@@ -123,6 +124,7 @@ impl Member {
         if common.has_data_plane {
             self.spawn(network::run(common.clone(), view.clone(), is_new));
             self.spawn(network::follow_applied(view.clone()));
+            self.spawn(anycast::run(view.clone(), common.is_going_down.subscribe()));
         } else {
             self.spawn(network::apply_nothing(view.clone()));
         }

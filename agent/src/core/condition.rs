@@ -33,6 +33,8 @@ pub enum Part {
     Network,
     /// The tests between this node and others found faults.
     Reach,
+    /// The routes for BGP cannot be updated.
+    Anycast,
 }
 
 impl Part {
@@ -51,6 +53,10 @@ impl Part {
             Part::Metrics => Some((
                 "metrics",
                 "ss -ltnp shows who has the port. Choose another one: skep metrics on --listen PORT",
+            )),
+            Part::Anycast => Some((
+                "network-problem",
+                "the agent retries every second; see ip route show table 7946",
             )),
             _ => None,
         }

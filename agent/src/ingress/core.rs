@@ -2,12 +2,14 @@
 //!
 //! - [`home`]: which interface of this node an address belongs on;
 //! - [`announce`]: the ARP packets that announce an address, and when they are sent;
+//! - [`anycast`]: when this node withdraws its BGP routes;
 //! - [`carry`]: which addresses and routes the interfaces must get or lose;
 //! - [`ended`]: this node's ended tasks, which other nodes must stop using at once;
 //! - [`foreign`]: whether packets with another node's source address arrive;
 //! - [`shown`]: the holder of each address, for `skep ingress ls`.
 
 pub mod announce;
+pub mod anycast;
 pub mod carry;
 pub mod ended;
 pub mod foreign;

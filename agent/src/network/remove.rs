@@ -11,6 +11,7 @@ use super::core::fixed::NAMESPACE;
 use super::{Driver, NetworkError, tunnel};
 use crate::ingress::core::carry::changes;
 use crate::ingress::core::home::Homes;
+use crate::ingress::io::anycast;
 use crate::ingress::io::interfaces::Interfaces;
 use crate::io::blocking::in_place;
 use crate::io::docker::Engine;
@@ -72,9 +73,10 @@ pub async fn take_twins_away(engine: &Engine, driver: &Driver) -> Result<(), Twi
     result
 }
 
-/// Removes Skep's firewall tables, rules and node interfaces. Continues after errors and returns them.
+/// Removes Skep's firewall tables, rules, anycast routes and node interfaces. Continues after errors and returns them.
 pub async fn remove_host_objects(driver: &Driver) -> Vec<NetworkError> {
     let mut errors: Vec<NetworkError> = Vec::new();
+    errors.extend(anycast::remove().await.err().map(Into::into));
     errors.extend(nft::remove().await.err().map(Into::into));
     errors.extend(iptables::remove().await.err().map(Into::into));
     errors.extend(firewalld::remove().await.err().map(Into::into));

@@ -182,6 +182,7 @@ fn own_swarm(swarm: SwarmItem, node: &Node) -> SwarmItem {
         self_index: node.index,
         raft_id: node.raft_id,
         clock_ahead_s: node.clock_ahead_s,
+        is_drained: node.spec.availability() == Availability::Drain,
         ..swarm
     }
 }

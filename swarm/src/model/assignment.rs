@@ -83,6 +83,9 @@ pub struct SwarmItem {
     /// Absent: nodes serve no metrics.
     #[prost(message, optional, tag = "16")]
     pub metrics: Option<MetricsItem>,
+    /// This node's availability is `drain`.
+    #[prost(bool, tag = "17")]
+    pub is_drained: bool,
 }
 
 /// How every node serves metrics for Prometheus (`skep metrics on`).

@@ -1,5 +1,6 @@
 //! Tests ingress in routed networks, where ARP moves no address. `cloud/fixture.rs` builds the network.
 
+mod bgp;
 mod fixture;
 mod floating;
 
@@ -8,5 +9,5 @@ use std::process::ExitCode;
 use skep_tests::suite;
 
 pub fn run() -> ExitCode {
-    suite::run(fixture::Cloud::build, floating::TESTS)
+    suite::run(fixture::Cloud::build, &[bgp::TESTS, floating::TESTS].concat())
 }

@@ -12,12 +12,13 @@ use crate::step;
 
 const POLICY: &str = "/usr/sbin/policy-rc.d";
 /// Packages that would start a daemon at each boot: the program by which one sees that it is there already, and its units.
-const DAEMONS: [(&str, &str, &[&str]); 5] = [
+const DAEMONS: [(&str, &str, &[&str]); 6] = [
     (
         "docker.io",
         "dockerd",
         &["docker.service", "docker.socket", "containerd.service"],
     ),
+    ("bird2", "bird", &["bird.service"]),
     ("haproxy", "haproxy", &["haproxy.service"]),
     ("nginx", "nginx", &["nginx.service"]),
     ("caddy", "caddy", &["caddy.service"]),

@@ -242,6 +242,13 @@ pub const NEEDS: &[Need] = &[
     },
     Need {
         purpose: Purpose::Tests,
+        what: "BIRD",
+        why: "exports the agent's anycast routes by BGP",
+        source: Source::Packages(&["bird2"]),
+        is_there: || in_path("bird"),
+    },
+    Need {
+        purpose: Purpose::Tests,
         what: "jq and the AWS CLI",
         why: "the hooks for floating IPs use them",
         source: Source::Packages(&["jq", "awscli"]),
