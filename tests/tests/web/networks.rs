@@ -1,9 +1,9 @@
 //! Tests that the running gateway joins the network of each routed service, even if that network is encrypted. The gateway must not
 //! prevent the removal of these networks.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use skep_tests::suite::Test;
-use skep_tests::swarm;
+use skep_tests::{swarm, until};
 
 use super::PATIENCE;
 use super::stage::Stage;
@@ -38,7 +38,7 @@ fn it_joins_networks_and_leaves_them(stage: &Stage) -> Result<()> {
         "--label",
         "skep.http.port=80",
         "--label",
-        "skep.http.routers.vault.rule=Host(`vault.example.com`)",
+        "skep.http.routers.vault.rule=Host(`vault.example.com`) || Host(`skep-gateway`)",
     ];
     stage.docker(&[&create[..], &labels, &["skep-test"]].concat())?;
     stage.wait_for("http://vault.example.com/", 200)?;
@@ -46,10 +46,26 @@ fn it_joins_networks_and_leaves_them(stage: &Stage) -> Result<()> {
         swarm::containers(&stage.cluster, "skep-gateway")? == gateways,
         "the gateways were replaced"
     );
+    containers_reach_the_gateway_by_name(stage)?;
     // As `docker stack rm` does it: the network goes right after the service.
     stage.remove(&["vault"])?;
     stage.docker(&["network", "rm", "secret"])?;
     swarm::wait_for_removal(&stage.cluster, "vault", PATIENCE)?;
     stage.wait_for("http://vault.example.com/", 404)?;
+    Ok(())
+}
+
+/// A tunnel such as cloudflared needs a name for its origin.
+fn containers_reach_the_gateway_by_name(stage: &Stage) -> Result<()> {
+    let tasks = swarm::containers(&stage.cluster, "vault")?;
+    let task = tasks.first().context("vault has no task")?;
+    let node = stage.node(task.node);
+    until("responses of skep-gateway", PATIENCE, || {
+        let addresses = swarm::resolve(node, task.hostname(), "skep-gateway")?;
+        ensure!(addresses.len() == 3, "{addresses:?}");
+        let hosts = swarm::ask(node, task.hostname(), "http://skep-gateway:8080/", 10)?;
+        ensure!(hosts == [task.hostname().to_string()].into(), "{hosts:?}");
+        Ok(Some(()))
+    })?;
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Lists the DNS names of one task: its container's name, short id and host name. `agent/src/core/names.rs` adds the service's names.
 
+use crate::core::gateway::is_gateway_task;
 use crate::core::state::{ClusterState, task_name};
 use crate::core::template::{TemplateValues, expand};
 use crate::model::Task;
@@ -14,6 +15,8 @@ pub fn of_task(state: &ClusterState, task: &Task) -> Vec<String> {
     let mut names = vec![task_name(task)];
     names.extend(short_id.map(str::to_string));
     names.extend(hostname(state, task));
+    // The gateway has no VIP on the networks that it joins for routes, so its tasks share the service's name.
+    names.extend(is_gateway_task(task).then(|| task.service.name.clone()));
     names
 }
 
