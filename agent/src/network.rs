@@ -17,6 +17,7 @@
 //! - [`reach`]: the task that tests the network to other nodes;
 //! - [`tunnel`]: the task that maintains the WireGuard devices of encrypted networks;
 //! - [`resolvers`]: the DNS listeners inside containers;
+//! - `ingress_ipv6`: adds IPv6 to running containers for the clients of published ports;
 //! - `zones`: the DNS server for clients outside the swarm, which runs if the swarm has DNS zones;
 //! - `twins`: the Engine's local networks, one for each of the swarm's networks that is used here;
 //! - `watching`: reports this node's connections while `skep flows` runs;
@@ -29,6 +30,7 @@ pub mod driver;
 mod error;
 mod flow_routes;
 mod flows;
+mod ingress_ipv6;
 mod inputs;
 pub mod io;
 mod keeper;

@@ -29,6 +29,7 @@ pub mod gateway;
 mod generic;
 mod indexes;
 pub mod ingress;
+pub mod ingress_ipv6;
 pub mod labels;
 pub mod level;
 pub mod metrics;

@@ -1,4 +1,4 @@
-//! Implements `skep ingress` with its subcommands `ls`, `move`, `allow` and `address`. Sets how long `move` waits for the target node
+//! Implements `skep ingress` with its subcommands `ls`, `move`, `allow`, `ipv6` and `address`. Sets how long `move` waits for the target node
 //! to take over the ingress address. The table columns are in `cli/show.rs`.
 
 use std::time::Duration;
@@ -16,6 +16,7 @@ const MOVE_DEADLINE: Duration = Duration::from_secs(20);
 /// How long a cloud provider may take after that.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
+const IPV6_PAGE: &str = "ingress/ipv6";
 
 #[derive(Debug, Subcommand)]
 pub enum IngressCommand {
@@ -38,6 +39,14 @@ pub enum IngressCommand {
         /// Everybody
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Show or set whether published ports accept IPv6 clients. A service's label skep.ingress.ipv6 comes first
+    Ipv6 {
+        /// The new default for all services. No task restarts
+        #[arg(value_parser = ["on", "off"])]
+        state: Option<String>,
         #[command(flatten)]
         output: Output,
     },
@@ -92,6 +101,15 @@ pub async fn run(command: IngressCommand) -> anyhow::Result<()> {
             }
             let answer = allow(&networks).await?;
             output.output.print(&answer, show::allowed)
+        }
+        IngressCommand::Ipv6 { state, output } => {
+            let answer = match state {
+                Some(state) => {
+                    tell(Method::POST, IPV6_PAGE, Some(&json!({"enabled": state == "on"}))).await?
+                }
+                None => ask(IPV6_PAGE).await?,
+            };
+            output.output.print(&answer, show::ingress_ipv6)
         }
         IngressCommand::Address { command } => match command {
             AddressCommand::Add {

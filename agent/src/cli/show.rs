@@ -168,6 +168,22 @@ pub fn allowed(answer: &Value) -> String {
     shown.to_string()
 }
 
+/// Lists the services that accept IPv6 clients, and those that do not.
+pub fn ingress_ipv6(answer: &Value) -> String {
+    let state = |row: &Value| if row["enabled"] == true { "on" } else { "off" };
+    let mut shown = table(&["SERVICE", "IPV6"]);
+    for row in list(&answer["services"]) {
+        shown.add_row([text(&row["service"]), state(row).to_string()]);
+    }
+    shown.add_row(["(default)", state(answer)]);
+    if answer["enabled"] != true {
+        return shown.to_string();
+    }
+    format!(
+        "{shown}\nTasks must listen on [::]. 'skep status' warns about services that listen only on IPv4."
+    )
+}
+
 fn or_none(addresses: &Value, shown: &Table) -> String {
     match list(addresses) {
         [] => "no ingress address: add one with 'skep ingress address add ADDRESS/PREFIX'".to_string(),

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 const ESTABLISHED: u8 = 1;
 const SYN_RECV: u8 = 3;
 const FIN_WAIT1: u8 = 4;
+/// Also the state of a UDP socket that is not connected.
+const CLOSE: u8 = 7;
 const CLOSE_WAIT: u8 = 8;
 const LAST_ACK: u8 = 9;
 const LISTEN: u8 = 10;
@@ -38,6 +40,13 @@ pub fn read(tcp: &str, tcp6: &str) -> Sockets {
         served: served.count(),
         listening: listening.filter(|l| !l.loopback).map(|l| l.port).collect(),
     }
+}
+
+/// Returns the ports in one TCP or UDP table that accept clients from outside the container.
+pub fn server_ports(table: &str) -> BTreeSet<u16> {
+    let lines = table.lines().filter_map(line);
+    let servers = lines.filter(|line| matches!(line.state, LISTEN | CLOSE) && !line.loopback);
+    servers.map(|line| line.port).collect()
 }
 
 struct Line {

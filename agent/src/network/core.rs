@@ -7,6 +7,7 @@
 //! - [`wire`]: the requests and answers between Docker and a network driver.
 //! - [`records`]: the driver's saved state, and the checks of Docker's requests.
 //! - [`ports`]: the published ports of the swarm.
+//! - [`ingress_ipv6`]: the local containers that serve IPv6 clients.
 //! - [`host_ports`]: the ports that single containers publish.
 //! - [`bridges`]: `docker_gwbridge`, and the bridges that containers may reach.
 //! - [`probe_keys`]: the keys that sign probes.
@@ -34,6 +35,7 @@ pub mod crowding;
 pub mod firewall;
 pub mod fixed;
 pub mod host_ports;
+pub mod ingress_ipv6;
 pub mod limits;
 pub mod links;
 pub mod losses;

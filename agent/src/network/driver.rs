@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::core::autostart::{NOT_APPLIED, NOT_UP};
 use crate::core::causes::chain;
-use crate::network::core::fixed::RESOLVER;
+use crate::network::core::fixed::{MIN_MTU_V6, RESOLVER};
 use crate::network::core::host_ports::PortRecord;
 use crate::network::core::links::{Snapshot, network_mtu};
 use crate::network::core::ports::published_ports;
@@ -41,9 +41,6 @@ const PLANE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// An exited container loses its namespace within this time. If the namespace lasts longer, the container is still running.
 const ENDED_WITHIN: Duration = Duration::from_millis(300);
-
-/// The smallest MTU that IPv6 allows, in bytes (RFC 8200, section 5).
-const MIN_MTU_V6: u32 = 1280;
 
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {

@@ -41,6 +41,7 @@ use crate::network::core::tables::{self, Inputs};
 use crate::network::core::uplinks::{other_addresses, primary_addresses, source_address, uplinks};
 use crate::network::core::{limits, passing, problems, source_ports};
 use crate::network::driver::{ApplyRequest, Driver};
+use crate::network::ingress_ipv6::IngressIpv6;
 use crate::network::io::guard::Guards;
 use crate::network::io::links::NodeLinks;
 use crate::network::io::namespace::Namespace;
@@ -162,6 +163,7 @@ pub struct Keeper {
     pub sources: Sources,
     pub sinks: Sinks,
     pub guards: Guards,
+    pub ingress_ipv6: IngressIpv6,
     pub zones: zones::Keeper,
     pub resolvers: Resolvers,
     /// The script of the nftables table that is currently installed; empty if the table's state is unknown.
@@ -315,6 +317,10 @@ impl Keeper {
         let mtu = *self.sinks.mtu.borrow();
         let tunnel = self.sources.tunnel.borrow_and_update().clone();
         problems.extend(tunnel.problem);
+        let locals = self
+            .ingress_ipv6
+            .sync(&desired.items, &locals, self.driver.links(), &snapshot, problems)
+            .await;
         let inputs = Inputs {
             items: &desired.items,
             alive: &alive,

@@ -13,6 +13,7 @@ use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::core::fixed::{NAMESPACE, RESOLVER};
+use super::ingress_ipv6::IngressIpv6;
 use super::keeper::{Keeper, Sinks, Sources, datapath_config};
 use super::resolvers::Resolvers;
 use super::{
@@ -130,6 +131,7 @@ pub async fn start(
         sources,
         sinks,
         guards: Guards::default(),
+        ingress_ipv6: IngressIpv6::new(&driver.locals().borrow()),
         zones,
         resolvers,
         firewall: String::new(),

@@ -1,15 +1,15 @@
-//! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves ingress addresses. Also serves `/skep/ingress/allow`, which
-//! controls who may connect to published ports. `swarm/src/core/apply/ingress.rs` and `swarm/src/core/check/ingress.rs` check the
-//! changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
+//! Serves `/skep/ingress/addresses`, which lists, adds, removes and moves ingress addresses. Also serves `/skep/ingress/allow` and
+//! `/skep/ingress/ipv6`, which control who may connect to published ports. `swarm/src/core/apply/ingress.rs` and
+//! `swarm/src/core/check/ingress.rs` check the changes. The agent's endpoint `/skep/ingress` shows which node holds each address.
 
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::json;
-use skep_swarm::core::allow;
 use skep_swarm::core::ingress::bare_text;
-use skep_swarm::core::state::node_name;
+use skep_swarm::core::state::{node_name, uses_ingress};
+use skep_swarm::core::{allow, ingress_ipv6};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{Change, CreateIngressAddress, MoveIngressAddress, RemoveIngressAddress};
 
@@ -93,4 +93,32 @@ pub async fn allow(api: &Api, body: Incoming) -> Answer {
     let value = (!networks.is_empty()).then(|| words(&networks).join(","));
     set_label(api, allow::LABEL, value).await?;
     allowed(api).await
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Ipv6Body {
+    enabled: bool,
+}
+
+/// `GET /skep/ingress/ipv6`: the swarm's default, and the result for each service with a port in the routing mesh.
+pub async fn ipv6(api: &Api) -> Answer {
+    let (_, state) = api.fresh_state().await?;
+    let mut services: Vec<_> = state
+        .services
+        .values()
+        .filter(|service| uses_ingress(&service.ports))
+        .collect();
+    services.sort_by_key(|service| &service.spec.name);
+    let services = services.into_iter().map(
+        |service| json!({"service": service.spec.name, "enabled": ingress_ipv6::is_enabled(&state, service)}),
+    );
+    ok(&json!({"enabled": ingress_ipv6::default(&state), "services": services.collect::<Vec<_>>()}))
+}
+
+/// `POST /skep/ingress/ipv6`: sets the swarm's default. Responds like `GET`.
+pub async fn set_ipv6(api: &Api, body: Incoming) -> Answer {
+    let body: Ipv6Body = read_own_json(body).await?;
+    set_label(api, ingress_ipv6::LABEL, Some(body.enabled.to_string())).await?;
+    ipv6(api).await
 }

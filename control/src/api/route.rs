@@ -56,6 +56,8 @@ pub async fn answer(api: &Arc<Api>, request: Request<Incoming>) -> Answer {
             ],
         ) => swarm_path(api, method.as_str(), &segments, call, &query).await,
         (_, ["skep", "ingress", "addresses", ..]) => ingress_path(api, &method, &segments[3..], call).await,
+        ("GET", ["skep", "ingress", "ipv6"]) => ingress::ipv6(api).await,
+        ("POST", ["skep", "ingress", "ipv6"]) => ingress::set_ipv6(api, call.request.into_body()).await,
         ("GET", ["skep", "ingress", "allow"]) => ingress::allowed(api).await,
         ("POST", ["skep", "ingress", "allow"]) => ingress::allow(api, call.request.into_body()).await,
         ("GET", ["skep", "swarm", "encrypt"]) => swarm::encryption(api).await,

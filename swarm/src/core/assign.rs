@@ -21,8 +21,8 @@ use super::ports::fill_dynamic;
 use super::state::*;
 use super::volumes::is_live;
 use super::{
-    affinity, gateway, ingress, metrics, moves, payload, rollout, root, sources, trust, volume_backups,
-    volume_copies, volumes, zones,
+    affinity, gateway, ingress, ingress_ipv6, metrics, moves, payload, rollout, root, sources, trust,
+    volume_backups, volume_copies, volumes, zones,
 };
 use crate::model::*;
 
@@ -228,6 +228,7 @@ fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
         return None;
     }
     let ingress = state.ingress()?;
+    let has_ipv6 = ingress_ipv6::is_enabled(state, service);
     let ports = service
         .ports
         .iter()
@@ -237,7 +238,10 @@ fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
         let draining = in_tables(state, task).filter(|_| !attachment.addresses.is_empty())?;
         Some(PublishedTask {
             task_id: task.id.clone(),
-            addresses: attachment.addresses.clone(),
+            addresses: match has_ipv6 {
+                true => ingress_ipv6::dual_stack(&attachment.addresses),
+                false => attachment.addresses.clone(),
+            },
             node_index: node_index(state, &task.node_id),
             draining,
         })
@@ -251,7 +255,7 @@ fn published(state: &ClusterState, service: &Service) -> Option<PublishedItem> {
         ingress_vni: ingress.vni,
         mode: ingress::mode_of(&service.spec).unwrap_or(IngressMode::Mesh) as i32,
         ingress_address: ingress::scope_of(service).map(Address::from),
-        has_ipv6: ingress.ipam.iter().any(|c| c.is_ipv6()),
+        has_ipv6,
         allowed: Limits::read(state).of(&service.spec.labels),
         by_client: affinity::is_by_client(&service.spec),
     })

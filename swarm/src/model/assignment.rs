@@ -144,7 +144,7 @@ pub struct PublishedItem {
     /// addresses that no service asks for by name.
     #[prost(message, optional, tag = "8")]
     pub ingress_address: Option<Address>,
-    /// The ingress network has IPv6, so IPv6 clients get an answer even while no task runs.
+    /// The ports accept IPv6 clients (`skep.ingress.ipv6`).
     #[prost(bool, tag = "9")]
     pub has_ipv6: bool,
     /// Networks of the clients that may connect from outside; empty: everybody may.

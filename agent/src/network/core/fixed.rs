@@ -16,3 +16,5 @@ pub const NAMESPACE: &str = "tunnel.net";
 pub const VXLAN_PORT: u16 = 4789;
 /// The protocol number that marks Skep's routes (`RTPROT`) and ingress addresses (`IFA_PROTO`). `RTPROT` numbers above 4 are free.
 pub const PROTOCOL: u8 = 0x53;
+/// The smallest MTU that IPv6 allows, in bytes (RFC 8200, section 5).
+pub const MIN_MTU_V6: u32 = 1280;

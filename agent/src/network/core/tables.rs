@@ -14,6 +14,7 @@ use skep_ebpf_loader::{
     EndpointEntry, LocalEndpoint, NetworkEntry, NodeEntry, PublishedEntry, PublishedTask, ServiceEntry,
     Tables, UplinkEntry, published,
 };
+use skep_swarm::core::ingress_ipv6;
 use skep_swarm::model::{
     Address, EndpointItem, IngressMode, IpamConfig, Items, MTU_OPTION, NetworkItem, PortConfig, PublishMode,
     PublishedItem, ip_of, v4, v6,
@@ -111,6 +112,8 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
             Err(problem) => built.problems.push(problem),
         }
     }
+    let derived = derived_ingress_entry(inputs, &built.tables.networks);
+    built.tables.networks.extend(derived);
     built.tables.mesh_encrypted = is_mesh_encrypted(inputs.items);
     built.tables.metrics_port = metrics_port(inputs.items);
     built.tables.uplinks = inputs.uplinks.to_vec();
@@ -191,6 +194,21 @@ fn network_entries(network: &NetworkItem, mtu: u32) -> Result<Vec<NetworkEntry>,
     families
         .map(|subnets| network_entry(network, &subnets, mtu))
         .collect()
+}
+
+/// Returns the IPv6 entry for an ingress network without an IPv6 subnet, if a local container has a derived address there.
+fn derived_ingress_entry(inputs: &Inputs<'_>, entries: &[NetworkEntry]) -> Option<NetworkEntry> {
+    let mut locals = inputs.locals.values();
+    let local = locals.find(|local| local.address_v6 == Some(ingress_ipv6::derive(local.address)))?;
+    let ipv4 = entries
+        .iter()
+        .find(|entry| entry.ingress && entry.vni == local.vni)?;
+    Some(NetworkEntry {
+        subnet: ingress_ipv6::SUBNET.into(),
+        more_subnets: false,
+        gateway: ingress_ipv6::GATEWAY.into(),
+        ..*ipv4
+    })
 }
 
 /// Builds the entry for one address family. All `subnets` belong to that family and use the first subnet's gateway.

@@ -6,6 +6,7 @@ use std::mem::take;
 use std::net::{IpAddr, SocketAddr};
 
 use skep_ebpf_loader::Seen;
+use skep_swarm::core::ingress_ipv6::dual_stack;
 use skep_swarm::model::{Flow, FlowEnd, Items, NetworkItem, PublishMode, Timestamp, ip_of};
 
 use crate::network::core::ports::protocol_of;
@@ -128,7 +129,7 @@ impl<'a> Names<'a> {
                 node: self.node(swarm.self_index),
             };
             for network in &task.networks {
-                for address in &network.addresses {
+                for address in dual_stack(&network.addresses) {
                     self.known
                         .insert((&network.network_id, address.ip()), who.clone());
                 }

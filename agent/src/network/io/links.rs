@@ -1,6 +1,7 @@
 //! Makes and removes the interfaces, addresses and routes of the node and its containers, through rtnetlink. Creating the VXLAN device
 //! fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
 
+mod ingress_ipv6;
 pub mod read;
 mod repair;
 mod tunnel;

@@ -1,12 +1,16 @@
 //! Opens DNS sockets inside a container and redirects its queries to them. Undoes that when the container leaves the swarm's networks.
-//! The nftables rules are in `network/core/sandbox.rs`.
+//! The nftables rules are in `network/core/sandbox.rs`. Also finds the ports on which a container listens only for IPv4.
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::path::Path;
 
 use skep_dns::{ServerError, Sockets};
-use skep_plumbing::FileError;
+use skep_plumbing::{FileContext, FileError, or_empty};
 
 use crate::core::causes::chain;
+use crate::core::sockets::server_ports;
+use crate::network::core::ports::{Port, protocol_name};
 use crate::network::core::sandbox::{LISTEN_ADDRESS, names_table, no_names_table};
 use crate::network::io::tool::ToolError;
 use crate::network::io::{namespace, nft};
@@ -63,4 +67,30 @@ pub async fn release_names(namespace: &Path) -> Result<(), SandboxError> {
 
 async fn release(namespace: &Path) -> Result<(), SandboxError> {
     Ok(nft::apply_inside(namespace, "let go of a container's names", no_names_table()).await?)
+}
+
+/// Returns those of `ports` for which the container has an IPv4 socket, but no IPv6 socket.
+///
+/// # Errors
+/// When the namespace cannot be entered, or its socket tables cannot be read.
+pub fn ipv4_only_ports(namespace: &Path, ports: &BTreeSet<Port>) -> Result<BTreeSet<Port>, FileError> {
+    let read = |table: &str| {
+        let path = Path::new("/proc/thread-self/net").join(table);
+        // A kernel without IPv6 has no tables for it.
+        let text = or_empty(fs::read_to_string(&path)).on_file("read", &path)?;
+        Ok::<_, FileError>(server_ports(&text))
+    };
+    namespace::inside(namespace, || {
+        let mut found = BTreeSet::new();
+        for protocol in BTreeSet::from_iter(ports.iter().map(|port| port.protocol)) {
+            let table = protocol_name(protocol);
+            let mut numbers = read(table)?;
+            numbers.retain(|&number| ports.contains(&Port { protocol, number }));
+            if !numbers.is_empty() {
+                let ipv6 = read(&format!("{table}6"))?;
+                found.extend(numbers.difference(&ipv6).map(|&number| Port { protocol, number }));
+            }
+        }
+        Ok(found)
+    })?
 }

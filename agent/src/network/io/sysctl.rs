@@ -30,6 +30,17 @@ pub fn container_facing(interface: &str) -> Result<(), FileError> {
     Ok(())
 }
 
+/// Turns IPv6 on or off for an interface in the calling thread's namespace.
+///
+/// # Errors
+/// When the setting cannot be written.
+pub fn set_ipv6(interface: &str, enabled: bool) -> Result<(), FileError> {
+    let path = Path::new("/proc/sys/net/ipv6/conf")
+        .join(interface)
+        .join("disable_ipv6");
+    write(path, if enabled { "0" } else { "1" })
+}
+
 /// Sets whether packets from 127.0.0.0/8 may leave by the interface. Redirected loopback connections need this, because their source
 /// address is replaced only after routing.
 ///

@@ -40,6 +40,8 @@ pub const LABELS: &[Label] = &[
         "[Who may connect](ingress.md#who-may-connect) to published ports"),
     label("skep.ingress.allow.keep", &[Service], Bool, &[], "`false`",
         "An update that has neither this label nor `skep.ingress.allow` keeps both. `skep migrate` sets it"),
+    label("skep.ingress.ipv6", &[Service, Swarm], Bool, &[], "the swarm's value, else whether the ingress network has IPv6",
+        "Published ports accept [IPv6 clients](ingress.md#ipv6-clients). `skep ingress ipv6` sets it on the swarm"),
     label("skep.ingress.mode", &[Service], Keyword, &["mesh", "dsr", "local"], "`mesh`",
         "[How replies travel](ingress.md#how-replies-travel) from published ports"),
     label("skep.ingress.affinity", &[Service], Keyword, &["client", "none"], "`none`; `client` for a gateway without `trusted-ips`",
