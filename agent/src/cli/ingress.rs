@@ -61,7 +61,7 @@ pub enum IngressCommand {
 pub enum AddressCommand {
     /// Add an address to the swarm: one node holds it, another one when that node dies
     Add {
-        /// With prefix length, e.g. 192.168.50.100/24
+        /// With prefix length, e.g. 192.168.50.100/24 or 2001:db8::100/64
         #[arg(value_name = "ADDRESS/PREFIX")]
         address: String,
         /// Interface that carries it on every node; by default the one in the same network, or else that of the default route (public
@@ -151,6 +151,11 @@ async fn add(address: &str, interface: Option<&str>, nodes: &[String]) -> anyhow
     let body = json!({"address": address, "interface": interface.unwrap_or(""), "constraints": nodes});
     let made = tell(Method::POST, "ingress/addresses", Some(&body)).await?;
     say!("{}", made["address"].as_str().unwrap_or(address));
+    if address.contains(':') && ask(IPV6_PAGE).await?["enabled"] != true {
+        eprintln!(
+            "Published ports do not accept IPv6 clients by default. To change that, run 'skep ingress ipv6 on'."
+        );
+    }
     Ok(())
 }
 

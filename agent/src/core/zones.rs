@@ -162,7 +162,9 @@ impl Scene<'_> {
     /// The addresses on which all published ports answer. Ingress addresses outlive nodes, so the nodes' own addresses are used only
     /// for an address family that has no ingress address.
     fn everywhere(&self, has_v6: bool) -> Vec<IpAddr> {
-        let shared: Vec<IpAddr> = shared(self.items).collect();
+        let shared: Vec<IpAddr> = shared(self.items)
+            .filter(|address| has_v6 || address.is_ipv4())
+            .collect();
         let nodes = self.living().flat_map(|node| self.of_node(node, has_v6));
         let is_missing =
             |address: &IpAddr| !shared.iter().any(|shared| shared.is_ipv4() == address.is_ipv4());

@@ -1,7 +1,7 @@
 //! The rules of ingress addresses, as pure functions without clocks or sockets.
 //!
 //! - [`home`]: which interface of this node an address belongs on;
-//! - [`announce`]: the ARP packets that announce an address, and when they are sent;
+//! - [`announce`]: the packets that announce an address, and when they are sent;
 //! - [`anycast`]: when this node withdraws its BGP routes;
 //! - [`carry`]: which addresses and routes the interfaces must get or lose;
 //! - [`ended`]: this node's ended tasks, which other nodes must stop using at once;

@@ -103,7 +103,9 @@ fn places(state: &ClusterState, listen: IpAddr) -> BTreeSet<IpAddr> {
         |address: &&Arc<IngressAddress>| address.owners.iter().all(|owner| indexes.contains(owner));
     let moving = state.ingress_addresses.values().filter(is_theirs);
     let all = own.chain(moving.map(|address| bare_text(address)));
-    all.filter_map(|address| address.parse().ok()).collect()
+    let all = all.filter_map(|address| address.parse::<IpAddr>().ok());
+    all.filter(|address| listen.is_ipv6() || address.is_ipv4())
+        .collect()
 }
 
 fn is_manager(node: &Node) -> bool {

@@ -321,6 +321,7 @@ fn need_ipv6(tables: &Tables) -> bool {
     let mut networks = tables.networks.iter();
     !tables.published_v6.is_empty()
         || tables.nodes.iter().any(|node| node.underlay.is_ipv6())
+        || tables.ingress.iter().any(|entry| entry.address.is_ipv6())
         || networks.any(|network| network.subnet.addr().is_ipv6())
 }
 

@@ -318,7 +318,7 @@ fn an_address_that_cannot_be_is_refused(stage: &Stage) -> Result<()> {
     for (address, word) in [
         ("192.168.50.100/24", "exists"),
         ("192.168.50.101", "prefix"),
-        ("fd00::1/64", "IPv6"),
+        ("fe80::1/64", "global"),
     ] {
         let error = node.skep_output(&[&add[..], &[address]].concat())?.refused()?;
         ensure!(error.contains(word), "{address}: {error}");

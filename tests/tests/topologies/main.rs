@@ -1,6 +1,7 @@
 //! Runs the same checks on the kinds of host networks that users have. `table.rs` lists them, as does docs/host-networks.md.
 
 mod checks;
+mod dual_stack;
 mod fixture;
 mod local;
 mod repair;
@@ -11,6 +12,7 @@ use std::process::ExitCode;
 use skep_tests::suite::{self, Test};
 
 const TESTS: &[Test<()>] = &[
+    ("dual_stack", |()| dual_stack::run()),
     ("flat", |()| checks::run(&table::FLAT)),
     ("routed", |()| checks::run(&table::ROUTED)),
     ("vpn", |()| checks::run(&table::VPN)),

@@ -1,7 +1,8 @@
-//! Schedules the ARP announcements that a node sends after it takes over an ingress address. Also encodes ARP packets (RFC 826),
-//! including the request that tests a router. `ingress/io/sink.rs` and `ingress/io/router.rs` send the packets.
+//! Schedules the announcements that a node sends after it takes over an ingress address. Also encodes ARP packets (RFC 826),
+//! including the request that tests a router, and neighbour advertisements (RFC 4861).
+//! `ingress/io/sink.rs` and `ingress/io/router.rs` send the packets.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 /// Ethernet header and ARP packet for IPv4.
@@ -37,8 +38,53 @@ pub fn due(nth: usize) -> Option<Duration> {
     (after <= LAST).then_some(after)
 }
 
+/// Returns the frames that tell all neighbours that `address` is now at `mac`.
+pub fn announcements(mac: [u8; 6], address: IpAddr) -> Vec<Vec<u8>> {
+    match address {
+        IpAddr::V4(address) => announcement(mac, address).map(Vec::from).into(),
+        IpAddr::V6(address) => vec![advertisement(mac, address)],
+    }
+}
+
+/// Builds an unsolicited neighbour advertisement (RFC 4861, 7.2.6).
+fn advertisement(mac: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
+    const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+    const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+    const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
+    const ICMPV6: u8 = 58;
+    const HOP_LIMIT: u8 = 255;
+    const ADVERTISEMENT: u8 = 136;
+    const OVERRIDE: u8 = 0x20;
+    const TARGET_MAC_OPTION: [u8; 2] = [2, 1];
+
+    let icmp_header = [ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0];
+    let mut message = [&icmp_header[..], &address.octets(), &TARGET_MAC_OPTION, &mac].concat();
+    let length = message.len() as u8;
+    let addresses = [address.octets(), ALL_NODES.octets()].concat();
+    let sum = checksum(&[&addresses[..], &[0, length, 0, ICMPV6], &message].concat());
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    let ip_header = [0x60, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT];
+    [
+        &ALL_NODES_MAC[..],
+        &mac,
+        &ETHERTYPE_IPV6,
+        &ip_header,
+        &addresses,
+        &message,
+    ]
+    .concat()
+}
+
+/// Computes the Internet checksum (RFC 1071) of an even number of bytes.
+fn checksum(bytes: &[u8]) -> u16 {
+    !bytes.as_chunks::<2>().0.iter().fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    })
+}
+
 /// The announcement in both forms: some receivers renew their entry on a request, some on a reply (RFC 5944, 4.6).
-pub fn announcement(mac: [u8; 6], address: Ipv4Addr) -> [[u8; LENGTH]; 2] {
+fn announcement(mac: [u8; 6], address: Ipv4Addr) -> [[u8; LENGTH]; 2] {
     [
         frame(BROADCAST, REQUEST, (mac, address), (NOBODY, address)),
         frame(BROADCAST, REPLY, (mac, address), (mac, address)),

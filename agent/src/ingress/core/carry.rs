@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use crate::ingress::core::home::Homes;
 
@@ -13,17 +13,17 @@ use crate::ingress::core::home::Homes;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing {
     pub addresses: BTreeSet<(u32, IpAddr)>,
-    pub routes: BTreeSet<(u32, Ipv4Net)>,
+    pub routes: BTreeSet<(u32, IpNet)>,
 }
 
 /// One change. They are made in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    AddRoute(u32, Ipv4Net),
+    AddRoute(u32, IpNet),
     /// Adds it or lengthens its life.
     Carry(u32, IpAddr),
     PutDown(u32, IpAddr),
-    RemoveRoute(u32, Ipv4Net),
+    RemoveRoute(u32, IpNet),
 }
 
 /// What to change so that this node carries the addresses of `held` (indexes of leases) and no others. An address that
@@ -76,7 +76,7 @@ mod tests {
                 carrier: true,
                 own: None,
                 router: None,
-                route: routed.then(|| Ipv4Net::new(Ipv4Addr::new(10, n, 0, 0), 24).unwrap()),
+                route: routed.then(|| IpNet::new(Ipv4Addr::new(10, n, 0, 0).into(), 24).unwrap()),
             };
             let home = Home {
                 address: IpAddr::from([10, n, 0, 9]),

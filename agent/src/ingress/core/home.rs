@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use skep_ebpf_loader::IngressEntry;
 use skep_probe::Held;
 use skep_swarm::model::{IngressAddressItem, Items, ProviderState};
@@ -54,7 +54,7 @@ pub struct Interface {
     /// Router of the default route that leads out of it.
     pub router: Option<Ipv4Addr>,
     /// The address's subnet, where no address of this node makes the kernel know the way to it.
-    pub route: Option<Ipv4Net>,
+    pub route: Option<IpNet>,
 }
 
 /// By index of the lease.
@@ -70,8 +70,16 @@ pub fn homes(
     let (mut homes, mut problems) = (Homes::new(), Vec::new());
     for item in items.ingress_addresses.values() {
         let (address, subnet) = (item.address.ip(), item.address.net());
-        let link = choose(item, subnet, snapshot, data_path_address);
-        if link.is_none() && !item.interface.is_empty() && item.owners.contains(&self_index) {
+        let mut link = choose(item, subnet, snapshot, data_path_address);
+        // A running interface with IPv6 has at least a link-local address.
+        let lacks_ipv6 = |link: &Link| link.running && !link.addresses.iter().any(IpAddr::is_ipv6);
+        if let Some(link) = link.take_if(|link| address.is_ipv6() && lacks_ipv6(link)) {
+            let problem = format!(
+                "this node cannot hold ingress address {address}: {} has no IPv6",
+                link.name
+            );
+            problems.extend(item.owners.contains(&self_index).then_some(problem));
+        } else if link.is_none() && !item.interface.is_empty() && item.owners.contains(&self_index) {
             let name = &item.interface;
             problems.push(format!(
                 "this node cannot hold ingress address {address}: it has no interface {name}"
@@ -167,10 +175,7 @@ fn interface(link: &Link, subnet: IpNet, snapshot: &Snapshot) -> Option<Interfac
         .iter()
         .flat_map(|link| &link.subnets)
         .any(|known| known.contains(&subnet.addr()));
-    let route = match subnet {
-        IpNet::V4(subnet) if !is_known && subnet.prefix_len() < 32 => Some(subnet.trunc()),
-        _ => None,
-    };
+    let route = (!is_known && subnet.prefix_len() < subnet.max_prefix_len()).then(|| subnet.trunc());
     Some(Interface {
         index: link.index,
         name: link.name.clone(),
@@ -294,6 +299,16 @@ mod tests {
         assert_eq!(
             problems,
             ["this node cannot hold ingress address 192.168.50.100: it has no interface eth7"]
+        );
+    }
+
+    #[test]
+    fn an_ipv6_address_needs_an_interface_with_ipv6() {
+        let (home, problems) = home("2001:db8::100/64", "eth1");
+        assert_eq!(home.interface, None);
+        assert_eq!(
+            problems,
+            ["this node cannot hold ingress address 2001:db8::100: eth1 has no IPv6"]
         );
     }
 

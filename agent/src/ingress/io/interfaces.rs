@@ -1,10 +1,10 @@
 //! Adds and removes ingress addresses and routes through rtnetlink. Sets the metric of the routes, and how long an address stays after
 //! the agent dies. `ingress/core/carry.rs` decides which changes to make.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures_util::TryStreamExt;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use netlink_packet_route::address::{
     AddressAttribute, AddressFlags, AddressMessage, AddressProtocol, CacheInfo,
 };
@@ -45,9 +45,14 @@ impl Interfaces {
     pub async fn standing(&self) -> Result<Standing, LinkError> {
         let addresses = self.0.address().get().execute().try_collect::<Vec<_>>();
         let addresses = addresses.await.map_err(links::change("list", "addresses"))?;
-        let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        let routes = self.0.route().get(all).execute().try_collect::<Vec<_>>();
-        let routes = routes.await.map_err(links::change("list", "routes"))?;
+        let mut routes = Vec::new();
+        for all in [
+            RouteMessageBuilder::<Ipv4Addr>::new().build(),
+            RouteMessageBuilder::<Ipv6Addr>::new().build(),
+        ] {
+            let found = self.0.route().get(all).execute().try_collect::<Vec<_>>();
+            routes.extend(found.await.map_err(links::change("list", "routes"))?);
+        }
         let ours = addresses.iter().filter(|message| is_of_the_swarm(message));
         Ok(Standing {
             addresses: ours
@@ -106,7 +111,7 @@ impl Interfaces {
         request.execute().await
     }
 
-    async fn add_route(&self, at: u32, subnet: Ipv4Net) -> Result<(), rtnetlink::Error> {
+    async fn add_route(&self, at: u32, subnet: IpNet) -> Result<(), rtnetlink::Error> {
         self.0.route().add(route(at, subnet)).replace().execute().await
     }
 }
@@ -125,10 +130,13 @@ fn message(at: u32, address: IpAddr) -> AddressMessage {
     life.ifa_valid = LIFE_S;
     // Deprecated from the start: the node's own connections do not leave from it.
     life.ifa_preferred = 0;
+    // Duplicate address detection would delay a takeover, and fail while the previous holder still has the address.
+    let mut flags = AddressFlags::Noprefixroute;
+    flags.set(AddressFlags::Nodad, address.is_ipv6());
     message.attributes = vec![
         AddressAttribute::Local(address),
         AddressAttribute::Address(address),
-        AddressAttribute::Flags(AddressFlags::Noprefixroute),
+        AddressAttribute::Flags(flags),
         AddressAttribute::CacheInfo(life),
         AddressAttribute::Protocol(AddressProtocol::Other(PROTOCOL)),
     ];
@@ -142,18 +150,25 @@ const fn length(address: IpAddr) -> u8 {
     }
 }
 
-fn route(at: u32, subnet: Ipv4Net) -> RouteMessage {
-    RouteMessageBuilder::<Ipv4Addr>::new()
-        .destination_prefix(subnet.network(), subnet.prefix_len())
-        .output_interface(at)
-        .scope(RouteScope::Link)
-        .protocol(RouteProtocol::Other(PROTOCOL))
-        .priority(METRIC)
-        .build()
+fn route(at: u32, subnet: IpNet) -> RouteMessage {
+    let mut route = match subnet {
+        IpNet::V4(subnet) => RouteMessageBuilder::<Ipv4Addr>::new()
+            .destination_prefix(subnet.network(), subnet.prefix_len())
+            .scope(RouteScope::Link)
+            .build(),
+        IpNet::V6(subnet) => RouteMessageBuilder::<Ipv6Addr>::new()
+            .destination_prefix(subnet.network(), subnet.prefix_len())
+            .build(),
+    };
+    route.header.protocol = RouteProtocol::Other(PROTOCOL);
+    route
+        .attributes
+        .extend([RouteAttribute::Oif(at), RouteAttribute::Priority(METRIC)]);
+    route
 }
 
 /// Those of ingress addresses, told by their metric: other routes of ours lead to containers.
-fn read_route(message: &RouteMessage) -> Option<(u32, Ipv4Net)> {
+fn read_route(message: &RouteMessage) -> Option<(u32, IpNet)> {
     let length = message.header.destination_prefix_length;
     let is_ours = message.header.protocol == RouteProtocol::Other(PROTOCOL)
         && message.header.kind == RouteType::Unicast
@@ -162,11 +177,12 @@ fn read_route(message: &RouteMessage) -> Option<(u32, Ipv4Net)> {
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Oif(index) => at = Some(*index),
-            RouteAttribute::Destination(RouteAddress::Inet(address)) => subnet = Some(*address),
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => subnet = Some(IpAddr::V4(*address)),
+            RouteAttribute::Destination(RouteAddress::Inet6(address)) => subnet = Some(IpAddr::V6(*address)),
             _ => {}
         }
     }
-    is_ours.then_some((at?, Ipv4Net::new(subnet?, length).ok()?))
+    is_ours.then_some((at?, IpNet::new(subnet?, length).ok()?))
 }
 
 fn gone(result: Result<(), rtnetlink::Error>, code: i32) -> Result<(), rtnetlink::Error> {

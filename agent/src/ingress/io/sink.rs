@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::ingress::LocalIngress;
-use crate::ingress::core::announce::{announcement, due};
+use crate::ingress::core::announce::{announcements, due};
 use crate::ingress::core::home::Interface;
 use crate::ingress::io::provider::{Lease, Leases};
 use crate::ingress::io::raw::RawSocket;
@@ -88,7 +88,7 @@ impl Sink for NodeSink {
         if let Err(error) = written {
             self.fault(format!("holder of {} not told: {error}", home.address));
         }
-        let (IpAddr::V4(address), Some(interface)) = (home.address, &home.interface) else {
+        let Some(interface) = &home.interface else {
             return;
         };
         if own_until_ns.is_none() {
@@ -106,7 +106,7 @@ impl Sink for NodeSink {
             told.times += 1;
         }
         if told.times != times {
-            self.announce(&local_ingress, interface, address);
+            self.announce(&local_ingress, interface, home.address);
         }
     }
 
@@ -157,14 +157,14 @@ impl NodeSink {
             .send_if_modified(|leases| leases.remove(&index).is_some());
     }
 
-    fn announce(&self, local_ingress: &LocalIngress, interface: &Interface, address: std::net::Ipv4Addr) {
+    fn announce(&self, local_ingress: &LocalIngress, interface: &Interface, address: IpAddr) {
         let Some(device) = local_ingress.devices.get(&interface.index) else {
             return self.fault(format!(
                 "{address} not announced: interface {} is gone",
                 interface.name
             ));
         };
-        for frame in announcement(interface.mac, address) {
+        for frame in announcements(interface.mac, address) {
             if let Err(error) = self.socket.send(device, &frame) {
                 self.fault(format!("{address} not announced: {error}"));
             }

@@ -117,7 +117,13 @@ pub fn chain(tables: &Tables) -> String {
     };
     let (of_dedicated, of_others) = (rules(true), rules(false));
     let dedicated = tables.ingress.iter().filter(|entry| entry.dedicated);
-    let dedicated = accept_v4("ip daddr", dedicated.map(|entry| entry.address));
+    let dedicated = dedicated.map(|entry| entry.address);
+    let dedicated_v6 = set(dedicated
+        .clone()
+        .filter(IpAddr::is_ipv6)
+        .map(|address| address.to_string()));
+    let mut dedicated = accept_v4("ip daddr", dedicated);
+    dedicated.extend(dedicated_v6.map(|addresses| format!("\t\tip6 daddr {addresses} accept\n")));
     let uplinks = interfaces(tables.uplinks.iter());
     let primary = interfaces(tables.uplinks.iter().filter(|uplink| !uplink.is_secondary));
     let nodes = tables.nodes.iter().map(|node| node.underlay);
@@ -164,7 +170,8 @@ fn accept_v4(field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
 fn rule((place, protocol): (Place, Protocol), lists: &BTreeMap<u16, usize>) -> String {
     const TYPES: &str = "fib daddr type { local, broadcast, anycast, multicast }";
     let destination = match place {
-        Place::Address(address) => format!("ip daddr {address}"),
+        Place::Address(IpAddr::V4(address)) => format!("ip daddr {address}"),
+        Place::Address(IpAddr::V6(address)) => format!("ip6 daddr {address}"),
         Place::V4 => format!("meta nfproto ipv4 {TYPES}"),
         Place::V6 => format!("meta nfproto ipv6 {TYPES}"),
     };

@@ -132,7 +132,7 @@ pub fn build(inputs: &Inputs<'_>) -> Built {
         if in_mesh.contains(&key(&entry)) {
             continue;
         }
-        if entry.ingress_address.is_none() {
+        if entry.ingress_address.is_none_or(|address| address.is_ipv6()) {
             built.tables.published_v6.push(entry.clone());
         }
         built.tables.published.push(entry);
@@ -340,8 +340,9 @@ fn publish(inputs: &Inputs<'_>, published: &PublishedItem, built: &mut Built) {
         return;
     };
     let tasks_v4 = published_tasks(inputs, published, |addresses| v4(addresses).map(Into::into));
-    // A port that is tied to an ingress address answers only on that address, so it gets no IPv6 entry.
-    let tasks_v6 = (published.has_ipv6 && published.ingress_address.is_none())
+    // A port that is tied to an IPv6 address needs its IPv4 entry too, because the node's own processes connect by IPv4.
+    let tasks_v6 = published
+        .has_ipv6
         .then(|| published_tasks(inputs, published, |addresses| v6(addresses).map(Into::into)));
     let allowed = limits::networks(&published.allowed);
     let ports = published.ports.iter();

@@ -107,7 +107,7 @@ pub fn keyed(tables: &Tables) -> Vec<Keyed<'_>> {
         .flat_map(|entry| keyed_v4(entry, &stand_ins));
     let v6 = tables.published_v6.iter().map(|entry| {
         let key = PublishedKey {
-            address: Address::default(),
+            address: entry.ingress_address.map_or_else(Address::default, address),
             protocol: u16::from(entry.protocol.number()) | PUBLISHED_V6,
             port_be: entry.published_port.to_be(),
         };
@@ -124,7 +124,9 @@ fn keyed_v4<'a>(
     let named = entry.ingress_address;
     let stand_in = named.and_then(|named| stand_ins.get(&named));
     let addresses = [
-        Some(named.map(address).unwrap_or_default()),
+        named.map_or(Some(Address::default()), |named| {
+            named.is_ipv4().then(|| address(named))
+        }),
         stand_in.map(|stand_in| address(IpAddr::V4(*stand_in))),
     ];
     addresses.into_iter().flatten().map(move |address| {

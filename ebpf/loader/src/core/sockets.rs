@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use skep_ebpf_common::{Address, LocalAddressValue, STAND_INS, STAND_INS_COUNT};
+use skep_ebpf_common::{Address, LocalAddressValue, STAND_INS, STAND_INS_COUNT, published};
 
 use crate::core::contents::address;
 use crate::tables::{IngressEntry, Tables};
@@ -12,30 +12,28 @@ use crate::tables::{IngressEntry, Tables};
 /// What stands for each dedicated ingress address in the traffic of nodes' own sockets. All nodes that know the same addresses say the same; another
 /// address changes what is there only if both want the same place.
 pub fn stand_ins(ingress: &[IngressEntry]) -> BTreeMap<IpAddr, Ipv4Addr> {
-    let dedicated: BTreeSet<Ipv4Addr> = ingress
+    let dedicated: BTreeSet<IpAddr> = ingress
         .iter()
         .filter(|entry| entry.dedicated)
-        .filter_map(|entry| match entry.address {
-            IpAddr::V4(address) => Some(address),
-            IpAddr::V6(_) => None,
-        })
+        .map(|entry| entry.address)
         .collect();
     let mut taken = BTreeSet::new();
     let mut found = BTreeMap::new();
     for address in dedicated {
         // Fibonacci hashing: neighbouring addresses are spread.
-        let home = u32::from(address).wrapping_mul(0x9e37_79b1);
+        let home = u32::from_be(self::address(address).words_be[3]).wrapping_mul(0x9e37_79b1);
         let places = (0..STAND_INS_COUNT).map(|step| home.wrapping_add(step) % STAND_INS_COUNT);
         // With all of them taken the address is reached by the wire alone, as another host's.
         if let Some(place) = places.into_iter().find(|place| taken.insert(*place)) {
             let stand_in = u32::from(Ipv4Addr::from(STAND_INS)) + place;
-            found.insert(IpAddr::V4(address), Ipv4Addr::from(stand_in));
+            found.insert(address, Ipv4Addr::from(stand_in));
         }
     }
     found
 }
 
-/// Every address of the node, whatever interface it is on, and the swarm's ingress addresses, whoever holds them now.
+/// Every address of the node, whatever interface it is on, and the swarm's ingress addresses, whoever holds them now. IPv6
+/// addresses count only while the routing mesh accepts IPv6 clients.
 pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, LocalAddressValue> {
     let uplinks = tables.uplinks.iter().flat_map(|uplink| {
         let outside = u32::from(!uplink.is_secondary);
@@ -44,10 +42,14 @@ pub fn local_addresses(tables: &Tables, mesh: Ipv4Addr) -> BTreeMap<Address, Loc
     let stand_ins = stand_ins(&tables.ingress);
     let shared = tables.ingress.iter().map(|entry| (&entry.address, 1));
     let others = tables.other_addresses.iter().map(|other| (other, 0));
+    let has_ipv6 = tables
+        .published_v6
+        .iter()
+        .any(|entry| entry.flags & published::HOST == 0);
     others
         .chain(uplinks)
         .chain(shared)
-        .filter(|(found, _)| found.is_ipv4())
+        .filter(|(found, _)| found.is_ipv4() || has_ipv6)
         .map(|(found, outside)| {
             let stand_in = stand_ins.get(found).unwrap_or(&mesh);
             let stand_in_be = u32::from_ne_bytes(stand_in.octets());

@@ -4,10 +4,10 @@
 //!
 //! The planner ranks the nodes for each address. A ranking is dropped if the address has changed since the plan was made.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 
 use super::entry::{Answer, At};
 use crate::core::ingress::{self, ADDRESS_LABEL, Behind, MODE_LABEL, address_of, mode_of};
@@ -43,18 +43,18 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateIngressAddress) -> Ans
     };
     state.ingress_addresses.insert(c.id.clone(), Arc::new(record));
     Ok(Applied {
-        address: Some(IpNet::from(address).into()),
+        address: Some(address.into()),
         ..Default::default()
     })
 }
 
-fn checked(state: &ClusterState, spec: &IngressAddressSpec) -> Result<Ipv4Net, Refused> {
+fn checked(state: &ClusterState, spec: &IngressAddressSpec) -> Result<IpNet, Refused> {
     let text = &spec.address;
-    let net: Ipv4Net = text
+    let net: IpNet = text
         .parse()
         .map_err(|_| invalid(format!("invalid ingress address '{text}'")))?;
     let address = net.addr();
-    if state.ingress_address(address.into()).is_some() {
+    if state.ingress_address(address).is_some() {
         return Err(duplicate("ingress address", &address.to_string()));
     }
     if let Some(node) = state.nodes.values().find(|n| has(n, address)) {
@@ -63,7 +63,7 @@ fn checked(state: &ClusterState, spec: &IngressAddressSpec) -> Result<Ipv4Net, R
     }
     if let Some((subnet, name)) = address::subnets(state)
         .into_iter()
-        .find(|(s, _)| s.contains(&IpAddr::from(address)))
+        .find(|(s, _)| s.contains(&address))
     {
         return Err(invalid(format!(
             "{address} lies in {subnet}, a subnet of network {name}: clients could not reach it"
@@ -72,7 +72,7 @@ fn checked(state: &ClusterState, spec: &IngressAddressSpec) -> Result<Ipv4Net, R
     Ok(net)
 }
 
-fn has(node: &Node, address: Ipv4Addr) -> bool {
+fn has(node: &Node, address: IpAddr) -> bool {
     let of_node = [&node.address, &node.data_path_address];
     of_node.iter().any(|text| text.parse() == Ok(address))
 }

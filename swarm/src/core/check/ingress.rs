@@ -1,12 +1,13 @@
 //! Refuses ingress addresses with an invalid prefix, interface or constraint.
 //! `core/apply/ingress.rs` checks for conflicts with nodes and networks.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::{IpNet, Ipv6Net};
 
+use crate::core::address::{is_host, is_routable};
 use crate::core::constraint;
-use crate::core::refusal::{invalid, refuse};
+use crate::core::refusal::invalid;
 use crate::model::*;
 
 /// The maximum length of a network interface's name, without the final zero byte (IFNAMSIZ, linux/if.h).
@@ -22,8 +23,8 @@ pub fn spec(spec: &IngressAddressSpec) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Parses an ingress address, which must be a valid host address in its subnet.
-fn address(text: &str) -> Result<Ipv4Net, Refused> {
+/// Checks that an ingress address is a valid host address in its subnet.
+fn address(text: &str) -> Result<(), Refused> {
     let no_cidr = || {
         invalid(format!(
             "invalid ingress address '{text}': expected an address with its prefix length, such as 192.168.50.100/24"
@@ -31,8 +32,7 @@ fn address(text: &str) -> Result<Ipv4Net, Refused> {
     };
     let net = match text.parse::<IpNet>() {
         Ok(IpNet::V4(net)) => net,
-        Ok(IpNet::V6(_)) => return Err(no_ipv6()),
-        Err(_) if matches!(text.parse(), Ok(IpAddr::V6(_))) => return Err(no_ipv6()),
+        Ok(IpNet::V6(net)) => return address_v6(net),
         Err(_) => return Err(no_cidr()),
     };
     let address = net.addr();
@@ -63,14 +63,20 @@ fn address(text: &str) -> Result<Ipv4Net, Refused> {
     if net.prefix_len() < 31 && edges.contains(&address) {
         return not(&format!("no host's address in {}", net.trunc()));
     }
-    Ok(net)
+    Ok(())
 }
 
-fn no_ipv6() -> Refused {
-    refuse(
-        Code::Unimplemented,
-        "IPv6 ingress addresses are not supported yet",
-    )
+fn address_v6(net: Ipv6Net) -> Result<(), Refused> {
+    let reason = if !is_routable(&net.addr().into()) {
+        "it must be a global (2000::/3) or unique local (fc00::/7) address"
+    } else if net.prefix_len() < 32 {
+        "its prefix must be /32 to /128"
+    } else if !is_host(&net.into(), net.addr().into()) {
+        "the first address of a subnet is reserved for routers"
+    } else {
+        return Ok(());
+    };
+    Err(invalid(format!("invalid ingress address {net}: {reason}")))
 }
 
 fn interface(name: &str) -> Result<(), Refused> {

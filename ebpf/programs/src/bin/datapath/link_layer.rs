@@ -1,8 +1,8 @@
 //! Hides the differences between uplinks: Ethernet, bridges, VLAN trunks, and devices without a link-layer header.
 //!
 //! IP packets for a bridge are handled on its ports. With `bridge-nf-call-iptables`, the kernel translates their addresses before they
-//! reach the bridge's own ingress hook (net/bridge/br_netfilter_hooks.c). ARP is handled on the bridge, because a request must still
-//! reach the other ports.
+//! reach the bridge's own ingress hook (net/bridge/br_netfilter_hooks.c). ARP and neighbour solicitations are handled on the bridge,
+//! because they must still reach the other ports.
 
 use aya_ebpf::bindings::__sk_buff;
 use skep_ebpf_common::{
@@ -12,6 +12,7 @@ use skep_ebpf_programs::headers::ETHERTYPE_ARP;
 use skep_ebpf_programs::packet::Packet;
 
 use crate::maps::UPLINKS;
+use crate::neighbour::is_solicitation;
 use crate::skb::Skb;
 
 /// A result of [`normalize`]: the program must pass the packet on.
@@ -31,12 +32,14 @@ pub extern "C" fn normalize(context: *mut __sk_buff) -> u32 {
     let Some(uplink) = (unsafe { UPLINKS.get(skb.ifindex()) }) else {
         return 0;
     };
-    let is_arp = skb.ethertype() == ETHERTYPE_ARP;
-    if uplink.flags & UPLINK_BRIDGE != 0 && !is_arp {
+    let is_bridged = uplink.flags & (UPLINK_BRIDGE | UPLINK_BRIDGE_PORT) != 0;
+    let is_discovery =
+        skb.ethertype() == ETHERTYPE_ARP || (is_bridged && skb.is_ipv6() && is_solicitation(skb));
+    if uplink.flags & UPLINK_BRIDGE != 0 && !is_discovery {
         return IGNORE;
     }
     if uplink.flags & UPLINK_BRIDGE_PORT != 0 {
-        if is_arp
+        if is_discovery
             || !skb
                 .load::<6>(0)
                 .is_ok_and(|mac| as_number(mac) == as_number(uplink.bridge_mac))

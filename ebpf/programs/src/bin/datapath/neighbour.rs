@@ -1,20 +1,29 @@
 //! Answers IPv6 neighbour discovery requests from containers. Drops forged neighbour messages, router advertisements and redirects.
+//! Also keeps a node without the lease from answering for an ingress address.
 //! See `src/neighbour.rs` for the message format, and `arp.rs` for IPv4.
 
-use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, SIDE_V6, SourceKey};
+use skep_ebpf_common::{Address, DropReason, GATEWAY_MAC, OWN_INGRESS, SIDE_V6, SourceKey};
+use skep_ebpf_programs::family::Ip;
+use skep_ebpf_programs::headers::ICMPV6;
 use skep_ebpf_programs::neighbour::{
     ADVERTISEMENT, ANSWER, REDIRECT, ROUTER_ADVERTISEMENT, SOLICITATION, advertise, target,
 };
-use skep_ebpf_programs::packet::Packet;
+use skep_ebpf_programs::packet::{L3, Packet};
 
-use crate::maps::{ENDPOINTS, NETWORKS, SOURCES};
+use crate::arp::{now_ns, until_ns};
+use crate::maps::{ENDPOINTS, NETWORKS, OWN_ADDRESSES, SOURCES};
 use crate::send::{endpoint_key, into_peer, set_macs};
 use crate::skb::Skb;
-use crate::verdict::{Code, drop};
+use crate::verdict::{Code, PASS, UNDECIDED, drop};
 use crate::work::Work;
 
 /// First 16 bits of link-local addresses that containers give themselves.
 const LINK_LOCAL: [u8; 2] = [0xfe, 0x80];
+
+/// Offsets in a frame without extension headers.
+const NEXT_HEADER_OFFSET: usize = L3 + 6;
+const TYPE_OFFSET: usize = L3 + Address::HEADER;
+const TARGET_OFFSET: usize = TYPE_OFFSET + 8;
 
 /// The frame's sender is the container itself; `work.network` is the interface's. Probes of one's own address and announcements are swallowed:
 /// addresses are given out once.
@@ -50,6 +59,36 @@ pub fn from_container(skb: &mut Skb, work: &mut Work<Address>) -> Code {
         return drop(DropReason::NeighbourUnknown);
     }
     answer(skb, &target, &asker)
+}
+
+/// Whether an IPv6 packet is a neighbour solicitation without extension headers.
+#[inline(always)]
+pub fn is_solicitation(skb: &Skb) -> bool {
+    // The compiler packs the result of `load` into a register that is undefined after an error, which the verifier refuses.
+    let mut byte = [0];
+    skb.load_into(NEXT_HEADER_OFFSET, &mut byte).is_ok()
+        && byte[0] == ICMPV6
+        && skb.load_into(TYPE_OFFSET, &mut byte).is_ok()
+        && byte[0] == SOLICITATION
+}
+
+/// Handles a solicitation from outside, and leaves other packets undecided. The holder's kernel answers for an ingress address. A node
+/// whose agent hangs keeps the address for longer than its lease, so its kernel must not see the solicitation.
+#[inline(never)]
+pub fn from_uplink(skb: &mut Skb) -> Code {
+    if !is_solicitation(skb) {
+        return UNDECIDED;
+    }
+    let mut target = Address::default();
+    if skb.load_long_address(TARGET_OFFSET, &mut target).is_err() {
+        return PASS;
+    }
+    // SAFETY: plain numbers that user space replaces as a whole.
+    let is_ingress = unsafe { OWN_ADDRESSES.get(target) }.is_some_and(|own| own.flags & OWN_INGRESS != 0);
+    if is_ingress && until_ns(target) <= now_ns() {
+        return drop(DropReason::IngressArp);
+    }
+    PASS
 }
 
 #[inline(always)]

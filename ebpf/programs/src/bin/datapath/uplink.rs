@@ -18,7 +18,7 @@ use crate::send::leads_to_container;
 use crate::skb::Skb;
 use crate::verdict::{Code, PASS, UNDECIDED, drop, refuse};
 use crate::work::{BACK_PLAIN, Work};
-use crate::{allowed, arp, flows, knock, mesh, passed, reply};
+use crate::{allowed, arp, flows, knock, mesh, neighbour, passed, reply};
 
 /// Where the payload of a datagram begins, behind an IP header without options.
 const FOREIGN_PAYLOAD: usize = 20 + 8;
@@ -39,6 +39,12 @@ pub fn run<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     }
     if read_headers(skb, work) == 0 {
         return PASS;
+    }
+    if A::SIDE != 0 && work.headers.protocol == A::ICMP {
+        let code = neighbour::from_uplink(skb);
+        if code != UNDECIDED {
+            return code;
+        }
     }
     let form = work.headers.form;
     // SAFETY: plain numbers that user space replaces as a whole.
