@@ -15,6 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::core::condition::{Condition, Part};
 use crate::core::desired::Desired;
+use crate::core::nat::Nat;
 use crate::core::reports::Statuses;
 use crate::core::setting::Setting;
 use crate::docker_socket;
@@ -98,6 +99,8 @@ pub struct View {
     pub data_path_address: String,
     /// `host:port` of this node's manager, if it has or gets one.
     pub advertise: String,
+    /// Set if the data path address is behind one-to-one NAT.
+    pub nat: Option<Nat>,
     /// See [`Common::has_data_plane`].
     pub has_data_plane: bool,
     pub credentials: Credentials,
@@ -137,12 +140,23 @@ pub struct View {
 }
 
 impl View {
+    /// Records that the node is behind NAT. The addresses must be set already.
+    pub fn set_nat(&mut self, nat: Nat) {
+        self.nat = Some(nat);
+        self.credentials.own_manager = nat
+            .local_manager(&self.advertise)
+            .map(|local| (self.advertise.clone(), local.to_string()));
+        self.client = Arc::new(NodeClient::new(self.credentials.clone()));
+        self.note(|condition| condition.local_address = nat.local.to_string());
+    }
+
     /// Empty channels, and no addresses.
     pub fn new(identity: Identity, managers: Managers, clock: Clock) -> View {
         let (node_id, cluster_id) = (identity.node_id.clone(), identity.cluster_id.clone());
         let (identity, managers) = (watch::Sender::new(identity), watch::Sender::new(managers));
         let credentials = Credentials {
             identity: identity.subscribe(),
+            own_manager: None,
             managers: managers.subscribe(),
             clock,
         };
@@ -156,6 +170,7 @@ impl View {
             address: String::new(),
             data_path_address: String::new(),
             advertise: String::new(),
+            nat: None,
             has_data_plane: true,
             client: Arc::new(NodeClient::new(credentials.clone())),
             credentials,

@@ -19,6 +19,7 @@
 //! - [`address`]: which address a node joins a swarm with.
 //! - [`card`]: which address replaces one that is gone.
 //! - [`own_addresses`]: which addresses a member takes on a new host.
+//! - [`nat`]: the public and the local address of a node behind one-to-one NAT.
 //! - [`local_networks`]: which networks a node has besides the swarm's.
 
 pub mod address;
@@ -33,6 +34,7 @@ pub mod leftover;
 pub mod listing;
 pub mod local_networks;
 pub mod names;
+pub mod nat;
 pub mod own_addresses;
 pub mod payloads;
 pub mod plan;

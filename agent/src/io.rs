@@ -10,6 +10,7 @@
 //! - [`old_swarm`]: removes what Docker's own Swarm mode leaves on the host.
 //! - [`seen`]: the newest Raft index that this node heard of, on disk.
 //! - [`sockets`]: a container's TCP sockets.
+//! - [`nat`]: detects and stores that this node is behind one-to-one NAT.
 //! - [`system`]: host facts: interfaces, names, capabilities.
 //! - [`systemd`]: starts and stops units.
 //! - [`task_files`]: a task's files, such as its secrets and configs.
@@ -23,6 +24,7 @@ pub mod dynamic_ports;
 pub mod ledger;
 pub mod local_networks;
 pub mod memory;
+pub mod nat;
 pub mod old_swarm;
 pub mod seen;
 pub mod sockets;

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use crate::common::{Common, View};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
-use crate::io::local_networks;
+use crate::io::{local_networks, nat};
 use crate::logs::Logs;
 use crate::network::Leftover;
 use crate::{alerts, backups, certificates, copies, leases, metrics, moves, reconciler, session, ui};
@@ -60,13 +60,16 @@ pub struct Member {
 
 impl Member {
     pub fn start(common: &Common, start: Start) -> Member {
-        let view = View {
+        let mut view = View {
             address: start.address,
             data_path_address: start.data_path_address,
             advertise: start.advertise,
             has_data_plane: common.has_data_plane,
             ..View::new(start.identity, start.managers, common.clock.clone())
         };
+        if let Some(nat) = nat::load(&common.state_dir) {
+            view.set_nat(nat);
+        }
         view.desired.send_replace(Desired {
             node_id: view.node_id.clone(),
             ..start.desired

@@ -19,7 +19,12 @@ const LOOK: Duration = Duration::from_millis(200);
 #[derive(Debug, Subcommand)]
 pub enum SwarmCommand {
     /// Show which overlay networks are encrypted, or say which shall be
-    Encrypt { which: Option<Which> },
+    Encrypt {
+        which: Option<Which>,
+        /// With "asked": accept unencrypted traffic between public addresses, and stop warning about it
+        #[arg(long, requires = "which")]
+        allow_public: bool,
+    },
     /// Tell this node where a manager is now, after addresses have changed or a backup was restored
     Reconnect {
         /// The manager's address, with its port if that is not 2377
@@ -46,19 +51,22 @@ pub enum Which {
 /// When the agent cannot be reached, or refuses.
 pub async fn run(command: SwarmCommand) -> anyhow::Result<()> {
     match command {
-        SwarmCommand::Encrypt { which } => encrypt(which).await,
+        SwarmCommand::Encrypt { which, allow_public } => encrypt(which, allow_public).await,
         SwarmCommand::Reconnect { manager, addresses } => restore::reconnect(manager, addresses).await,
         SwarmCommand::Token { command } => token::run(command).await,
     }
 }
 
-async fn encrypt(which: Option<Which>) -> anyhow::Result<()> {
+async fn encrypt(which: Option<Which>, allow_public: bool) -> anyhow::Result<()> {
     let page = "swarm/encrypt";
     let answer = match which {
         None => ask(page).await?,
+        Some(Which::Always) if allow_public => {
+            bail!("--allow-public has no effect if all networks are encrypted")
+        }
         Some(which) => {
-            let always = json!({"always": which == Which::Always});
-            let answer = tell(Method::POST, page, Some(&always)).await?;
+            let body = json!({"always": which == Which::Always, "allow_public": allow_public});
+            let answer = tell(Method::POST, page, Some(&body)).await?;
             if which == Which::Always {
                 eprintln!("nodes now reach each other by UDP 7947 and 7948, which must be open between them");
             }
@@ -66,6 +74,9 @@ async fn encrypt(which: Option<Which>) -> anyhow::Result<()> {
         }
     };
     say!("{}", show::encryption(&answer));
+    if answer["allow_public"] == true {
+        say!("unencrypted traffic between public addresses is accepted");
+    }
     Ok(())
 }
 

@@ -70,6 +70,8 @@ pub struct Condition {
     problems: BTreeMap<Part, Vec<String>>,
     /// Networks that this node has besides the swarm's, as CIDR texts.
     pub local_networks: Vec<String>,
+    /// See [`NodeDescription::local_address`].
+    pub local_address: String,
     /// Whether packets with another node's source address arrive here, as a [`skep_swarm::model::Dsr`] and in words.
     pub dsr: (i32, String),
     /// Largest IP packet, in bytes, that containers of other nodes can send here; 0 until the network is up.
@@ -115,6 +117,7 @@ impl Condition {
         Hello {
             description: engine.map(|engine| NodeDescription {
                 local_networks: self.local_networks.clone(),
+                local_address: self.local_address.clone(),
                 dsr: self.dsr.0,
                 dsr_text: self.dsr.1.clone(),
                 mtu: self.mtu,

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use skep_control::AddressOptions;
 
 use super::address::{self, AddressError, Interface};
+use super::nat::{Nat, local_address};
 
 /// What the docker command sends without `--listen-addr`.
 const NO_LISTEN_OPTION: &str = "0.0.0.0:2377";
@@ -41,9 +42,10 @@ pub fn is_here(address: IpAddr, interfaces: &[Interface]) -> bool {
 
 impl OwnAddresses {
     /// Whether the advertised address belongs to another host. An address that a router translates was never on a card (`had_card`),
-    /// and is kept as long as the data path address is on this host.
-    fn is_lost(&self, had_card: bool, interfaces: &[Interface]) -> bool {
-        !is_here(self.advertise.ip(), interfaces) && (had_card || !is_here(self.data_path, interfaces))
+    /// and is kept as long as the local data path address is on this host.
+    fn is_lost(&self, had_card: bool, nat: Option<Nat>, interfaces: &[Interface]) -> bool {
+        !is_here(self.advertise.ip(), interfaces)
+            && (had_card || !is_here(local_address(nat, self.data_path), interfaces))
     }
 
     /// Returns the node's new addresses. A lost address is replaced by `preferred`, or else by the only address of this host.
@@ -54,6 +56,7 @@ impl OwnAddresses {
         &self,
         options: &AddressOptions,
         had_card: bool,
+        nat: Option<Nat>,
         preferred: Option<IpAddr>,
         interfaces: &[Interface],
     ) -> Result<OwnAddresses, OwnError> {
@@ -69,7 +72,7 @@ impl OwnAddresses {
         let advertise = if !options.advertise.is_empty() {
             let named = address::advertise(&options.advertise, port, interfaces);
             named.map_err(|e| e.of(AddressError::Unspecified))?.into()
-        } else if self.is_lost(had_card, interfaces) {
+        } else if self.is_lost(had_card, nat, interfaces) {
             let listening = named_listen
                 .map(|listen| listen.ip())
                 .filter(|ip| !ip.is_unspecified());
@@ -93,10 +96,14 @@ impl OwnAddresses {
         });
         let data_path = match options.data_path.as_str() {
             "" if follows(self.data_path) => advertise.ip(),
+            "" if self.data_path == self.advertise.ip() && !here(self.data_path) => advertise.ip(),
             "" => self.data_path,
             text => address::data_path(text, interfaces)?,
         };
-        if !here(data_path) {
+        // Only the user can tell a translated address from a lost one.
+        let is_named =
+            !options.data_path.is_empty() || (!options.advertise.is_empty() && data_path == advertise.ip());
+        if !is_named && !here(local_address(nat, data_path)) {
             return Err(OwnError::DataPath(data_path));
         }
         Ok(OwnAddresses {
@@ -131,7 +138,12 @@ mod tests {
         };
         let interfaces: Vec<Interface> = host.iter().enumerate().map(card).collect();
         let had_card = !stored.advertise.to_string().starts_with("203.");
-        let next = stored.next(&options, had_card, None, &interfaces)?;
+        let nat = Nat {
+            public: [203, 0, 113, 1].into(),
+            local: [10, 0, 0, 1].into(),
+            listen_port: 2377,
+        };
+        let next = stored.next(&options, had_card, Some(nat), None, &interfaces)?;
         Ok(format!("{} {} {}", next.listen, next.advertise, next.data_path))
     }
 
@@ -157,15 +169,24 @@ mod tests {
     }
 
     #[test]
+    fn a_translated_address_stays_on_its_host_and_must_be_named_on_another() {
+        let public = "0.0.0.0:2377 203.0.113.1:2377 203.0.113.1";
+        assert_eq!(next(public, NONE, &["10.0.0.1"]).unwrap(), public);
+        assert_eq!(
+            next(public, NONE, &["10.0.0.9"]).unwrap(),
+            "0.0.0.0:2377 10.0.0.9:2377 10.0.0.9"
+        );
+        for stored in [public, USUAL] {
+            assert_eq!(next(stored, "- 203.0.113.1 -", &["10.0.0.9"]).unwrap(), public);
+        }
+    }
+
+    #[test]
     fn nothing_is_guessed() {
         let cards = ["10.0.0.9", "10.1.0.9"];
         assert!(matches!(
             next(USUAL, NONE, &cards),
             Err(OwnError::NoNewAddress(..))
-        ));
-        assert!(matches!(
-            next(USUAL, "- 203.0.113.9 -", &cards),
-            Err(OwnError::DataPath(_))
         ));
         let private = "0.0.0.0:2377 10.0.0.1:2377 10.1.0.1";
         assert!(matches!(

@@ -52,6 +52,7 @@ impl Daemon {
     }
 
     async fn restart_alone(&self, own: OwnAddresses, lock: Option<UnlockKey>) -> Result<Start, ApiError> {
+        self.store_nat(&own)?;
         let state_dir = &self.common.state_dir;
         let failed = |failure: skep_control::RunError| error(500, chain(&failure));
         let after = in_place(|| state_dir::take_back(state_dir)).map_err(failed)?;

@@ -10,9 +10,11 @@ use crate::common::Common;
 use crate::core::card::{Fate, fate, learn};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
+use crate::core::nat::Nat;
 use crate::io::blocking::in_place;
 use crate::io::cards::CardFile;
 use crate::io::ledger::Ledger;
+use crate::io::nat;
 use crate::network::core::links::Snapshot;
 
 /// Takes the addresses that this node has now. Where nothing says which one is next, all stays as it was.
@@ -47,6 +49,19 @@ pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
         let stored = in_place(|| state_dir::store_facts(&common.state_dir, facts));
         errors.extend(stored.err().map(|error| chain(&error)));
     }
+    let mut nat = nat::load(&common.state_dir);
+    if let Some(nat) = &mut nat
+        && let Some(address) = next(nat.local)
+    {
+        if facts.listen.ip() == nat.local {
+            facts.listen.set_ip(address);
+            let stored = in_place(|| state_dir::store_facts(&common.state_dir, facts));
+            errors.extend(stored.err().map(|error| chain(&error)));
+        }
+        nat.local = address;
+        let stored = in_place(|| nat::store(&common.state_dir, Some(*nat)));
+        errors.extend(stored.err().map(|error| chain(&error)));
+    }
     for error in errors {
         // The next start finds the address again.
         tracing::warn!(error, "keep the new address");
@@ -57,14 +72,17 @@ pub async fn follow(common: &Common, facts: &mut Facts, desired: &mut Desired) {
         .parse()
         .map(|now: SocketAddr| now.ip().to_string());
     let data_path = desired.underlay_of(&desired.node_id).unwrap_or_default();
-    let own = addresses(&advertised.unwrap_or_default(), data_path);
+    let own = addresses(&advertised.unwrap_or_default(), data_path, nat);
     remember(common, &own, &BTreeSet::new(), &snapshot);
 }
 
 /// The addresses by which others reach this node.
-pub fn addresses(address: &str, data_path: &str) -> BTreeSet<IpAddr> {
+pub fn addresses(address: &str, data_path: &str, nat: Option<Nat>) -> BTreeSet<IpAddr> {
     let texts = [address, data_path].into_iter();
-    texts.filter_map(|text| text.parse().ok()).collect()
+    texts
+        .filter_map(|text| text.parse().ok())
+        .chain(nat.map(|nat| nat.local))
+        .collect()
 }
 
 /// Writes down which cards have this node's addresses. `true`: one is gone, and another one follows it.

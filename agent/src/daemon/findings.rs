@@ -1,7 +1,7 @@
 //! Lists this node's known problems with its network, storage, manager, clock, session and files. `skep doctor` and `skep status` show
 //! them (`GET /skep/findings`). Faults of the whole swarm are in `swarm/src/core/faults.rs`.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use skep_control::ControlError;
@@ -12,13 +12,14 @@ use crate::common::{Common, View};
 use crate::core::autostart::NOT_UP;
 use crate::core::condition::Part;
 use crate::core::finding::Finding;
+use crate::core::nat::local_address;
 use crate::core::own_addresses::is_here;
 use crate::doctor::{Known, Member};
 use crate::io::blocking::in_place;
 use crate::io::{checked, system};
 use crate::network::core::problems::Problem;
 use crate::network::core::reach::words::data_path_port;
-use crate::network::core::tunnel;
+use crate::network::core::{paths, tunnel};
 use crate::ui;
 
 const RECOVERY: &str = "docs/recovery.md says what to do";
@@ -140,7 +141,7 @@ fn member(view: &View) -> Vec<Finding> {
 /// Whether no card of this host has the node's data path address.
 fn lacks_address(view: &View) -> bool {
     match (view.data_path_address.parse(), system::interfaces()) {
-        (Ok(address), Ok(interfaces)) => !is_here(address, &interfaces),
+        (Ok(address), Ok(interfaces)) => !is_here(local_address(view.nat, address), &interfaces),
         _ => false,
     }
 }
@@ -193,10 +194,17 @@ fn place(view: &View) -> Option<Member> {
     let others = peers.filter(|peer| peer.node_id != view.node_id && peer.ready);
     let is_encrypted = tunnel::is_needed(&desired.items);
     let published = &desired.items.published;
+    let ipv4 = |address| match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    };
+    let advertised = desired.underlay_of(&view.node_id)?.parse().ok()?;
     Some(Member {
-        address: desired.underlay_of(&view.node_id)?.parse::<Ipv4Addr>().ok()?,
+        address: ipv4(local_address(view.nat, advertised))?,
         is_manager: view.manager().is_some(),
-        peers: others.filter_map(|peer| peer.underlay.parse().ok()).collect(),
+        peers: others
+            .filter_map(|peer| ipv4(paths::address(&desired.items, peer)?))
+            .collect(),
         data_path_port: data_path_port(&desired.items),
         tunnel_ports: if is_encrypted {
             vec![tunnel::port(0), tunnel::port(1)]

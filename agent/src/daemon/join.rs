@@ -14,7 +14,9 @@ use crate::common::Common;
 use crate::core::address::{self, AddressError, DEFAULT_PORT, Interface, advertise, parse};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
-use crate::io::{local_networks, system};
+use crate::core::own_addresses::OwnAddresses;
+use crate::io::blocking::in_place;
+use crate::io::{local_networks, nat, system};
 use crate::member::Start;
 use crate::network::io::nft;
 use crate::network::io::tool::ToolError;
@@ -31,7 +33,39 @@ pub(super) struct Addresses {
     pub(super) data_path: String,
 }
 
+impl Addresses {
+    pub(super) fn own(&self) -> OwnAddresses {
+        OwnAddresses {
+            listen: self.listen,
+            advertise: self.advertise,
+            data_path: self.data_path.parse().unwrap_or(self.advertise.ip()),
+        }
+    }
+}
+
 impl Daemon {
+    /// Detects and stores whether the node is behind NAT with these addresses.
+    pub(super) fn store_nat(&self, own: &OwnAddresses) -> Result<(), ApiError> {
+        if !self.common.has_data_plane {
+            return Ok(());
+        }
+        let detected = nat::detect(own).map_err(|failure| {
+            let address = own.data_path;
+            error(
+                400,
+                format!(
+                    "this host does not have the address {address}, and cannot use it through NAT: {}",
+                    chain(&failure)
+                ),
+            )
+        })?;
+        if let Some(nat) = detected {
+            tracing::info!(public = %nat.public, local = %nat.local, "no interface has the advertised address: assuming one-to-one NAT");
+        }
+        in_place(|| nat::store(&self.common.state_dir, detected))
+            .map_err(|failure| error(500, format!("store the node's local address: {failure}")))
+    }
+
     pub(super) async fn make_swarm(&self, request: InitRequest, slot: Slot) -> Result<String, ApiError> {
         let slot = self.free(slot).await?;
         let interfaces = interfaces()?;
@@ -41,6 +75,7 @@ impl Daemon {
             &request.data_path_addr,
             &interfaces,
         )?;
+        self.store_nat(&addresses.own())?;
         let description = describe(&self.common).await;
         let params = InitParams {
             spec: request.spec,
@@ -77,6 +112,7 @@ impl Daemon {
     pub(super) async fn join_swarm(self: &Daemon, request: JoinRequest) -> Result<(), ApiError> {
         let slot = self.free(self.turn().await).await?;
         let addresses = joining_addresses(&request).await?;
+        self.store_nat(&addresses.own())?;
         self.state.send_replace(State::Pending(String::new()));
         let (answer, answered) = oneshot::channel();
         let daemon = self.clone();

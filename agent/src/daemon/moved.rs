@@ -55,7 +55,7 @@ impl Daemon {
         let Ok(snapshot) = self.common.driver.links().snapshot().await else {
             return false;
         };
-        let own = addresses(&view.address, &view.data_path_address);
+        let own = addresses(&view.address, &view.data_path_address, view.nat);
         let has_moved = remember(&self.common, &own, seen, &snapshot);
         seen.extend(own);
         has_moved

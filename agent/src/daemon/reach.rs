@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_swarm::core::clock;
+use skep_swarm::core::{clock, encryption};
+use skep_swarm::model::Items;
 
 use crate::common::View;
 use crate::core::finding::Finding;
@@ -26,6 +27,9 @@ pub fn findings(view: &View) -> Vec<Finding> {
             .iter()
             .filter(|fault| !is_told(fault.receiver(own)));
         findings.extend(Hosts { items: &items, own }.findings(&outward.cloned().collect()));
+        if view.has_data_plane && has_unencrypted_network(view, &items) {
+            findings.extend(Hosts { items: &items, own }.unencrypted_warning());
+        }
     }
     findings.extend(overlaps(&items, &view.condition.borrow().local_networks));
     let clock = items
@@ -41,6 +45,22 @@ pub fn findings(view: &View) -> Vec<Finding> {
         ))
     }));
     findings
+}
+
+/// A manager checks all overlay networks. A worker knows only the routing mesh and the networks of its containers.
+fn has_unencrypted_network(view: &View, items: &Items) -> bool {
+    if let Some(manager) = view.manager() {
+        let state = manager.state().borrow().clone();
+        let mut networks = state.networks.values();
+        return networks
+            .any(|network| !network.spec.is_node_local() && !encryption::is_encrypted(&state, network));
+    }
+    let swarm = items.swarm.as_ref();
+    swarm.is_some_and(|swarm| !swarm.ingress_network_id.is_empty() && !swarm.mesh_encrypted)
+        || items
+            .networks
+            .values()
+            .any(|network| !network.is_node_local() && !network.encrypted)
 }
 
 /// Indexes of nodes that say themselves what is wrong with them, as far as this node hears it: managers show that.

@@ -20,7 +20,7 @@ use crate::core::own_addresses::OwnAddresses;
 use crate::io::blocking::in_place;
 use crate::io::cards::CardFile;
 use crate::io::ledger::Ledger;
-use crate::io::system;
+use crate::io::{nat, system};
 
 /// How long the manager may take to answer: it may be this node's own manager, which is starting at its new address.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -43,7 +43,10 @@ impl Daemon {
         let towards = system::address_towards(manager).map_err(|failure| error(503, chain(&failure)))?;
         let (before, next) =
             self.own_addresses(member.view(), lock.as_ref(), &request.addresses, Some(towards))?;
-        if next != before {
+        // Behind NAT, the local address may have changed although the advertised addresses have not.
+        let nat_changed = self.common.has_data_plane
+            && nat::detect(&next).map_err(|failure| error(400, chain(&failure)))? != member.view().nat;
+        if next != before || nat_changed {
             self.move_to(next, lock, &mut slot).await?;
         }
         drop(slot);
@@ -70,7 +73,7 @@ impl Daemon {
         };
         let cards = CardFile::new(&self.common.state_dir).load();
         let had_card = cards.contains_key(&advertise.ip());
-        let next = before.next(options, had_card, preferred, &interfaces()?);
+        let next = before.next(options, had_card, view.nat, preferred, &interfaces()?);
         Ok((before, next.map_err(|failure| error(400, failure.to_string()))?))
     }
 
@@ -107,6 +110,7 @@ impl Daemon {
             advertise: next.advertise.to_string(),
             ..self.facts(lock)?
         };
+        self.store_nat(&next)?;
         move_in_ledger(state_dir, node_id, next.data_path)?;
         in_place(|| state_dir::store_facts(state_dir, &facts)).map_err(|failure| error(500, chain(&failure)))
     }

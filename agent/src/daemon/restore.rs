@@ -11,7 +11,6 @@ use super::join::{addresses, describe, interfaces};
 use super::{Daemon, State};
 use crate::core::causes::chain;
 use crate::core::desired::Desired;
-use crate::core::own_addresses::{OwnError, is_here};
 use crate::io::blocking::blocking;
 use crate::member::Start;
 
@@ -75,13 +74,11 @@ impl Daemon {
             ),
             _ => failure,
         })?;
-        let data_path = found.data_path.parse().unwrap_or(found.advertise.ip());
-        if !is_here(data_path, &interfaces) {
-            return Err(error(400, OwnError::DataPath(data_path).to_string()));
-        }
+        let own = found.own();
+        self.store_nat(&own)?;
         let host = Host {
             address: found.advertise.ip().to_string(),
-            data_path_address: data_path.to_string(),
+            data_path_address: own.data_path.to_string(),
             manager_address: found.advertise.to_string(),
             description: describe(&self.common).await,
             newest_level: self.common.newest_level,

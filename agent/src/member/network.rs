@@ -12,6 +12,7 @@ use crate::core::backoff::Backoff;
 use crate::core::causes::chain;
 use crate::core::condition::Part;
 use crate::core::desired::Desired;
+use crate::core::nat::local_address;
 use crate::ingress::core::ended::ended;
 use crate::network::core::reach::words::data_path_port;
 use crate::network::{self, Feed, NetworkConfig};
@@ -88,6 +89,7 @@ pub async fn apply_nothing(view: View) {
 /// What the network needs to know, once the items say it.
 fn config(common: &Common, view: &View, desired: &Desired, is_new: bool) -> Option<NetworkConfig> {
     let swarm = desired.items.swarm.as_ref()?;
+    let advertised = desired.underlay_of(&swarm.self_node_id)?.parse().ok()?;
     Some(NetworkConfig {
         state_dir: common.state_dir.clone(),
         run_dir: common.run_dir(),
@@ -96,7 +98,7 @@ fn config(common: &Common, view: &View, desired: &Desired, is_new: bool) -> Opti
         gateway: common.gateway.clone(),
         hook: common.hook,
         memory: common.memory,
-        data_path_address: desired.underlay_of(&swarm.self_node_id)?.parse().ok()?,
+        data_path_address: local_address(view.nat, advertised),
         self_index: swarm.self_index,
         is_new,
         data_path_port: data_path_port(&desired.items),

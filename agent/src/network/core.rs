@@ -14,6 +14,7 @@
 //! - [`fixed`]: addresses and numbers that are equal on all nodes.
 //! - [`links`]: describes the node's interfaces, and computes the MTU.
 //! - [`uplinks`]: finds the interfaces and addresses that serve clients.
+//! - [`paths`]: chooses between the public and the local address of a node behind NAT.
 //! - [`problems`]: faults of the node's network, and their remedies.
 //! - [`limits`]: enforces `skep.ingress.allow` for ports in host mode, and in the firewall.
 //! - [`source_ports`]: keeps outgoing connections away from published ports.
@@ -40,6 +41,7 @@ pub mod limits;
 pub mod links;
 pub mod losses;
 pub mod passing;
+pub mod paths;
 pub mod ports;
 pub mod probe_keys;
 pub mod problems;

@@ -24,7 +24,7 @@ pub struct NetworkConfig {
     pub pin_dir: PathBuf,
     pub engine: Engine,
     pub gateway: GatewayFiles,
-    /// The source address of this node's VXLAN packets.
+    /// The source address of this node's VXLAN packets. Behind NAT, this is the local address.
     pub data_path_address: IpAddr,
     pub self_index: u32,
     /// Whether the node has just joined.

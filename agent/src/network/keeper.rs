@@ -17,7 +17,7 @@ use skep_ebpf_loader::{
 };
 use skep_probe::{DEFAULT_PORT, Lease, Peer, Watched};
 use skep_swarm::core::zones::Answering;
-use skep_swarm::model::{Items, ip_of};
+use skep_swarm::model::Items;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
@@ -39,7 +39,7 @@ use crate::network::core::problems::{Problem, Problems};
 use crate::network::core::records::{Bridges, Local};
 use crate::network::core::tables::{self, Inputs};
 use crate::network::core::uplinks::{other_addresses, primary_addresses, source_address, uplinks};
-use crate::network::core::{limits, passing, problems, source_ports};
+use crate::network::core::{limits, passing, paths, problems, source_ports};
 use crate::network::driver::{ApplyRequest, Driver};
 use crate::network::ingress_ipv6::IngressIpv6;
 use crate::network::io::guard::Guards;
@@ -338,6 +338,12 @@ impl Keeper {
         built.tables.other_addresses = other_addresses(&snapshot, &uplinks);
         built.tables.gwbridge = self.keep_gwbridge(&bridges, &snapshot, &locals, problems).await;
         problems.extend(built.problems);
+        paths::add_nat_addresses(
+            &mut built.tables,
+            &desired.items,
+            self.config.self_index,
+            self.config.data_path_address,
+        );
         match PassingFile::new(&self.config.state_dir).load() {
             Ok(None) => {}
             Ok(Some(host)) => problems.extend(passing::mesh::adapt(&mut built.tables.published, &host)),
@@ -379,6 +385,7 @@ impl Keeper {
             mesh_address: MESH_ADDRESS,
             node_address: source.unwrap_or(self.node_address()?),
             data_path_port: self.config.data_path_port,
+            public_address: paths::translated_address(&desired.items, self.config.data_path_address),
             limits: limits::chain(&built.tables) + &source_ports::chains(&built.tables),
         });
         self.keep_firewall(firewall, &locals, problems).await?;
@@ -656,7 +663,7 @@ fn watched(desired: &Feed) -> Arc<Watched> {
     let peers = desired.items.peers.values().filter_map(|peer| {
         Some(Peer {
             index: peer.index,
-            address: (ip_of(&peer.underlay)?, DEFAULT_PORT).into(),
+            address: (paths::address(&desired.items, peer)?, DEFAULT_PORT).into(),
         })
     });
     let leases = desired.items.ingress_addresses.values().map(|item| Lease {

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::core::causes::chain;
 use crate::core::finding::Finding;
 use crate::network::Feed;
+use crate::network::core::paths;
 use crate::network::core::probe_keys::probe_keys;
 use crate::network::core::reach::dials::Dials;
 use crate::network::core::reach::frame::Test;
@@ -208,8 +209,13 @@ impl Tester<'_> {
         let mut faults = self.reach.faults(now);
         faults.extend(self.dials.failed().filter_map(|(address, error)| {
             let host: IpAddr = address.rsplit_once(':')?.0.parse().ok()?;
+            let items = self.setup.desired.borrow().items.clone();
+            let peer = items
+                .peers
+                .values()
+                .find(|peer| peer.underlay.parse() == Ok(host))?;
             Some(Fault::Manager {
-                node: self.reach.answering(host)?,
+                node: self.reach.answering(paths::address(&items, peer)?)?,
                 address: address.to_string(),
                 error: error.to_string(),
             })

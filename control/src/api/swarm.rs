@@ -266,6 +266,8 @@ pub async fn update(api: &Api, body: Incoming, query: &Query) -> Answer {
 #[derive(Deserialize)]
 struct EncryptBody {
     always: bool,
+    #[serde(default)]
+    allow_public: bool,
 }
 
 /// `GET /skep/swarm/encrypt`: what is encrypted, and the names of the networks that are not.
@@ -273,6 +275,7 @@ pub async fn encryption(api: &Api) -> Answer {
     let (_, state) = api.fresh_state().await?;
     ok(&json!({
         "always": encryption::is_always(&state),
+        "allow_public": encryption::allows_public(&state),
         "plain": encryption::plain_networks(&state),
     }))
 }
@@ -281,7 +284,12 @@ pub async fn encryption(api: &Api) -> Answer {
 pub async fn encrypt(api: &Api, body: Incoming) -> Answer {
     let body: EncryptBody = read_json(body).await?;
     let value = body.always.then(|| encryption::ALWAYS.to_string());
-    set_label(api, encryption::LABEL, value).await?;
+    let allow_public = body.allow_public.then(|| "on".to_string());
+    let labels = vec![
+        (encryption::LABEL, value),
+        (encryption::ALLOW_PUBLIC_LABEL, allow_public),
+    ];
+    set_labels(api, labels).await?;
     encryption(api).await
 }
 

@@ -70,6 +70,9 @@ enum DialError {
 pub struct Credentials {
     /// Read at every dial, so that a renewed one is used.
     pub identity: watch::Receiver<Identity>,
+    /// Behind NAT: the advertised and the local `host:port` of this node's manager. Many routers do not let a host connect to its own
+    /// public address.
+    pub own_manager: Option<(String, String)>,
     pub managers: watch::Receiver<Managers>,
     pub clock: Clock,
 }
@@ -84,6 +87,17 @@ pub enum Trust {
 }
 
 impl Trust {
+    /// Returns the address to dial for the manager that advertises `address`.
+    fn dial_address<'a>(&'a self, address: &'a str) -> &'a str {
+        match self {
+            Trust::Member(Credentials {
+                own_manager: Some((advertised, local)),
+                ..
+            }) if advertised == address => local,
+            _ => address,
+        }
+    }
+
     fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
         match self {
             Trust::Member(credentials) => tls::member(&credentials.identity.borrow()).map(Arc::new),
@@ -197,7 +211,7 @@ impl Dialer {
     async fn dial(&self, address: &str, name: &str) -> Result<Closable<TlsStream<TcpStream>>, DialError> {
         let token = self.gate.token();
         let address = self.moves.follow(name, address);
-        let address = address.as_str();
+        let address = self.trust.dial_address(&address);
         let is_any = name == ANY_MANAGER;
         let name = ServerName::try_from(name.to_string()).map_err(|source| DialError::Name {
             name: name.to_string(),

@@ -129,6 +129,7 @@ fn without(managers: &Managers, own: &str) -> Managers {
 async fn give_up(identity: &Identity, managers: Managers, clock: Clock) {
     let client = NodeClient::new(Credentials {
         identity: watch::Sender::new(identity.clone()).subscribe(),
+        own_manager: None,
         managers: watch::Sender::new(managers).subscribe(),
         clock,
     });

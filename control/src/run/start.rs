@@ -188,6 +188,7 @@ pub(super) async fn assemble_on(
     let (renewed, current) = watch::channel(identity.clone());
     let credentials = Credentials {
         identity: current.clone(),
+        own_manager: None,
         // Members are called by their node ids: the Raft membership says who is one.
         managers: watch::Sender::new(Managers::default()).subscribe(),
         clock: config.clock.clone(),
@@ -294,6 +295,7 @@ impl RunningManager {
     pub(super) fn credentials(&self, others: Managers) -> Credentials {
         Credentials {
             identity: self.renewed.subscribe(),
+            own_manager: None,
             managers: watch::Sender::new(others).subscribe(),
             clock: self.clock().clone(),
         }

@@ -413,6 +413,7 @@ async fn tokens_and_fingerprints_are_checked() {
 fn credentials(identity: &Identity, managers: Vec<String>) -> Credentials {
     Credentials {
         identity: watch::channel(identity.clone()).1,
+        own_manager: None,
         managers: watch::channel(managers.into()).1,
         clock: Clock::default(),
     }

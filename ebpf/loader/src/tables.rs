@@ -50,6 +50,8 @@ pub struct DatapathConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tables {
     pub nodes: Vec<NodeEntry>,
+    /// The public addresses of nodes behind NAT, with their indexes. `nodes` may have the local addresses instead.
+    pub node_aliases: BTreeMap<IpAddr, u32>,
     pub uplinks: Vec<UplinkEntry>,
     /// Addresses of this node beside those of its uplinks and the loopback: its own sockets find published ports there too.
     pub other_addresses: Vec<IpAddr>,

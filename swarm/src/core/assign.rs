@@ -172,6 +172,7 @@ fn swarm(state: &ClusterState, cluster: &Cluster) -> SwarmItem {
             .map_or_else(Vec::new, |change| change.other.clone()),
         level: state.level(),
         metrics: metrics::settings(&cluster.spec.labels),
+        allow_public: encryption::allows_public(state),
         ..SwarmItem::default()
     }
 }
@@ -195,6 +196,9 @@ fn with_keys(peer: &PeerItem, keys_are_shown: bool) -> PeerItem {
     peer
 }
 
+/// Nodes with the same value of this label reach each other at their local addresses.
+const SITE_LABEL: &str = "skep.network.site";
+
 /// Has the node's WireGuard keys. [`with_keys`] removes them for nodes that do not need them.
 fn peer(node: &Node) -> PeerItem {
     let description = node.description.as_ref();
@@ -212,6 +216,8 @@ fn peer(node: &Node) -> PeerItem {
         mtu: description.map_or(0, |d| d.mtu),
         tunnel_keys: description.map(|d| d.tunnel_keys.clone()).unwrap_or_default(),
         client_addresses: zones::client_addresses(&node.spec.labels),
+        local_address: description.and_then(|d| d.local_address.parse().ok()),
+        site: node.spec.labels.get(SITE_LABEL).cloned(),
     }
 }
 

@@ -12,6 +12,13 @@ pub const OPTION: &str = "encrypted";
 pub const LABEL: &str = "skep.network.encrypt";
 /// The only valid value of [`LABEL`].
 pub const ALWAYS: &str = "always";
+/// A swarm label that accepts unencrypted traffic between public addresses.
+pub const ALLOW_PUBLIC_LABEL: &str = "skep.network.allow-public";
+
+pub fn allows_public(state: &ClusterState) -> bool {
+    let cluster = state.cluster.as_ref();
+    cluster.is_some_and(|c| c.spec.labels.contains_key(ALLOW_PUBLIC_LABEL))
+}
 
 pub fn is_always(state: &ClusterState) -> bool {
     let cluster = state.cluster.as_ref();

@@ -86,6 +86,9 @@ pub struct SwarmItem {
     /// This node's availability is `drain`.
     #[prost(bool, tag = "17")]
     pub is_drained: bool,
+    /// The user has accepted unencrypted traffic between public addresses.
+    #[prost(bool, tag = "18")]
+    pub allow_public: bool,
 }
 
 /// How every node serves metrics for Prometheus (`skep metrics on`).
@@ -121,6 +124,12 @@ pub struct PeerItem {
     /// The addresses at which clients reach the node, from its label `skep.dns.address`. If empty, clients use `underlay`.
     #[prost(message, repeated, tag = "9")]
     pub client_addresses: Vec<Address>,
+    /// See [`NodeDescription::local_address`].
+    #[prost(message, optional, tag = "10")]
+    pub local_address: Option<Address>,
+    /// The node's label `skep.network.site`.
+    #[prost(string, optional, tag = "11")]
+    pub site: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -254,6 +254,9 @@ pub struct NodeDescription {
     /// Absent if the node has no ingress hook.
     #[prost(message, optional, tag = "14")]
     pub provider: Option<ProviderReport>,
+    /// The address of the node's interface if its data path address is behind one-to-one NAT. Empty otherwise.
+    #[prost(string, tag = "15")]
+    pub local_address: String,
 }
 
 /// A node's public WireGuard key. A node has two keys while a new key replaces the old key.

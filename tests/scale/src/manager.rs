@@ -150,6 +150,7 @@ fn stay_ready(running: &RunningManager) -> impl Future<Output = ()> + use<> {
     let managers = Managers::from(vec![running.advertise.clone()]);
     let credentials = Credentials {
         identity: watch::channel(running.identity.clone()).1,
+        own_manager: None,
         managers: watch::channel(managers).1,
         clock: Clock::default(),
     };

@@ -60,6 +60,7 @@ pub async fn run() -> Result<()> {
         let config = SessionConfig {
             credentials: Credentials {
                 identity: watch::channel(identity.context("this is no node certificate")?).1,
+                own_manager: None,
                 managers: managers.subscribe(),
                 clock: Clock::default(),
             },

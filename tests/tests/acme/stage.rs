@@ -62,6 +62,7 @@ impl Stage {
         let held = watch::Sender::new(false);
         let credentials = Credentials {
             identity: watch::channel(identity.clone()).1,
+            own_manager: None,
             managers: watch::channel(Managers {
                 addresses: vec![listen.to_string()],
                 ..Managers::default()

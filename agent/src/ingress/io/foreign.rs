@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use skep_ebpf_loader::{DatapathError, ForeignPackets};
 use skep_probe::DEFAULT_PORT;
-use skep_swarm::model::{Dsr, Items, ip_of};
+use skep_swarm::model::{Dsr, Items};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -21,6 +21,7 @@ use crate::core::causes::chain;
 use crate::ingress::core::foreign::{Foreign, PERIOD, packet, sender};
 use crate::ingress::core::shown::node_name;
 use crate::network::Feed;
+use crate::network::core::paths;
 use crate::network::core::probe_keys::probe_keys;
 use crate::publish::publish;
 
@@ -127,7 +128,7 @@ fn peers(items: &Items) -> impl Iterator<Item = (u32, Ipv4Addr)> {
     items
         .peers
         .values()
-        .filter_map(|peer| match ip_of(&peer.underlay)? {
+        .filter_map(|peer| match paths::address(items, peer)? {
             IpAddr::V4(address) => Some((peer.index, address)),
             IpAddr::V6(_) => None,
         })

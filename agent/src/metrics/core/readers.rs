@@ -8,13 +8,14 @@ use serde_json::{Value, json};
 use skep_swarm::model::{Items, MetricsItem};
 
 use crate::network::core::fixed::RESOLVER;
+use crate::network::core::paths;
 
 /// The swarm itself is always let in: its nodes, and containers on its networks, which come from an address of the network on their own
 /// node, and from their node's address on others.
 pub fn may_read(client: IpAddr, settings: &MetricsItem, items: &Items) -> bool {
     let is_node = || {
         let mut peers = items.peers.values();
-        peers.any(|peer| peer.underlay.parse() == Ok(client))
+        peers.any(|peer| peer.underlay.parse() == Ok(client) || paths::address(items, peer) == Some(client))
     };
     let is_allowed = || {
         settings

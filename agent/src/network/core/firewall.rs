@@ -38,6 +38,8 @@ pub struct FirewallInputs<'a> {
     pub node_address: Ipv4Addr,
     /// UDP port of the VXLAN device.
     pub data_path_port: u16,
+    /// The node's advertised address, if the node is behind one-to-one NAT.
+    pub public_address: Option<IpAddr>,
     /// The text of additional chains, which come from `network/core/limits.rs` and `network/core/source_ports.rs`.
     pub limits: String,
 }
@@ -118,6 +120,7 @@ pub fn script(inputs: &FirewallInputs<'_>) -> String {
     let group = ENDPOINT_GROUP;
     let data_path_port = inputs.data_path_port;
     let limits = &inputs.limits;
+    let hairpin = hairpin_chains(inputs, &open);
     format!(
         "table inet {TABLE}
 delete table inet {TABLE}
@@ -132,7 +135,7 @@ table inet {TABLE} {{
 \t\ttype filter hook output priority raw; policy accept;
 \t\tudp dport {data_path_port} notrack
 \t}}
-{limits}\tchain skep_local_clients {{
+{limits}{hairpin}\tchain skep_local_clients {{
 {to_aliases}\t}}
 {gwbridge}\tchain skep_prerouting {{
 \t\ttype nat hook prerouting priority dstnat; policy accept;
@@ -187,6 +190,39 @@ fn bridge_client_rule(gwbridge: &GwbridgeEntry, open_bridges: &str) -> String {
     let source = gwbridge.address.network();
     format!(
         "\t\toifgroup {ENDPOINT_GROUP} meta iifkind \"bridge\" iif != {{ {open_bridges} }} snat ip to {source}\n"
+    )
+}
+
+/// Returns the chains that serve the node's public address to the host and its containers, because many routers do not send such
+/// packets back. Packets from outside must not match: the allow lists cover only the addresses that the host has.
+fn hairpin_chains(inputs: &FirewallInputs<'_>, open_bridges: &str) -> String {
+    let Some(public) = inputs.public_address else {
+        return String::new();
+    };
+    let node = inputs.node_address;
+    let to_mesh = mesh_rules(inputs, "");
+    let to_aliases = port_rules(inputs, "", |local| alias_of(inputs, local));
+    let to_containers = port_rules(inputs, "", |local| local.address);
+    let from_aliases = inputs.gwbridge.map_or_else(String::new, |bridge| {
+        format!("\t\tip daddr {public} iif {} goto skep_hairpin\n", bridge.ifindex)
+    });
+    format!(
+        "\tchain skep_hairpin {{
+{to_mesh}{to_aliases}\t\tmeta nfproto ipv4 dnat ip to {node}
+\t}}
+\tchain skep_hairpin_bridges {{
+{to_containers}\t\tgoto skep_hairpin
+\t}}
+\tchain skep_hairpin_in {{
+\t\ttype nat hook prerouting priority dstnat - 3; policy accept;
+{from_aliases}\t\tip daddr {public} iifgroup {ENDPOINT_GROUP} goto skep_hairpin
+\t\tip daddr {public} meta iifkind \"bridge\" iif != {{ {open_bridges} }} goto skep_hairpin_bridges
+\t}}
+\tchain skep_hairpin_out {{
+\t\ttype nat hook output priority -103; policy accept;
+\t\tip daddr {public} goto skep_hairpin
+\t}}
+"
     )
 }
 
@@ -445,6 +481,7 @@ mod tests {
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,
+            public_address: None,
             limits: String::new(),
         };
         let script = script(&inputs);
@@ -484,6 +521,7 @@ mod tests {
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,
+            public_address: None,
             limits: String::new(),
         };
         let script = script(&inputs);
@@ -546,6 +584,7 @@ mod tests {
             mesh_address: Ipv4Addr::new(169, 254, 1, 1),
             node_address: Ipv4Addr::new(192, 0, 2, 1),
             data_path_port: 4789,
+            public_address: None,
             limits: String::new(),
         };
         assert!(!script(&inputs).contains("dnat ip"));

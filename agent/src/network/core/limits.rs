@@ -117,17 +117,15 @@ pub fn chain(tables: &Tables) -> String {
     };
     let (of_dedicated, of_others) = (rules(true), rules(false));
     let dedicated = tables.ingress.iter().filter(|entry| entry.dedicated);
-    let dedicated = dedicated.map(|entry| entry.address);
-    let dedicated_v6 = set(dedicated
-        .clone()
-        .filter(IpAddr::is_ipv6)
-        .map(|address| address.to_string()));
-    let mut dedicated = accept_v4("ip daddr", dedicated);
-    dedicated.extend(dedicated_v6.map(|addresses| format!("\t\tip6 daddr {addresses} accept\n")));
+    let dedicated = accept("", "daddr", dedicated.map(|entry| entry.address));
     let uplinks = interfaces(tables.uplinks.iter());
     let primary = interfaces(tables.uplinks.iter().filter(|uplink| !uplink.is_secondary));
     let nodes = tables.nodes.iter().map(|node| node.underlay);
-    let nodes = accept_v4(&format!("iif {primary} ip saddr"), nodes);
+    let nodes = accept(
+        &format!("iif {primary} "),
+        "saddr",
+        nodes.chain(tables.node_aliases.keys().copied()),
+    );
     // TCP resets are always accepted. When a client is no longer allowed, the uplink's eBPF program resets its connection. The client
     // then sends a reset of its own, which tells the task that the connection is over.
     format!(
@@ -155,14 +153,16 @@ fn set(elements: impl Iterator<Item = String>) -> Option<String> {
     (!elements.is_empty()).then(|| format!("{{ {} }}", elements.join(", ")))
 }
 
-/// The rule that accepts packets whose `field` is one of the IPv4 `addresses`. The result is empty if no address is IPv4.
-fn accept_v4(field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
-    let addresses = set(addresses
-        .filter(IpAddr::is_ipv4)
-        .map(|address| address.to_string()));
-    addresses.map_or_else(String::new, |addresses| {
-        format!("\t\t{field} {addresses} accept\n")
-    })
+/// Returns the rules that accept packets that match `condition`, and whose `field` is one of `addresses`.
+fn accept(condition: &str, field: &str, addresses: impl Iterator<Item = IpAddr>) -> String {
+    let (v4, v6): (Vec<IpAddr>, _) = addresses.partition(IpAddr::is_ipv4);
+    let rules = [("ip", v4), ("ip6", v6)]
+        .into_iter()
+        .filter_map(|(family, addresses)| {
+            let addresses = set(addresses.iter().map(ToString::to_string))?;
+            Some(format!("\t\t{condition}{family} {field} {addresses} accept\n"))
+        });
+    rules.collect()
 }
 
 /// Returns the rule that sends each packet to the allow-list chain of its port. The rule also matches broadcasts and multicasts,

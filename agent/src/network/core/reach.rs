@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use skep_probe::{Silence, Trouble};
 use skep_swarm::core::reach::{neighbours, partners};
-use skep_swarm::model::{Items, PeerItem, ip_of};
+use skep_swarm::model::{Items, PeerItem};
 
 use self::check::{Broken, Check};
 use self::frame::{Test, Way, Word};
 use self::words::{Fault, Kind};
+use crate::network::core::paths;
 use crate::network::core::tunnel::encrypted_mtu;
 
 /// How long a newly joined node may stay silent before a fault is reported. This time is added to the 5 s that the probes need.
@@ -106,7 +107,7 @@ impl Reach {
         let with_network: BTreeSet<u32> = with_network.map(|peer| peer.index).collect();
         let known = self.known.replace(with_network.clone()).unwrap_or(with_network);
         for peer in chosen.iter().filter_map(|index| up.get(index)) {
-            let Some(IpAddr::V4(address)) = ip_of(&peer.underlay) else {
+            let Some(IpAddr::V4(address)) = paths::address(items, peer) else {
                 continue;
             };
             let partner = self.partners.entry(peer.index).or_insert_with(|| Partner {

@@ -103,6 +103,7 @@ fn host() -> String {
         mesh_address: STAND_IN,
         node_address: NODE,
         data_path_port: 4789,
+        public_address: Some(INGRESS.into()),
         limits: limits::chain(&limited()) + &source_ports::chains(&limited()),
     })
 }

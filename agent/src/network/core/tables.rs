@@ -23,6 +23,7 @@ use skep_swarm::model::{
 use crate::ingress::core::home::{self, Homes};
 use crate::network::core::fixed::RESOLVER;
 use crate::network::core::links::network_mtu;
+use crate::network::core::paths;
 use crate::network::core::ports::{Port, protocol_of};
 use crate::network::core::records::Local;
 use crate::network::core::tunnel::{encrypted_mtu, is_mesh_encrypted};
@@ -250,7 +251,7 @@ fn node_entries(inputs: &Inputs<'_>) -> Vec<NodeEntry> {
         };
         Some(NodeEntry {
             index: peer.index,
-            underlay: ip_of(&peer.underlay)?,
+            underlay: paths::address(inputs.items, peer)?,
             mtu,
             encrypted_mtu: encrypted_mtu(mtu),
             tunnel: inputs.ways.get(&peer.index).cloned().unwrap_or_default(),

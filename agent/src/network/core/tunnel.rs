@@ -9,7 +9,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 use skep_ebpf_loader::TUNNEL_ADDRESSES;
-use skep_swarm::model::{Items, PeerItem, TunnelKey, ip_of};
+use skep_swarm::model::{Items, PeerItem, TunnelKey};
+
+use crate::network::core::paths;
 use skep_tunnel::device::Peer;
 use skep_tunnel::key::{Bytes, PrivateKey};
 
@@ -70,7 +72,7 @@ pub fn peers(items: &Items) -> BTreeMap<Bytes, Peer> {
     let mut peers = BTreeMap::new();
     let mut twice = BTreeSet::new();
     for node in nodes(items) {
-        let Some(underlay) = ip_of(&node.underlay) else {
+        let Some(underlay) = paths::address(items, node) else {
             continue;
         };
         for (slot, key) in keys(node) {

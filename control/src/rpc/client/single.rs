@@ -193,6 +193,7 @@ impl NodeClient {
     pub async fn prove(&self, identity: &Identity) -> Result<(), ClientError> {
         let credentials = Credentials {
             identity: watch::Sender::new(identity.clone()).subscribe(),
+            own_manager: None,
             ..self.credentials.clone()
         };
         let proving = NodeClient::new(credentials);

@@ -21,6 +21,7 @@ impl Outlook {
         Outlook {
             credentials: Credentials {
                 identity: identity.subscribe(),
+                own_manager: None,
                 managers: watch::Sender::new(managers).subscribe(),
                 clock: clock.clone(),
             },

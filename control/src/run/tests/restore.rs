@@ -47,6 +47,7 @@ fn credentials_of(identity: &Identity, roster: Roster, clock: &Clock) -> Credent
     };
     Credentials {
         identity: watch::Sender::new(identity.clone()).subscribe(),
+        own_manager: None,
         managers: watch::Sender::new(managers).subscribe(),
         clock: clock.clone(),
     }

@@ -56,6 +56,9 @@ pub fn contents(
     macs: &BTreeMap<u32, [u8; 6]>,
 ) -> Contents {
     let mut contents = Contents::default();
+    for (alias, index) in &tables.node_aliases {
+        contents.peers.insert(address(*alias), *index);
+    }
     for node in &tables.nodes {
         let underlay = address(node.underlay);
         let tunnel_be = node.tunnel.last().map_or(0, |a| u32::from_ne_bytes(a.octets()));

@@ -12,9 +12,12 @@ use skep_swarm::model::{Items, PeerItem, ip_of};
 
 use crate::core::finding::Finding;
 use crate::network::core::fixed::VXLAN_PORT;
+use crate::network::core::paths;
 
 /// The maximum number of nodes that one message lists by name.
 const NAMED: usize = 3;
+const OTHER_NAT: &str =
+    "Any other NAT needs a VPN between the hosts, such as WireGuard: join with --advertise-addr wg0";
 
 /// The kind of packets that are lost between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,7 +122,7 @@ impl Hosts<'_> {
                     "{receivers} {} not receive UDP {port} from {senders}",
                     if to.len() == 1 { "does" } else { "do" }
                 ),
-                self.open(&port.to_string(), "udp", from, to),
+                self.open(&port.to_string(), "udp", from, to) + &self.nat_hint(from, to),
             ),
             Kind::Large => (
                 "peer-mtu",
@@ -153,7 +156,7 @@ impl Hosts<'_> {
                     self.name(self.own)
                 ),
                 format!(
-                    "connect the hosts without NAT, over a VPN if need be, and have {} join with --advertise-addr set to its address there",
+                    "if {address} belongs to {} alone (one-to-one NAT), have it join with --advertise-addr {address}. {OTHER_NAT}",
                     self.host(*node)
                 ),
             ),
@@ -180,7 +183,15 @@ impl Hosts<'_> {
 
     /// Returns the remedy text that tells the user to open a port on the nodes `to` for traffic from the nodes `from`.
     fn open(&self, port: &str, protocol: &str, from: &[u32], to: &[u32]) -> String {
-        let addresses: Vec<String> = from.iter().map(|node| self.address(*node)).collect();
+        // Only UDP uses local addresses: managers are always dialed at their advertised address.
+        let receivers = to
+            .iter()
+            .map(|node| self.peer(*node).filter(|_| protocol == "udp"));
+        let mut addresses: Vec<String> = receivers
+            .flat_map(|receiver| from.iter().map(move |node| self.source(*node, receiver)))
+            .collect();
+        let mut seen = BTreeSet::new();
+        addresses.retain(|address| seen.insert(address.clone()));
         let hosts: Vec<&str> = to.iter().map(|node| self.host(*node)).collect();
         format!(
             "open {} {port} from {} on {}. sudo skep doctor there names the command; if it finds nothing, a firewall between the hosts \
@@ -189,6 +200,40 @@ impl Hosts<'_> {
             listed(&addresses),
             listed(&hosts),
         )
+    }
+
+    /// The source address with which the packets of `node` arrive at `receiver`.
+    fn source(&self, node: u32, receiver: Option<&PeerItem>) -> String {
+        let source = receiver
+            .zip(self.peer(node))
+            .and_then(|(receiver, sender)| paths::between(receiver, sender));
+        source.map_or_else(|| self.address(node), |address| address.to_string())
+    }
+
+    /// Extends a remedy if the nodes' addresses suggest NAT, which can drop packets like a firewall.
+    fn nat_hint(&self, from: &[u32], to: &[u32]) -> String {
+        let peers = || from.iter().chain(to).filter_map(|node| self.peer(*node));
+        let is_mixed = peers().any(paths::advertises_public) && !peers().all(paths::advertises_public);
+        if is_mixed || peers().any(|peer| peer.local_address.is_some()) {
+            format!(". A host behind one-to-one NAT must advertise its public address. {OTHER_NAT}")
+        } else {
+            String::new()
+        }
+    }
+
+    /// The warning for a swarm with unencrypted networks, if this node's traffic crosses public addresses.
+    pub fn unencrypted_warning(&self) -> Option<Finding> {
+        let peers = paths::public_peers(self.items);
+        if peers.is_empty() || self.items.swarm.as_ref()?.allow_public {
+            return None;
+        }
+        let text = format!(
+            "unencrypted networks cross public addresses between this node and {}: others on the path can read and forge their packets",
+            self.names(&peers)
+        );
+        let remedy = "open UDP 7947 and 7948 between the hosts, then run on a manager: skep swarm encrypt always. To accept the risk: \
+                      skep swarm encrypt asked --allow-public";
+        Some(Finding::warning("unencrypted", text, remedy))
     }
 
     fn peer(&self, node: u32) -> Option<&PeerItem> {

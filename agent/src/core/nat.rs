@@ -1,0 +1,30 @@
+//! The addresses of a node behind one-to-one NAT. `io/nat.rs` detects and stores them, and `network/core/paths.rs` chooses which one
+//! other nodes use.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Nat {
+    /// The advertised data path address, which no interface of the host has.
+    pub public: IpAddr,
+    /// The address that the router translates `public` to.
+    pub local: IpAddr,
+    /// The port of the node's manager, which may differ from the advertised port.
+    pub listen_port: u16,
+}
+
+impl Nat {
+    /// Returns the local address of the node's manager, or `None` if `advertised` is not the translated address.
+    pub fn local_manager(&self, advertised: &str) -> Option<SocketAddr> {
+        let advertised: SocketAddr = advertised.parse().ok()?;
+        (advertised.ip() == self.public).then_some(SocketAddr::new(self.local, self.listen_port))
+    }
+}
+
+/// Returns the address that the host's interface has for the advertised `address`.
+pub fn local_address(nat: Option<Nat>, address: IpAddr) -> IpAddr {
+    nat.filter(|nat| nat.public == address)
+        .map_or(address, |nat| nat.local)
+}

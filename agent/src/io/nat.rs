@@ -1,0 +1,64 @@
+//! Detects one-to-one NAT when the user chooses a node's addresses, and stores the result in `nat.json`. Detection at each start would
+//! mistake a lost address, such as that of a stopped VPN, for NAT, and send private traffic through a public interface.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use skep_plumbing::disk;
+
+use crate::core::address::DEFAULT_PORT;
+use crate::core::nat::Nat;
+use crate::core::own_addresses::{OwnAddresses, is_here};
+use crate::io::checked::{self, Content};
+use crate::io::system::{self, SystemError};
+
+const FILE: &str = "nat.json";
+
+/// Returns `None` if the host has the data path address. As in Swarm, `--listen-addr` selects the local address.
+///
+/// # Errors
+/// When the host has no route to the data path address.
+pub fn detect(own: &OwnAddresses) -> Result<Option<Nat>, SystemError> {
+    let public = own.data_path;
+    if is_here(public, &system::interfaces()?) {
+        return Ok(None);
+    }
+    let listen = own.listen.ip();
+    let local = if own.advertise.ip() == public && listen.is_ipv4() && !listen.is_unspecified() {
+        listen
+    } else {
+        system::address_towards(SocketAddr::new(public, DEFAULT_PORT))?
+    };
+    // Both are equal for an address on the loopback interface, which `system::interfaces` omits.
+    Ok((local != public).then_some(Nat {
+        public,
+        local,
+        listen_port: own.listen.port(),
+    }))
+}
+
+/// A damaged file counts as missing. The network then stays down, and reports that no interface has the address.
+pub fn load(state_dir: &Path) -> Option<Nat> {
+    let path = state_dir.join(FILE);
+    let nat = match checked::read(&path) {
+        Content::Missing => return None,
+        Content::Whole(bytes) => serde_json::from_slice(&bytes).ok(),
+        Content::Damaged(_) => None,
+    };
+    if nat.is_none() {
+        tracing::error!(path = %path.display(), "the file is damaged: run skep swarm reconnect with --advertise-addr");
+    }
+    nat
+}
+
+/// # Errors
+/// When the file cannot be written or removed. The old file then stays.
+pub fn store(state_dir: &Path, nat: Option<Nat>) -> io::Result<()> {
+    let path = state_dir.join(FILE);
+    match nat {
+        Some(nat) => checked::write(&path, &serde_json::to_vec(&nat)?, true),
+        None if disk::exists(&path) => disk::remove(&path),
+        None => Ok(()),
+    }
+}
