@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use self::peer::{ENCRYPTED, Found, PLAIN, Peer};
-use self::shown::{Entry, Results, shown};
+use self::shown::{ClientAddress, Entry, Results, shown};
 use super::ask::request;
 use super::show::{list, text};
 use crate::io::docker::own_image;
@@ -32,9 +32,13 @@ const LOOK: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Subcommand)]
 pub enum TestCommand {
-    /// Test the network between all nodes, and say what does not work: overlay networks, encrypted ones, names, virtual IPs and published
-    /// ports. Takes up to a minute, on a manager
-    Network,
+    /// Test the network between all nodes, and say what does not work: overlay networks, encrypted ones, names, virtual IPs, published
+    /// ports, client addresses and egress. Takes up to a minute, on a manager
+    Network {
+        /// Also connect from every node's container to this TCP server, such as example.com:443
+        #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
+        egress: Option<String>,
+    },
     /// Be a container of the test
     #[command(hide = true)]
     Peer(Peer),
@@ -45,16 +49,23 @@ pub enum TestCommand {
 pub async fn run(command: TestCommand) -> anyhow::Result<()> {
     match command {
         TestCommand::Peer(peer) => peer::run(peer).await,
-        TestCommand::Network => network().await,
+        TestCommand::Network { egress } => network(egress).await,
     }
 }
 
-async fn network() -> anyhow::Result<()> {
+fn host_and_port(text: &str) -> Result<String, &'static str> {
+    match text.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.to_string()),
+        _ => Err("expected HOST:PORT"),
+    }
+}
+
+async fn network(egress: Option<String>) -> anyhow::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     // Of an earlier test that was killed.
     remove().await?;
     let results = tokio::select! {
-        results = test() => results,
+        results = test(egress) => results,
         _ = interrupt.recv() => Err(anyhow::anyhow!("interrupted")),
         _ = terminate.recv() => Err(anyhow::anyhow!("interrupted")),
     };
@@ -83,7 +94,7 @@ async fn create(path: &str, body: &Value) -> anyhow::Result<()> {
     request(Method::POST, path, Some(body)).await.map(|_| ())
 }
 
-async fn test() -> anyhow::Result<Results> {
+async fn test(egress: Option<String>) -> anyhow::Result<Results> {
     let nodes = get("/nodes").await?;
     let ready =
         |node: &&Value| node["Status"]["State"] == "ready" && node["Spec"]["Availability"] == "active";
@@ -91,17 +102,29 @@ async fn test() -> anyhow::Result<Results> {
     let name = |node: &Value| text(&node["Description"]["Hostname"]);
     let mut results = Results {
         nodes: nodes.iter().map(|node| name(node)).collect(),
+        has_egress_target: egress.is_some(),
         ..Results::default()
     };
     eprintln!("starting containers on {} nodes", nodes.len());
-    for (service, options) in [(PLAIN, json!({})), (ENCRYPTED, json!({"encrypted": ""}))] {
-        create(
-            "/networks/create",
-            &json!({"Name": service, "Driver": "overlay", "Options": options}),
-        )
-        .await?;
-        create("/services/create", &service_spec(service, nodes.len())).await?;
-    }
+    start(PLAIN, json!({}), nodes.len(), &[]).await?;
+    let service = get(&format!("/services/{PLAIN}")).await?;
+    let port = service["Endpoint"]["Ports"][0]["PublishedPort"].as_u64();
+    let port = port
+        .and_then(|port| u16::try_from(port).ok())
+        .context("the test has no published port")?;
+    let entries = nodes.iter().filter_map(|node| {
+        let address: IpAddr = node["Status"]["Addr"].as_str()?.parse().ok()?;
+        Some((name(node), SocketAddr::new(address, port)))
+    });
+    // Of two nodes, at least one is not the container's own.
+    let targets = entries
+        .clone()
+        .take(2)
+        .map(|(node, address)| format!("--entry={node}={address}"));
+    let targets: Vec<String> = targets
+        .chain(egress.map(|target| format!("--egress={target}")))
+        .collect();
+    start(ENCRYPTED, json!({"encrypted": ""}), nodes.len(), &targets).await?;
     let began = Instant::now();
     let mut said = 0;
     loop {
@@ -116,17 +139,19 @@ async fn test() -> anyhow::Result<Results> {
         sleep(LOOK).await;
     }
     read_tasks(&mut results, &nodes).await?;
-    let service = get(&format!("/services/{PLAIN}")).await?;
-    let port = service["Endpoint"]["Ports"][0]["PublishedPort"].as_u64();
-    let port = port
-        .and_then(|port| u16::try_from(port).ok())
-        .context("the test has no published port")?;
-    let entries = nodes.iter().filter_map(|node| {
-        let address: IpAddr = node["Status"]["Addr"].as_str()?.parse().ok()?;
-        Some((name(node), SocketAddr::new(address, port)))
-    });
-    results.entries = join_all(entries.map(|(node, address)| enter(node, address, nodes.len()))).await;
+    let own = text(&get("/info").await?["Swarm"]["NodeAddr"]);
+    let own = own
+        .parse()
+        .with_context(|| format!("read this node's address {own:?}"))?;
+    results.entries = join_all(entries.map(|(node, address)| enter(node, address, own, nodes.len()))).await;
     Ok(results)
+}
+
+/// Creates a network and a service, both called `name`.
+async fn start(name: &str, options: Value, count: usize, arguments: &[String]) -> anyhow::Result<()> {
+    let network = json!({"Name": name, "Driver": "overlay", "Options": options});
+    create("/networks/create", &network).await?;
+    create("/services/create", &service_spec(name, count, arguments)).await
 }
 
 /// What the nodes say to be wrong with them, as soon as one of them says anything.
@@ -147,17 +172,23 @@ async fn notes() -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 /// Asks a published port so often that most containers get their turn.
-async fn enter(node: String, address: SocketAddr, count: usize) -> Entry {
+async fn enter(node: String, address: SocketAddr, own: IpAddr, count: usize) -> Entry {
     let answers = join_all((0..2 * count).map(|_| peer::ask(address))).await;
+    let verdicts = answers
+        .iter()
+        .flatten()
+        .map(|source| ClientAddress::of(*source, own, address.ip()));
+    let client = verdicts.max().unwrap_or(ClientAddress::Untested);
     let errors = answers.into_iter().map(|answer| answer.err().unwrap_or_default());
     Entry {
         node,
         address: address.to_string(),
+        client,
         errors: errors.collect(),
     }
 }
 
-fn service_spec(name: &str, count: usize) -> Value {
+fn service_spec(name: &str, count: usize, arguments: &[String]) -> Value {
     let count = count.to_string();
     let command = [
         own_image::PROGRAM,
@@ -183,6 +214,7 @@ fn service_spec(name: &str, count: usize) -> Value {
             "ContainerSpec": {
                 "Image": own_image::TEST,
                 "Command": command,
+                "Args": arguments,
                 "Env": [env],
                 "StopGracePeriod": 1_000_000_000,
             },

@@ -201,7 +201,17 @@ fn inventory(cluster: &Cluster) -> Result<Vec<String>> {
 fn skep_test_network_tries_everything_and_leaves_nothing(cluster: &Cluster) -> Result<()> {
     let before = inventory(cluster)?;
     let output = cluster.node(2).skep(&["test", "network"])?;
-    ensure!(output.contains("everything works"), "{output}");
+    for text in [
+        "all tests passed",
+        "--egress HOST:PORT",
+        "the client's address on node2:",
+    ] {
+        ensure!(output.contains(text), "{output}");
+    }
+    ensure!(
+        output.matches("kept").count() == 2 && output.matches("1/1").count() == 3,
+        "{output}"
+    );
     for node in ["node1", "node2", "node3"] {
         let row = output.lines().find(|line| line.trim_start().starts_with(node));
         ensure!(row.is_some_and(|row| row.matches("3/3").count() == 4), "{output}");

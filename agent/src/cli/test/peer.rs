@@ -1,8 +1,8 @@
-//! The program that runs in each container of `skep test network`. It answers requests with the name of its node. It also asks every
-//! other test container for its node's name, and prints the results. This file also sets the program's timeouts.
+//! The program that runs in each container of `skep test network`. It answers requests with the client's address. It also connects to every
+//! other test container and to targets outside its node, and prints the results. This file also sets the program's timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -24,8 +24,10 @@ const NAMES: Duration = Duration::from_secs(15);
 const LOOK: Duration = Duration::from_millis(250);
 /// A task's name resolves before its program listens, so failed connections are retried for this long.
 const RETRY_PERIOD: Duration = Duration::from_secs(8);
+/// The published port belongs to the other test service, whose tasks may start later.
+const EGRESS_PERIOD: Duration = Duration::from_secs(16);
 const TRY: Duration = Duration::from_secs(2);
-/// After the name, so that an answer takes packets of full size.
+/// After the address, so that an answer takes packets of full size.
 const FILLING: usize = 16 << 10;
 
 #[derive(Debug, clap::Args)]
@@ -36,6 +38,12 @@ pub struct Peer {
     /// How many nodes have one
     #[arg(long)]
     count: usize,
+    /// A published port as NODE=ADDRESS. The first one on another node is the target of the egress test
+    #[arg(long)]
+    entry: Vec<String>,
+    /// A TCP server outside of the swarm, as HOST:PORT
+    #[arg(long)]
+    egress: Option<String>,
 }
 
 /// Environment variable with the name of the container's node.
@@ -50,6 +58,15 @@ pub struct Found {
     pub tasks: BTreeMap<String, String>,
     /// Errors of connections to the virtual IP, one for each that was tried.
     pub vip: Vec<String>,
+    /// The targets outside of this node, each with the error of a connection. The error is empty on success.
+    pub egress: BTreeMap<String, String>,
+}
+
+/// The source address of a connection, as each end saw it.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    pub sent: IpAddr,
+    pub seen: IpAddr,
 }
 
 /// Runs until it is told to stop.
@@ -62,9 +79,8 @@ pub async fn run(peer: Peer) -> anyhow::Result<()> {
         .await
         .context("listen on port 80")?;
     let own = std::env::var(NODE).with_context(|| format!("read {NODE}"))?;
-    let node = own.clone();
     tokio::spawn(async move {
-        let talk = |stream, _| answer(stream, node.clone());
+        let talk = |stream, _| answer(stream);
         accept(&listener, &mut JoinSet::new(), talk).await
     });
     tokio::select! {
@@ -75,8 +91,10 @@ pub async fn run(peer: Peer) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn answer(mut stream: TcpStream, node: String) {
-    let text = format!("{node}\n{}", ".".repeat(FILLING));
+async fn answer(mut stream: TcpStream) {
+    // This fails only if the client has reset the connection.
+    let Ok(client) = stream.peer_addr() else { return };
+    let text = format!("{}\n{}", client.ip(), ".".repeat(FILLING));
     // Who asked finds out what it did not get.
     drop(stream.write_all(text.as_bytes()).await);
     drop(stream.shutdown().await);
@@ -93,7 +111,7 @@ async fn look(peer: &Peer, node: String) -> Found {
         let error = ask(address).await.err().unwrap_or_default();
         (address.ip().to_string(), error)
     }));
-    let tasks = tasks.await.into_iter().collect();
+    let (tasks, egress) = tokio::join!(tasks, egress(peer, &node));
     let vip = resolve(&peer.service).await;
     let vip = match vip.first() {
         Some(vip) => join_all((0..peer.count).map(|_| ask(*vip))).await,
@@ -102,12 +120,27 @@ async fn look(peer: &Peer, node: String) -> Found {
     Found {
         service: peer.service.clone(),
         node,
-        tasks,
+        tasks: tasks.into_iter().collect(),
+        egress,
         vip: vip
             .into_iter()
             .map(|answer| answer.err().unwrap_or_default())
             .collect(),
     }
+}
+
+/// A connection to another node's address leaves this node like a connection to the internet: masqueraded, through the uplink.
+async fn egress(peer: &Peer, node: &str) -> BTreeMap<String, String> {
+    let mut entries = peer.entry.iter().filter_map(|entry| entry.rsplit_once('='));
+    let other = entries
+        .find(|(name, _)| *name != node)
+        .map(|(_, address)| address);
+    let targets = other.into_iter().chain(peer.egress.as_deref());
+    let results = targets.map(|target| async move {
+        let result = retry(EGRESS_PERIOD, || TcpStream::connect(target)).await;
+        (target.to_string(), result.err().unwrap_or_default())
+    });
+    join_all(results).await.into_iter().collect()
 }
 
 async fn resolve(name: &str) -> Vec<SocketAddr> {
@@ -118,13 +151,20 @@ async fn resolve(name: &str) -> Vec<SocketAddr> {
     }
 }
 
-/// The name of the node that answers there, or why none does.
-pub async fn ask(address: SocketAddr) -> Result<String, String> {
-    let deadline = Instant::now() + RETRY_PERIOD;
+/// Reads the response of the test container at `address`.
+pub async fn ask(address: SocketAddr) -> Result<Source, String> {
+    retry(RETRY_PERIOD, || read(address)).await
+}
+
+async fn retry<T, F: Future<Output = std::io::Result<T>>>(
+    period: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<T, String> {
+    let deadline = Instant::now() + period;
     let mut last = String::new();
     while Instant::now() < deadline {
-        match timeout(TRY, read(address)).await {
-            Ok(Ok(node)) => return Ok(node),
+        match timeout(TRY, attempt()).await {
+            Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => {
                 last = error.to_string();
                 sleep(LOOK).await;
@@ -135,12 +175,16 @@ pub async fn ask(address: SocketAddr) -> Result<String, String> {
     Err(last)
 }
 
-async fn read(address: SocketAddr) -> std::io::Result<String> {
+async fn read(address: SocketAddr) -> std::io::Result<Source> {
     let mut stream = TcpStream::connect(address).await?;
+    let sent = stream.local_addr()?.ip();
     let mut text = String::new();
     stream.read_to_string(&mut text).await?;
     match text.split_once('\n') {
-        Some((node, rest)) if rest.len() == FILLING => Ok(node.to_string()),
+        Some((seen, rest)) if rest.len() == FILLING => Ok(Source {
+            sent,
+            seen: seen.parse().map_err(std::io::Error::other)?,
+        }),
         _ => Err(std::io::ErrorKind::UnexpectedEof.into()),
     }
 }
@@ -155,7 +199,7 @@ mod tests {
         let request = tokio::spawn(ask(address));
         sleep(Duration::from_secs(3)).await;
         let listener = TcpListener::bind(address).await.unwrap();
-        tokio::spawn(async move { answer(listener.accept().await.unwrap().0, "node1".into()).await });
-        assert_eq!(request.await.unwrap().as_deref(), Ok("node1"));
+        tokio::spawn(async move { answer(listener.accept().await.unwrap().0).await });
+        request.await.unwrap().unwrap();
     }
 }

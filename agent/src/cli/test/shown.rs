@@ -1,10 +1,12 @@
 //! Formats the results of `skep test network`. Each node gets a row, and failures are listed with their likely causes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use comfy_table::{Table, presets};
 
-use super::peer::{ENCRYPTED, Found, PLAIN};
+use super::peer::{ENCRYPTED, Found, PLAIN, Source};
+use crate::network::core::paths::is_public;
 
 /// All that the test found. Nodes by host name.
 #[derive(Debug, Default)]
@@ -16,6 +18,8 @@ pub struct Results {
     /// Why the container of a node has not started.
     pub unstarted: BTreeMap<String, String>,
     pub entries: Vec<Entry>,
+    /// Whether the user has named a server outside of the swarm.
+    pub has_egress_target: bool,
     /// What the managers know to be wrong with each node.
     pub notes: BTreeMap<String, String>,
 }
@@ -27,6 +31,32 @@ pub struct Entry {
     pub address: String,
     /// One for each connection; empty: it was answered.
     pub errors: Vec<String>,
+    pub client: ClientAddress,
+}
+
+/// Whether a task saw its client's address. The worst result is the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ClientAddress {
+    Kept,
+    Untested,
+    Replaced(IpAddr),
+}
+
+impl ClientAddress {
+    /// Judges a connection from the node that advertises `own` to the node that advertises `entry`.
+    pub fn of(source: Source, own: IpAddr, entry: IpAddr) -> Self {
+        let is_masqueraded = !is_public(source.sent) && is_public(source.seen) && source.seen != entry;
+        if entry == own {
+            // A node's own connections do not pass its uplink.
+            Self::Untested
+        } else if source.seen == source.sent || source.seen == own {
+            Self::Kept
+        } else if is_masqueraded {
+            Self::Untested
+        } else {
+            Self::Replaced(source.seen)
+        }
+    }
 }
 
 /// What is said of a way between two nodes.
@@ -70,6 +100,12 @@ impl Results {
             }
         }
         for entry in &self.entries {
+            if let ClientAddress::Replaced(seen) = entry.client {
+                failures.push(format!(
+                    "{}: tasks see clients of the published port {} as {seen}",
+                    entry.node, entry.address
+                ));
+            }
             let failed: Vec<&String> = entry.errors.iter().filter(|error| !error.is_empty()).collect();
             if let Some(error) = failed.first() {
                 failures.push(format!(
@@ -106,6 +142,11 @@ impl Results {
                 failures.push(format!("{node} does not reach {other} on {way}: {error}"));
             }
         }
+        for (target, error) in found.egress.iter().filter(|(_, error)| !error.is_empty()) {
+            failures.push(format!(
+                "{node}: its containers do not reach {target} outside of the node: {error}"
+            ));
+        }
         let failed: Vec<&String> = found.vip.iter().filter(|error| !error.is_empty()).collect();
         if let Some(error) = failed.first() {
             let (count, all) = (failed.len(), found.vip.len());
@@ -115,7 +156,31 @@ impl Results {
         }
     }
 
-    fn row(&self, node: &str) -> [String; 6] {
+    fn client_address(&self, node: &str) -> ClientAddress {
+        let entry = self.entries.iter().find(|entry| entry.node == node);
+        entry.map_or(ClientAddress::Untested, |entry| entry.client)
+    }
+
+    fn untested(&self) -> String {
+        let mut lines = vec!["not tested:".to_string()];
+        if !self.has_egress_target {
+            lines.push("  egress beyond the other nodes: name a server with --egress HOST:PORT".to_string());
+        }
+        let nodes = self.nodes.iter().map(String::as_str);
+        let nodes: Vec<&str> = nodes
+            .filter(|node| self.client_address(node) == ClientAddress::Untested)
+            .collect();
+        if !nodes.is_empty() {
+            lines.push(format!(
+                "  the client's address on {}: this needs a client on another host, with a known address",
+                nodes.join(", ")
+            ));
+        }
+        lines.push("  ports in host mode, and clients on other interfaces than the swarm's".to_string());
+        lines.join("\n")
+    }
+
+    fn row(&self, node: &str) -> [String; 8] {
         let share = |good: usize, all: usize| format!("{good}/{all}");
         let good = |errors: &[String]| errors.iter().filter(|error| error.is_empty()).count();
         let reaches = |service: &str| {
@@ -136,6 +201,18 @@ impl Results {
             || "-".to_string(),
             |entry| share(good(&entry.errors), entry.errors.len()),
         );
+        let client = match self.client_address(node) {
+            ClientAddress::Kept => "kept",
+            ClientAddress::Untested => "-",
+            ClientAddress::Replaced(_) => "lost",
+        };
+        let egress = match self.found(node, ENCRYPTED).map(|found| &found.egress) {
+            Some(egress) if !egress.is_empty() => share(
+                egress.values().filter(|error| error.is_empty()).count(),
+                egress.len(),
+            ),
+            _ => "-".to_string(),
+        };
         [
             node.to_string(),
             reaches(PLAIN),
@@ -143,6 +220,8 @@ impl Results {
             vip(PLAIN),
             vip(ENCRYPTED),
             entry,
+            client.to_string(),
+            egress,
         ]
     }
 }
@@ -175,14 +254,16 @@ pub fn shown(results: &Results) -> String {
         "VIRTUAL IP",
         "ENCRYPTED",
         "PUBLISHED PORT",
+        "CLIENT ADDRESS",
+        "EGRESS",
     ]);
     for node in &results.nodes {
         table.add_row(results.row(node));
     }
-    let mut parts = vec![table.trim_fmt()];
+    let mut parts = vec![table.trim_fmt(), results.untested()];
     let failures = results.failures();
     if failures.is_empty() {
-        parts.push("everything works".to_string());
+        parts.push("all tests passed".to_string());
         return parts.join("\n\n");
     }
     parts.push(failures.join("\n"));
@@ -211,6 +292,7 @@ mod tests {
                     })
                     .collect(),
                 vip: vec![String::new(); 3],
+                egress: BTreeMap::new(),
             })
         });
         Results {
@@ -228,9 +310,34 @@ mod tests {
     fn a_good_network_is_one_line_a_node() {
         let text = shown(&results(&[]));
         assert!(
-            text.ends_with("everything works") && text.lines().count() == 6,
+            text.ends_with("all tests passed") && text.lines().position(str::is_empty) == Some(4),
             "{text}"
         );
+    }
+
+    #[test]
+    fn lost_client_addresses_and_broken_egress_are_failures() {
+        let [own, entry] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
+        let mut results = results(&[]);
+        for (node, seen) in [("a", own), ("b", entry), ("c", [203, 0, 113, 1].into())] {
+            results.entries.push(Entry {
+                node: node.to_string(),
+                address: "10.0.0.2:80".to_string(),
+                errors: Vec::new(),
+                client: ClientAddress::of(Source { sent: own, seen }, own, entry),
+            });
+        }
+        results.found[3]
+            .egress
+            .insert("example.com:443".into(), "no answer".into());
+        assert_eq!(
+            results.failures(),
+            [
+                "a: its containers do not reach example.com:443 outside of the node: no answer",
+                "b: tasks see clients of the published port 10.0.0.2:80 as 10.0.0.2",
+            ]
+        );
+        assert!(shown(&results).contains("the client's address on c:"));
     }
 
     #[test]
