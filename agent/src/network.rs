@@ -26,6 +26,7 @@
 
 mod bridges;
 pub mod core;
+mod default_routes;
 pub mod driver;
 mod error;
 mod flow_routes;

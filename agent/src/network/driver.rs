@@ -33,7 +33,7 @@ use crate::network::io::port_proxy::{Aliases, Proxy};
 use crate::network::io::records_file::RecordsFile;
 use crate::network::io::sandbox;
 use crate::network::io::sysctl;
-use crate::network::{Feed, resolvers, tunnel};
+use crate::network::{Feed, default_routes, resolvers, tunnel};
 use crate::publish::publish;
 
 /// How long a call from Docker waits for the data plane. The data plane normally starts from local files just after the driver.
@@ -394,6 +394,10 @@ impl Driver {
         if let Err(error) = connect.await {
             self.unplug(&request.endpoint_id).await?;
             return Err(error);
+        }
+        if plan.has_route_placeholder {
+            let routes = default_routes::add(self.locals(), request.endpoint_id.clone());
+            tokio::spawn(routes);
         }
         Ok(to_value(&plan.answer))
     }

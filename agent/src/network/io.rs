@@ -1,6 +1,7 @@
 //! The I/O of the node's network. The files in `network/io/` manage interfaces and routes (`links.rs`), run firewall commands
 //! (`nft.rs`, `iptables.rs`, `firewalld.rs`), reserve published ports (`guard.rs`), and change kernel settings (`sysctl.rs`).
 
+pub mod default_route;
 pub mod driver_socket;
 pub mod firewalld;
 pub mod guard;

@@ -17,8 +17,8 @@ use super::ingress_ipv6::IngressIpv6;
 use super::keeper::{Keeper, Sinks, Sources, datapath_config};
 use super::resolvers::Resolvers;
 use super::{
-    DNS_PORT, Driver, Feed, Network, NetworkConfig, NetworkError, QUEUE, bridges, lookout, reach, tunnel,
-    zones,
+    DNS_PORT, Driver, Feed, Network, NetworkConfig, NetworkError, QUEUE, bridges, default_routes, lookout,
+    reach, tunnel, zones,
 };
 use crate::core::causes::chain;
 use crate::gateway::core::tally::Tally;
@@ -71,6 +71,7 @@ pub async fn start(
     let flows = Arc::new(datapath.flow_tables()?);
     let routes = watch::Sender::new(Arc::new(datapath.flow_routes()?));
 
+    default_routes::resume(driver.locals()).await;
     let upstreams = resolv_conf::upstreams()?;
     let (sinks, told) = Sinks::new(mtu, upstreams);
     let dns = skep_dns::Server::start(

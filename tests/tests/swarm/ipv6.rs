@@ -164,7 +164,7 @@ fn published_ports_answer_on_ipv6(stage: &Stage) -> Result<()> {
     // The tasks' default route is another network's, which has no IPv6.
     stage.docker(&["network", "create", "--driver", "overlay", "app"])?;
     let options = ["--network", "app", "--publish", "8072:80"];
-    serve(stage, "web", &options, 2)?;
+    let tasks = serve(stage, "web", &options, 2)?;
     for node in &stage.cluster.nodes {
         let url = format!("http://[{}]:8072/", address(node.number()));
         until(&format!("both tasks by {url}"), PATIENCE, || {
@@ -194,10 +194,26 @@ fn published_ports_answer_on_ipv6(stage: &Stage) -> Result<()> {
         stage.cluster.client.get(&url, 1).map(drop)
     })?;
     drop(follow);
+    a_vpn_takes_the_default_route(stage, &tasks[0])?;
     stage.remove(&["web"])?;
     stage.docker(&["network", "rm", "app"])?;
     remove_ingress(stage, "mine")?.ok()?;
     let create = ["network", "create", "--driver", "overlay", "--ingress"];
     stage.docker(&[&create[..], &["--subnet", "10.255.0.0/16", "ingress"]].concat())?;
+    Ok(())
+}
+
+fn a_vpn_takes_the_default_route(stage: &Stage, task: &TaskContainer) -> Result<()> {
+    let node = stage.node(task.node);
+    let pid = node
+        .engine(&["inspect", "--format", "{{.State.Pid}}", &task.id])?
+        .ok()?;
+    let script = "sysctl -qw net.ipv6.conf.default.disable_ipv6=0
+        ip link add vpn up type veth peer name vpn-peer; ip link set vpn-peer up
+        ip -6 route add default dev vpn; ip -6 route get 2001:db8:99::1";
+    let route = node
+        .exec(&["nsenter", "--net", "--target", &pid, "sh", "-ec", script])?
+        .ok()?;
+    ensure!(route.contains("dev vpn"), "{route}");
     Ok(())
 }

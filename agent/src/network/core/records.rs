@@ -157,6 +157,8 @@ pub struct JoinPlan {
     pub host_name: String,
     /// The name of the veth end that Docker moves into the container.
     pub container_name: String,
+    /// Whether the answer has a route to [`ROUTE_PLACEHOLDER`].
+    pub has_route_placeholder: bool,
     pub address: Ipv4Addr,
     pub has_v6: bool,
     /// Whether this is the container's first endpoint on any of our networks.
@@ -339,6 +341,7 @@ impl DriverRecords {
             address: record.address,
             has_v6: record.address_v6.is_some(),
             is_first,
+            has_route_placeholder: record.outward_v6 && twin.gateway_v6.is_some(),
             mtu: twin.mtu,
             host_name,
             container_name,
@@ -449,9 +452,9 @@ impl DriverRecords {
     }
 }
 
-/// The IPv6 default route in two halves. Engine 28 takes a static route to `::/0` for a request to add an on-link default route, and
-/// then fails to start the container.
-const DEFAULT_ROUTE_V6: [&str; 2] = ["::/1", "8000::/1"];
+/// The destination of a placeholder route, which `io/default_route.rs` replaces with `::/0`. Engine 28 fails to start a container
+/// whose driver asks for `::/0` itself. The address is in the discard prefix (RFC 6666).
+pub const ROUTE_PLACEHOLDER: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0x736b, 0x6570);
 
 /// Builds the answer to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6
 /// default route is an explicit static route. Otherwise Docker would use the same network for the IPv4 and IPv6 default routes,
@@ -477,12 +480,10 @@ fn answer(
         next_hop: String::new(),
     });
     let outward = twin.gateway_v6.filter(|_| endpoint.outward_v6);
-    let outward = outward.into_iter().flat_map(|gateway| {
-        DEFAULT_ROUTE_V6.map(|destination| wire::StaticRoute {
-            destination: destination.to_string(),
-            route_type: wire::ROUTE_NEXT_HOP,
-            next_hop: gateway.to_string(),
-        })
+    let outward = outward.map(|gateway| wire::StaticRoute {
+        destination: format!("{ROUTE_PLACEHOLDER}/128"),
+        route_type: wire::ROUTE_NEXT_HOP,
+        next_hop: gateway.to_string(),
     });
     let has_no_gateway = twin.internal || endpoint.leaves_elsewhere;
     wire::Joined {

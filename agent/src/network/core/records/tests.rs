@@ -234,8 +234,7 @@ fn ipv6_clients_are_answered_by_way_of_the_ingress_network() {
         [
             route("n1", "169.254.1.53/32", ""),
             route("n2", "169.254.1.52/31", ""),
-            route("n2", "::/1", "fd00:1::1"),
-            route("n2", "8000::/1", "fd00:1::1")
+            route("n2", "100::736b:6570/128", "fd00:1::1")
         ]
     );
 }
