@@ -4,6 +4,7 @@ mod checks;
 mod dual_stack;
 mod fixture;
 mod local;
+mod nat;
 mod repair;
 mod table;
 
@@ -15,6 +16,7 @@ const TESTS: &[Test<()>] = &[
     ("dual_stack", |()| dual_stack::run()),
     ("flat", |()| checks::run(&table::FLAT)),
     ("routed", |()| checks::run(&table::ROUTED)),
+    ("nat", |()| checks::run(&table::NAT)),
     ("vpn", |()| checks::run(&table::VPN)),
     ("bridge", |()| checks::run(&table::BRIDGE)),
     ("two_interfaces", |()| checks::run(&table::TWO_INTERFACES)),

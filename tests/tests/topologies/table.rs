@@ -5,7 +5,7 @@ use anyhow::Result;
 use skep_tests::network;
 
 use crate::fixture::{Fixture, Path, Topology, sh};
-use crate::{checks, repair};
+use crate::{checks, nat, repair};
 
 const LAN: Path = Path {
     client: "192.168.50.250",
@@ -65,6 +65,19 @@ fn connect_routed(fixture: &Fixture) -> Result<()> {
         ip route add local 198.51.100.$N dev eth0 proto 66",
     )
 }
+
+/// AWS, Google Cloud and Oracle: the nodes advertise public addresses that only the router knows.
+pub const NAT: Topology = Topology {
+    connect: nat::connect,
+    advertise: "198.51.100",
+    egress: "198.51.100",
+    paths: &[Path {
+        client: "203.0.113.1",
+        nodes: "198.51.100",
+    }],
+    extra: nat::checks,
+    ..BASE
+};
 
 /// Tailscale: the swarm runs over tun devices with MTU 1280. Clients are on the LAN and on the VPN.
 pub const VPN: Topology = Topology {
