@@ -190,7 +190,10 @@ fn managers(view: &View) -> Vec<(String, String)> {
     let items = view.desired.borrow().items.clone();
     let node_at = |address: &str| {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let peer = items.peers.values().find(|peer| peer.underlay == host);
+        let peer = items
+            .peers
+            .values()
+            .find(|peer| peer.underlay == host.trim_matches(['[', ']']));
         peer.map(|peer| peer.node_id.clone())
     };
     let addresses = view.managers.borrow().addresses.clone();

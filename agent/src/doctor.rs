@@ -157,7 +157,7 @@ async fn rules(known: &Known, info: Option<&EngineInfo>) -> anyhow::Result<firew
 /// The interface with this node's address, or else that of the default route.
 async fn uplink(known: &Known) -> anyhow::Result<String> {
     let address = match &known.member {
-        Some(member) => member.address.into(),
+        Some(member) => member.address,
         // An address of documentation: nothing is sent.
         None => match system::address_towards((Ipv4Addr::new(192, 0, 2, 1), 9).into()) {
             Ok(address) => address,
@@ -174,6 +174,10 @@ async fn uplink(known: &Known) -> anyhow::Result<String> {
 /// A host that is in no swarm may become a manager.
 fn ports(member: Option<&Member>) -> Vec<(&'static str, u16)> {
     let mut ports = Vec::new();
+    // Only IPv4 rules are read. The agent's connectivity tests name the ports that are closed for IPv6.
+    if member.is_some_and(|member| member.address.is_ipv6()) {
+        return ports;
+    }
     if member.is_none_or(|member| member.is_manager) {
         ports.push(("tcp", DEFAULT_PORT));
     }

@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 
 use crate::common::{Common, View};
+use crate::core::address::listen_for;
 use crate::core::condition::Part;
 use crate::core::desired::Desired;
 
@@ -62,8 +63,19 @@ async fn serve(source: &Arc<Source>, wanted: Option<MetricsItem>) -> Infallible 
         source.view.set_problem(Part::Metrics, None);
         return std::future::pending().await;
     };
+    let listen = match (
+        settings.listen.parse(),
+        source
+            .view
+            .data_path_address
+            .parse()
+            .or(source.view.address.parse()),
+    ) {
+        (Ok(listen), Ok(own)) => listen_for(listen, own).to_string(),
+        _ => settings.listen.clone(),
+    };
     loop {
-        match TcpListener::bind(&settings.listen).await {
+        match TcpListener::bind(&listen).await {
             Ok(listener) => {
                 source.view.set_problem(Part::Metrics, None);
                 server::serve(listener, source, &settings).await;

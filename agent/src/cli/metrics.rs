@@ -79,6 +79,7 @@ fn shown(answer: &Value) -> String {
     let port = listen.rsplit(':').next().unwrap_or_default();
     let address = match listen.starts_with("127.") || listen.starts_with("[::1]") {
         true => listen.to_string(),
+        false if text(&answer["address"]).contains(':') => format!("[{}]:{port}", text(&answer["address"])),
         false => format!("{}:{port}", text(&answer["address"])),
     };
     let mut lines = vec![

@@ -2,7 +2,7 @@
 //! default port. Fails if it finds no candidate address, or several. Follows moby (daemon/cluster/listen_addr.go). `core/card.rs`
 //! handles later address changes.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The port of a manager unless told otherwise.
 pub const DEFAULT_PORT: u16 = 2377;
@@ -55,6 +55,22 @@ impl AddressError {
             self
         }
     }
+}
+
+/// Returns the wildcard address of the same family.
+pub fn wildcard(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    }
+}
+
+/// Widens a wildcard address so that it covers `advertised`. The docker CLI sends 0.0.0.0, which means both families in Go.
+pub fn listen_for(mut listen: SocketAddr, advertised: IpAddr) -> SocketAddr {
+    if listen.ip().is_unspecified() && advertised.is_ipv6() {
+        listen.set_ip(wildcard(advertised));
+    }
+    listen
 }
 
 /// The address of `--data-path-addr`.

@@ -107,7 +107,7 @@ impl OwnAddresses {
             return Err(OwnError::DataPath(data_path));
         }
         Ok(OwnAddresses {
-            listen,
+            listen: address::listen_for(listen, advertise.ip()),
             advertise,
             data_path,
         })

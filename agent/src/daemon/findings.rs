@@ -200,7 +200,7 @@ fn place(view: &View) -> Option<Member> {
     };
     let advertised = desired.underlay_of(&view.node_id)?.parse().ok()?;
     Some(Member {
-        address: ipv4(local_address(view.nat, advertised))?,
+        address: local_address(view.nat, advertised),
         is_manager: view.manager().is_some(),
         peers: others
             .filter_map(|peer| ipv4(paths::address(&desired.items, peer)?))

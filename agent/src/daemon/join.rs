@@ -60,6 +60,13 @@ impl Daemon {
             )
         })?;
         if let Some(nat) = detected {
+            if nat.public.is_ipv6() {
+                let text = format!(
+                    "this host does not have the address {}, and Skep supports no NAT for IPv6",
+                    nat.public
+                );
+                return Err(error(400, text));
+            }
             tracing::info!(public = %nat.public, local = %nat.local, "no interface has the advertised address: assuming one-to-one NAT");
         }
         in_place(|| nat::store(&self.common.state_dir, detected))
@@ -229,9 +236,17 @@ pub(super) fn with_port(remote: &str) -> String {
     let bare: Result<IpAddr, _> = remote.parse();
     match bare {
         Ok(IpAddr::V6(v6)) => format!("[{v6}]:{DEFAULT_PORT}"),
-        _ if remote.contains(':') => remote.to_string(),
+        _ if remote.contains(':') && !remote.ends_with(']') => remote.to_string(),
         _ => format!("{remote}:{DEFAULT_PORT}"),
     }
+}
+
+/// Looks up a manager. Prefers an address to which this host has a route, and then IPv4.
+pub(super) async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
+    let found = tokio::net::lookup_host(with_port(manager)).await;
+    let found = found.map_err(|failure| error(400, format!("look up {manager}: {failure}")))?;
+    let best = found.min_by_key(|address| (system::address_towards(*address).is_err(), address.is_ipv6()));
+    best.ok_or_else(|| error(400, format!("{manager} has no address")))
 }
 
 pub(super) fn interfaces() -> Result<Vec<Interface>, ApiError> {
@@ -259,7 +274,7 @@ pub(super) fn addresses(
     } else {
         advertised
     };
-    let advertise = advertise(advertised, listen.port(), interfaces)
+    let advertise: SocketAddr = advertise(advertised, listen.port(), interfaces)
         .map_err(|e| bad_address(e.of(AddressError::Unspecified)))?
         .into();
     let data_path = match data_path {
@@ -269,7 +284,7 @@ pub(super) fn addresses(
             .to_string(),
     };
     Ok(Addresses {
-        listen,
+        listen: address::listen_for(listen, advertise.ip()),
         advertise,
         data_path,
     })
@@ -284,12 +299,7 @@ async fn joining_addresses(request: &JoinRequest) -> Result<Addresses, ApiError>
             .remote_addrs
             .first()
             .ok_or_else(|| error(400, "at least 1 RemoteAddr is required to join"))?;
-        let mut found = tokio::net::lookup_host(with_port(remote))
-            .await
-            .map_err(|e| error(400, format!("look up {remote}: {e}")))?;
-        let remote = found
-            .next()
-            .ok_or_else(|| error(400, format!("{remote} has no address")))?;
+        let remote = resolve(remote).await?;
         advertised = system::address_towards(remote)
             .map_err(|e| error(503, chain(&e)))?
             .to_string();

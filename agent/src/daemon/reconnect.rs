@@ -11,7 +11,7 @@ use skep_control::{
 use tokio::time::{Instant, sleep};
 
 use super::errors::{error, not_in_a_swarm};
-use super::join::{interfaces, with_port};
+use super::join::{interfaces, resolve};
 use super::{Daemon, Slot, State, restart};
 use crate::common::View;
 use crate::core::causes::chain;
@@ -125,13 +125,6 @@ pub(super) fn move_in_ledger(state_dir: &Path, node_id: &str, address: IpAddr) -
         .store(&desired)
         .map_err(|failure| error(500, chain(&failure)))?;
     Ok(desired)
-}
-
-async fn resolve(manager: &str) -> Result<SocketAddr, ApiError> {
-    let found = tokio::net::lookup_host(with_port(manager)).await;
-    let mut found = found.map_err(|failure| error(400, format!("look up {manager}: {failure}")))?;
-    let address = found.find(SocketAddr::is_ipv4);
-    address.ok_or_else(|| error(400, format!("{manager} has no IPv4 address")))
 }
 
 /// The node keeps the address even if nobody answers there yet: the manager may be about to be restored.

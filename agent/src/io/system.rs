@@ -3,13 +3,13 @@
 //! is full.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 use nix::net::if_::InterfaceFlags;
 use nix::sys::statvfs::{FsFlags, statvfs};
 
-use crate::core::address::Interface;
+use crate::core::address::{Interface, wildcard};
 use crate::core::room::{Room, blocks_for_root};
 
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub fn interfaces() -> Result<Vec<Interface>, SystemError> {
 /// [`SystemError::Route`].
 pub fn address_towards(remote: SocketAddr) -> Result<IpAddr, SystemError> {
     let ask = || {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+        let socket = UdpSocket::bind((wildcard(remote.ip()), 0))?;
         socket.connect(remote)?;
         Ok(socket.local_addr()?.ip())
     };

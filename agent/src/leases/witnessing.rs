@@ -2,7 +2,7 @@
 //! The items from the ledger count, too, so the leases go on while no manager answers.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use super::core::message::{LONGEST, Message, PORT};
 use super::core::witness::Witness;
 use super::orders::{Epochs, read, write};
 use crate::common::View;
+use crate::core::address::wildcard;
 use crate::core::causes::chain;
 use crate::io::blocking::blocking;
 
@@ -69,11 +70,7 @@ async fn serve(view: &View, votes: &Votes) -> anyhow::Result<()> {
 
 /// Behind a NAT, the node's address is on no interface, and all interfaces have to listen.
 async fn bind(own: IpAddr) -> io::Result<UdpSocket> {
-    let any: IpAddr = if own.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
+    let any = wildcard(own);
     match UdpSocket::bind((own, PORT)).await {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => UdpSocket::bind((any, PORT)).await,
         other => other,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::link::{Connection, HANDSHAKE};
 use crate::common::View;
+use crate::core::address::wildcard;
 use crate::core::causes::chain;
 
 /// The node's TCP port. If another program has it, the kernel chooses another.
@@ -92,11 +93,7 @@ impl Door {
 /// Listens on the node's address in the swarm. Behind a NAT, that address is on no interface, and all interfaces have to listen.
 async fn bind(address: &str) -> io::Result<TcpListener> {
     let own: IpAddr = address.parse().map_err(io::Error::other)?;
-    let any: IpAddr = if own.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
+    let any = wildcard(own);
     for address in [(own, PORT), (any, PORT), (own, 0)] {
         if let Ok(listener) = TcpListener::bind(address).await {
             return Ok(listener);

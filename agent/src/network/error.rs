@@ -21,8 +21,6 @@ pub enum NetworkError {
     Stopped,
     #[error("no interface of this node has the data path address {0}")]
     NoSuchAddress(IpAddr),
-    #[error("the data path address {0} is not IPv4, which is all that is supported yet")]
-    NotIpv4(IpAddr),
     #[error("the data plane is not attached to interface {name}: {reason}")]
     NotAttached { name: String, reason: String },
     #[error("leaving was incomplete: {}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]

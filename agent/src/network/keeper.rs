@@ -383,7 +383,7 @@ impl Keeper {
             gwbridge: built.tables.gwbridge.as_ref(),
             open_bridges: bridges.open(&snapshot, &uplinks),
             mesh_address: MESH_ADDRESS,
-            node_address: source.unwrap_or(self.node_address()?),
+            node_address: source.unwrap_or(Ipv4Addr::LOCALHOST),
             data_path_port: self.config.data_path_port,
             public_address: paths::translated_address(&desired.items, self.config.data_path_address),
             limits: limits::chain(&built.tables) + &source_ports::chains(&built.tables),
@@ -565,13 +565,6 @@ impl Keeper {
             problems.push(Problem::new(text, problems::PORT));
         }
         failed.into_keys().collect()
-    }
-
-    fn node_address(&self) -> Result<Ipv4Addr, NetworkError> {
-        match self.config.data_path_address {
-            IpAddr::V4(address) => Ok(address),
-            address => Err(NetworkError::NotIpv4(address)),
-        }
     }
 
     async fn keep_firewall(

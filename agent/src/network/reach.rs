@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +59,7 @@ pub struct Setup {
     pub self_index: u32,
     /// Whether this node has just joined.
     pub is_new: bool,
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub data_path_port: u16,
     pub desired: watch::Receiver<Feed>,
     pub troubles: watch::Receiver<Arc<BTreeMap<u32, Trouble>>>,
@@ -208,7 +208,7 @@ impl Tester<'_> {
         let now = self.now();
         let mut faults = self.reach.faults(now);
         faults.extend(self.dials.failed().filter_map(|(address, error)| {
-            let host: IpAddr = address.rsplit_once(':')?.0.parse().ok()?;
+            let host = address.parse::<SocketAddr>().ok()?.ip();
             let items = self.setup.desired.borrow().items.clone();
             let peer = items
                 .peers

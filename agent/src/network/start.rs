@@ -1,8 +1,8 @@
-//! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. The start fails if the
-//! data path address is not IPv4, or if no interface has that address. `member/network.rs` decides when to try again.
+//! Starts the node's network: interfaces, eBPF programs, DNS, probes, and the tasks that keep these up to date. The start fails if no
+//! interface has the data path address. `member/network.rs` decides when to try again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -49,9 +49,6 @@ pub async fn start(
     desired: watch::Receiver<Feed>,
 ) -> Result<Network, NetworkError> {
     let address = config.data_path_address;
-    let IpAddr::V4(node_address) = address else {
-        return Err(NetworkError::NotIpv4(address));
-    };
     let snapshot = driver.links().snapshot().await?;
     let underlay = snapshot
         .by_address(address)
@@ -85,7 +82,7 @@ pub async fn start(
     let tests = reach::run(reach::Setup {
         self_index: config.self_index,
         is_new: config.is_new,
-        address: node_address,
+        address,
         data_path_port: config.data_path_port,
         desired: desired.clone(),
         troubles: peers.probe.troubles.clone(),

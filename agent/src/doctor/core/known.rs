@@ -1,6 +1,6 @@
 //! The data that the running agent sends to `skep doctor` (`GET /skep/findings`).
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +17,9 @@ pub struct Known {
 /// This node's place in the swarm's network.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Member {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub is_manager: bool,
+    /// Empty in an IPv6 swarm.
     pub peers: Vec<Ipv4Addr>,
     pub data_path_port: u16,
     /// UDP ports of WireGuard that are in use.

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
-use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -209,7 +209,7 @@ async fn unreturned(known: &Known) -> anyhow::Result<Option<(String, Vec<Ipv4Add
     };
     let links = Links::open()?;
     let snapshot = links.snapshot().await?;
-    let Some(underlay) = snapshot.by_address(IpAddr::V4(member.address)) else {
+    let Some(underlay) = snapshot.by_address(member.address) else {
         // The agent says that.
         return Ok(None);
     };

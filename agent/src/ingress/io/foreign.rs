@@ -80,7 +80,8 @@ async fn watch_and_send(setup: &mut Setup) -> Result<(), ForeignError> {
                 foreign.hear(node, now);
             }
         }
-        let answering = answering(setup);
+        // The test packets are IPv4, so the result stays unknown in an IPv6 swarm.
+        let answering = &answering(setup) & &peers(&items).map(|(node, _)| node).collect();
         let (verdict, missing) = foreign.judge(&answering, now);
         let finding = finding(&items, verdict, &missing);
         publish(&setup.finding, finding);

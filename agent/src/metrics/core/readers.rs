@@ -62,6 +62,7 @@ pub fn targets(items: &Items, own_id: &str, listen: SocketAddr, client: IpAddr, 
         let address = match peer.node_id == own_id {
             true if listen.ip().is_loopback() => listen.to_string(),
             true if is_container(client, items) => format!("{RESOLVER}:{port}"),
+            _ if peer.underlay.contains(':') => format!("[{}]:{port}", peer.underlay),
             _ => format!("{}:{port}", peer.underlay),
         };
         let mut add = |path: &str, of: &str| {

@@ -129,6 +129,7 @@ table inet {TABLE} {{
 \t\ttype filter hook prerouting priority raw; policy accept;
 \t\tudp dport {data_path_port} meta iifkind \"bridge\" fib saddr . iif oif missing counter drop
 \t\tip daddr {node} udp dport {data_path_port} notrack accept
+\t\tmeta nfproto ipv6 udp dport {data_path_port} fib daddr type local notrack accept
 \t\tiifgroup {group} ip daddr 127.0.0.0/8 counter drop
 \t}}
 \tchain skep_tunnel {{

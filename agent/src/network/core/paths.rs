@@ -16,8 +16,11 @@ const NOT_ROUTED: [Ipv4Net; 2] = [
 ];
 
 pub fn is_public(address: IpAddr) -> bool {
-    let IpAddr::V4(address) = address else {
-        return false;
+    let address = match address {
+        IpAddr::V4(address) => address,
+        IpAddr::V6(address) => {
+            return !(address.is_unique_local() || address.is_loopback() || address.is_unicast_link_local());
+        }
     };
     !(address.is_private()
         || address.is_loopback()

@@ -49,7 +49,7 @@ pub struct Reach {
 
 #[derive(Debug)]
 struct Partner {
-    address: Ipv4Addr,
+    address: IpAddr,
     /// The size of the largest packet that a container may send between this node and the partner node.
     mtu: u32,
     /// The time at which the partner node first came up; `None` if this node did not see the partner come up.
@@ -62,13 +62,13 @@ struct Partner {
     /// The test of the unencrypted path to the partner node. `None` if either node runs a version without these tests.
     plain: Option<Check>,
     /// The partner node's address in the WireGuard tunnel, and the test of that encrypted path. `None` if no network is encrypted.
-    tunnel: Option<(Ipv4Addr, Check)>,
+    tunnel: Option<(IpAddr, Check)>,
 }
 
 /// A test packet that the caller must send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Packet {
-    pub to: Ipv4Addr,
+    pub to: IpAddr,
     pub test: Test,
     /// The size of the inner packet in bytes. 0 means that the packet is not padded.
     pub size: u32,
@@ -107,7 +107,7 @@ impl Reach {
         let with_network: BTreeSet<u32> = with_network.map(|peer| peer.index).collect();
         let known = self.known.replace(with_network.clone()).unwrap_or(with_network);
         for peer in chosen.iter().filter_map(|index| up.get(index)) {
-            let Some(IpAddr::V4(address)) = paths::address(items, peer) else {
+            let Some(address) = paths::address(items, peer) else {
                 continue;
             };
             let partner = self.partners.entry(peer.index).or_insert_with(|| Partner {
@@ -130,7 +130,7 @@ impl Reach {
                 let check = partner.tunnel.take().map(|(_, check)| check);
                 let mut check = check.unwrap_or_else(|| Check::new(now + KEYS, rest, is_old));
                 check.rests(rest, now);
-                (*way, check)
+                (IpAddr::V4(*way), check)
             });
         }
     }
@@ -269,7 +269,7 @@ impl Reach {
     /// Returns the index of the partner node with this address. Returns `None` if there is no such node or if it is silent.
     pub fn answering(&self, address: IpAddr) -> Option<u32> {
         let mut partners = self.partners.iter();
-        let found = partners.find(|(_, partner)| IpAddr::V4(partner.address) == address);
+        let found = partners.find(|(_, partner)| partner.address == address);
         found
             .filter(|(_, partner)| partner.silent_since.is_none())
             .map(|(index, _)| *index)
@@ -277,7 +277,7 @@ impl Reach {
 }
 
 impl Partner {
-    fn way(&mut self, way: Way) -> Option<(Ipv4Addr, &mut Check)> {
+    fn way(&mut self, way: Way) -> Option<(IpAddr, &mut Check)> {
         match way {
             Way::Plain => self.plain.as_mut().map(|check| (self.address, check)),
             Way::Tunnel => self.tunnel.as_mut().map(|(to, check)| (*to, check)),
@@ -290,7 +290,7 @@ impl Partner {
             .chain(self.tunnel.iter_mut().map(|(_, check)| check))
     }
 
-    fn packet(&self, to: Ipv4Addr, test: Test) -> Packet {
+    fn packet(&self, to: IpAddr, test: Test) -> Packet {
         let size = match (test.word.is_large(), test.way) {
             (false, _) => 0,
             (true, Way::Plain) => self.mtu,

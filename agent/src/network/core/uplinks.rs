@@ -76,7 +76,7 @@ pub fn other_addresses(snapshot: &Snapshot, uplinks: &[UplinkEntry]) -> Vec<IpAd
 }
 
 /// Returns the source address of the node's own connections to published ports. Tasks cannot reply to a loopback address, so another
-/// address of the node replaces a data path address that is 127.0.0.1 or missing.
+/// address of the node replaces a data path address that is 127.0.0.1, IPv6 or missing.
 pub fn source_address(snapshot: &Snapshot, data_path_address: IpAddr) -> Option<Ipv4Addr> {
     let all =
         host_links(snapshot).flat_map(|link| link.addresses.iter().map(move |address| (link, *address)));

@@ -2,7 +2,7 @@
 //! and come in through the VXLAN device. `network/core/reach/frame.rs` defines their format.
 
 use std::io::{self, Read};
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use skep_ebpf_loader::ETHERTYPE_TEST;
 use skep_plumbing::FileError;
@@ -22,7 +22,7 @@ pub enum TestSocketError {
     #[error("open a packet socket for tests of the network: {0}")]
     Packets(#[source] io::Error),
     #[error("open a UDP socket on {address} for tests of the network: {source}")]
-    Udp { address: Ipv4Addr, source: io::Error },
+    Udp { address: IpAddr, source: io::Error },
     #[error("receive tests of the network: {0}")]
     Receive(#[source] io::Error),
     #[error(transparent)]
@@ -42,8 +42,8 @@ impl TestSocket {
     ///
     /// # Errors
     /// When the kernel gives no socket.
-    pub fn open(address: Ipv4Addr, port: u16, namespace: &Namespace) -> Result<Self, TestSocketError> {
-        let any = Ipv4Addr::UNSPECIFIED;
+    pub fn open(address: IpAddr, port: u16, namespace: &Namespace) -> Result<Self, TestSocketError> {
+        let any = Ipv4Addr::UNSPECIFIED.into();
         Ok(Self {
             received: packets().map_err(TestSocketError::Packets)?,
             plain: udp(address)?,
@@ -54,7 +54,7 @@ impl TestSocket {
 
     /// # Errors
     /// When the kernel refuses the packet.
-    pub fn send(&self, way: Way, to: Ipv4Addr, bytes: &[u8]) -> io::Result<()> {
+    pub fn send(&self, way: Way, to: IpAddr, bytes: &[u8]) -> io::Result<()> {
         let socket = match way {
             Way::Plain => &self.plain,
             Way::Tunnel => &self.tunnel,
@@ -83,7 +83,7 @@ fn packets() -> io::Result<AsyncFd<Socket>> {
     readable(socket)
 }
 
-fn udp(address: Ipv4Addr) -> Result<UdpSocket, TestSocketError> {
+fn udp(address: IpAddr) -> Result<UdpSocket, TestSocketError> {
     let bound = UdpSocket::bind((address, 0)).and_then(|socket| {
         socket.set_nonblocking(true)?;
         Ok(socket)

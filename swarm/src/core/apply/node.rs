@@ -17,6 +17,26 @@ use crate::core::{awaited, level};
 use crate::model::*;
 use crate::planted::{Bug, is_planted};
 
+/// Refuses a node that could exchange no packets with the others.
+fn same_family(state: &ClusterState, node: &Node) -> Result<(), Refused> {
+    let data_path = |node: &Node| ip_of(&node.data_path_address).or_else(|| ip_of(&node.address));
+    let Some(address) = data_path(node) else {
+        return Ok(());
+    };
+    let mut others = state
+        .nodes
+        .values()
+        .filter_map(|other| data_path(other))
+        .peekable();
+    if others.peek().is_none() || others.any(|other| other.is_ipv4() == address.is_ipv4()) {
+        return Ok(());
+    }
+    let family = if address.is_ipv4() { "IPv6" } else { "IPv4" };
+    Err(invalid(format!(
+        "this swarm uses {family} between its nodes, and cannot use {address}: join with an {family} address as --advertise-addr or --data-path-addr"
+    )))
+}
+
 /// Adds a node. After a migration from Docker Swarm, a joining host can take over an old node's index, labels and availability.
 pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
     let former = state.nodes.get(&c.node.id).cloned();
@@ -33,6 +53,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateNode) -> Answer {
             )));
         }
     }
+    same_family(state, &c.node)?;
     join_token::take(state, at, &c.node.join_token)?;
     state.last_node_index += u32::from(former.is_none());
     let mut node = Node {

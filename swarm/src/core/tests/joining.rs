@@ -142,3 +142,24 @@ fn a_manager_in_raft_stays_whatever_its_agent_does() {
     };
     assert_eq!((overdue(&[1, raft_id]), overdue(&[1])), (0, 1));
 }
+
+#[test]
+fn a_swarm_has_one_address_family_between_its_nodes() {
+    let mut world = World::new();
+    let mut join = |id: &str, address: &str, data_path: &str| {
+        let node = Node {
+            address: address.into(),
+            data_path_address: data_path.into(),
+            ..node(id)
+        };
+        world.apply(Change::CreateNode(CreateNode { node })).refused
+    };
+    assert_eq!(join("n1", "2001:db8::1", ""), None);
+    assert!(
+        join("n2", "192.0.2.2", "")
+            .unwrap()
+            .message
+            .contains("this swarm uses IPv6")
+    );
+    assert_eq!(join("n2", "192.0.2.2", "2001:db8::2"), None);
+}

@@ -10,8 +10,8 @@ fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-fn address(index: u32) -> Ipv4Addr {
-    Ipv4Addr::new(10, 0, 0, index as u8)
+fn address(index: u32) -> IpAddr {
+    IpAddr::from([10, 0, 0, index as u8])
 }
 
 fn items(count: u32) -> Items {
