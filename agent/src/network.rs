@@ -28,6 +28,7 @@ mod bridges;
 pub mod core;
 mod default_routes;
 pub mod driver;
+mod egress_ipv6;
 mod error;
 mod flow_routes;
 mod flows;

@@ -51,7 +51,7 @@ use crate::network::lookout::Seen;
 use crate::network::remove::remove_host_objects;
 use crate::network::resolvers::Resolvers;
 use crate::network::tunnel::State;
-use crate::network::{Feed, NetworkConfig, NetworkError, flow_routes, flows, zones};
+use crate::network::{Feed, NetworkConfig, NetworkError, egress_ipv6, flow_routes, flows, zones};
 use crate::publish::publish;
 
 /// How often the network is updated even if nothing is known to have changed. These updates retry what has failed, and find unreported
@@ -321,6 +321,9 @@ impl Keeper {
             .ingress_ipv6
             .sync(&desired.items, &locals, self.driver.links(), &snapshot, problems)
             .await;
+        if let Err(error) = egress_ipv6::sync(self.driver.links(), &snapshot, &locals).await {
+            problems.push(format!("containers do not reach the outside by IPv6: {error}"));
+        }
         let inputs = Inputs {
             items: &desired.items,
             alive: &alive,

@@ -69,7 +69,7 @@ drop_reasons! {
     SpoofedNeighbour = 50, "IPv6 neighbour discovery in another's name";
     NeighbourUnknown = 51, "IPv6 neighbour solicitation for an address nobody has";
     RouterClaim = 52, "IPv6 router advertisement or redirect from a container";
-    NoWayOut = 53, "IPv6 from a container to the outside, which has IPv4 only";
+    NoWayOut = 53, "IPv6 from a container to its own host, or to an address to which the host has no route";
     /// By the node's stack, which has a route to every container that is here.
     OtherNetwork = 54, "to a container's own address from outside of its network";
     NotForResolver = 55, "container to 169.254.1.53, but neither to DNS nor to the metrics";

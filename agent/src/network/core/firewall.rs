@@ -157,7 +157,7 @@ table inet {TABLE} {{
 \t}}
 \tchain skep_postrouting {{
 \t\ttype nat hook postrouting priority srcnat; policy accept;
-\t\tiifgroup {group} oifgroup != {group} oifname != \"{HOST_NAME}\" meta nfproto ipv4 masquerade
+\t\tiifgroup {group} oifgroup != {group} oifname != \"{HOST_NAME}\" masquerade
 \t}}
 \tchain skep_to_bridge {{
 \t\tct status dnat accept

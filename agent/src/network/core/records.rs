@@ -94,8 +94,6 @@ pub struct EndpointRecord {
     pub twin: String,
     pub address: Ipv4Addr,
     pub address_v6: Option<Ipv6Addr>,
-    /// Whether the container's replies to IPv6 clients of published ports leave through this network.
-    pub outward_v6: bool,
     /// Whether the container's default route leads through another driver's network.
     pub leaves_elsewhere: bool,
     /// This is `Some` between Docker's Join and Leave calls for the endpoint.
@@ -157,7 +155,7 @@ pub struct JoinPlan {
     pub host_name: String,
     /// The name of the veth end that Docker moves into the container.
     pub container_name: String,
-    /// Whether the answer has a route to [`ROUTE_PLACEHOLDER`].
+    /// Whether the answer has a route to [`route_placeholder`].
     pub has_route_placeholder: bool,
     pub address: Ipv4Addr,
     pub has_v6: bool,
@@ -247,7 +245,6 @@ impl DriverRecords {
                 Some(known.ok_or_else(|| not_assigned(text))?)
             }
         };
-        let outward_v6 = address_v6.is_some() && is_ingress(items, &twin.network_id);
         let options = request.options.as_ref();
         let leaves_elsewhere = options.is_some_and(|options| options.contains_key(NO_GATEWAY_OPTION))
             || leaves_elsewhere(items, &twin.network_id, address);
@@ -268,7 +265,6 @@ impl DriverRecords {
             twin: request.network_id.clone(),
             address,
             address_v6,
-            outward_v6,
             leaves_elsewhere,
             joined: None,
             ports: Vec::new(),
@@ -341,7 +337,7 @@ impl DriverRecords {
             address: record.address,
             has_v6: record.address_v6.is_some(),
             is_first,
-            has_route_placeholder: record.outward_v6 && twin.gateway_v6.is_some(),
+            has_route_placeholder: default_gateway_v6(&twin, record).is_some(),
             mtu: twin.mtu,
             host_name,
             container_name,
@@ -454,7 +450,14 @@ impl DriverRecords {
 
 /// The destination of a placeholder route, which `io/default_route.rs` replaces with `::/0`. Engine 28 fails to start a container
 /// whose driver asks for `::/0` itself. The address is in the discard prefix (RFC 6666).
-pub const ROUTE_PLACEHOLDER: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0x736b, 0x6570);
+pub fn route_placeholder(endpoint: Ipv4Addr) -> Ipv6Addr {
+    Ipv6Addr::new(0x100, 0, 0, 0, 0x736b, 0x6570, 0, 0) | endpoint.to_ipv6_compatible()
+}
+
+fn default_gateway_v6(twin: &TwinRecord, endpoint: &EndpointRecord) -> Option<Ipv6Addr> {
+    twin.gateway_v6
+        .filter(|_| endpoint.address_v6.is_some() && !twin.internal)
+}
 
 /// Builds the answer to Docker's Join call. All subnets of a network are on-link and share the first subnet's gateway. The IPv6
 /// default route is an explicit static route. Otherwise Docker would use the same network for the IPv4 and IPv6 default routes,
@@ -479,9 +482,9 @@ fn answer(
         route_type: wire::ROUTE_CONNECTED,
         next_hop: String::new(),
     });
-    let outward = twin.gateway_v6.filter(|_| endpoint.outward_v6);
+    let outward = default_gateway_v6(twin, endpoint);
     let outward = outward.map(|gateway| wire::StaticRoute {
-        destination: format!("{ROUTE_PLACEHOLDER}/128"),
+        destination: format!("{}/128", route_placeholder(endpoint.address)),
         route_type: wire::ROUTE_NEXT_HOP,
         next_hop: gateway.to_string(),
     });
@@ -510,13 +513,6 @@ pub fn mac(address: Ipv4Addr) -> [u8; 6] {
 
 fn mac_text(address: Ipv4Addr) -> String {
     mac(address).map(|byte| format!("{byte:02x}")).join(":")
-}
-
-fn is_ingress(items: &Items, network_id: &str) -> bool {
-    items
-        .networks
-        .get(network_id)
-        .is_some_and(|network| network.ingress)
 }
 
 /// Whether the task with this address is also on a network in which the local Engine assigns the addresses. If so, the task's default

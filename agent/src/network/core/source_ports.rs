@@ -76,7 +76,7 @@ fn other_port(name: &str, first: u16, last: u16) -> String {
     format!(
         "\tchain skep_other_port_{name} {{
 \t\tfib saddr type local meta l4proto {name} snat to :{first}-{last}
-\t\tmeta nfproto ipv4 iifgroup {ENDPOINT_GROUP} {masquerade}
+\t\tiifgroup {ENDPOINT_GROUP} {masquerade}
 \t\tmeta nfproto ipv4 iifname \"docker*\" {masquerade}
 \t\tmeta nfproto ipv4 iifname \"br-*\" {masquerade}
 \t\tmeta iif . meta nfproto @skep_masqueraded {masquerade}

@@ -14,8 +14,11 @@ use crate::network::core::firewall::{
     Chain, chain_for_rules, is_own_rule, is_passed_rule_first, may_block, passed_rule,
 };
 use crate::network::core::refusal::reason;
+use crate::network::io::sysctl;
 use crate::network::io::tool::ToolError;
 
+const IPV4: &str = "iptables";
+const IPV6: &str = "ip6tables";
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Inserts Skep's accept rules at the top of DOCKER-USER or FORWARD, and removes them from FORWARD if they are not needed there. If
@@ -25,32 +28,55 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// # Errors
 /// When iptables refuses.
 pub async fn ensure() -> Result<bool, ToolError> {
-    let Some(forward) = list(Chain::Forward).await? else {
+    let has_docker_chain = ensure_forward(IPV4).await?;
+    for chain in [Chain::Input, Chain::Output] {
+        if list(IPV4, chain)
+            .await?
+            .is_some_and(|rules| may_block(chain, &rules) && count(&rules) == 0)
+        {
+            add_to(IPV4, chain).await?;
+        }
+    }
+    if sysctl::is_forwarding_ipv6() {
+        ensure_forward(IPV6).await?;
+    }
+    Ok(has_docker_chain)
+}
+
+/// Sets the IPv6 FORWARD policy to DROP, and adds Skep's accept rules. Call this before turning on forwarding, so that the host does
+/// not become an open router. Docker 28 does the same.
+///
+/// # Errors
+/// When ip6tables is missing or refuses.
+pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
+    let operation = "set the FORWARD policy";
+    accepted(
+        IPV6,
+        operation,
+        run(IPV6, operation, &["-P", "FORWARD", "DROP"], &[]).await?,
+    )?;
+    ensure_forward(IPV6).await.map(drop)
+}
+
+async fn ensure_forward(tool: &'static str) -> Result<bool, ToolError> {
+    let Some(forward) = list(tool, Chain::Forward).await? else {
         return Ok(false);
     };
     let chain = chain_for_rules(&forward);
     if chain != Some(Chain::Forward) && count(&forward) > 0 {
-        remove_from(Chain::Forward).await?;
+        remove_from(tool, Chain::Forward).await?;
     }
     match chain {
         Some(Chain::Forward) if count(&forward) < Chain::Forward.rules().len() => {
-            add_to(Chain::Forward).await?
+            add_to(tool, Chain::Forward).await?
         }
         Some(Chain::DockerUser) => {
-            let rules = list(Chain::DockerUser).await?.unwrap_or_default();
+            let rules = list(tool, Chain::DockerUser).await?.unwrap_or_default();
             if count(&rules) < Chain::DockerUser.rules().len() {
-                add_to(Chain::DockerUser).await?;
+                add_to(tool, Chain::DockerUser).await?;
             }
         }
         _ => {}
-    }
-    for chain in [Chain::Input, Chain::Output] {
-        if list(chain)
-            .await?
-            .is_some_and(|rules| may_block(chain, &rules) && count(&rules) == 0)
-        {
-            add_to(chain).await?;
-        }
     }
     Ok(chain == Some(Chain::DockerUser))
 }
@@ -60,9 +86,11 @@ pub async fn ensure() -> Result<bool, ToolError> {
 /// # Errors
 /// When iptables refuses.
 pub async fn remove() -> Result<(), ToolError> {
-    for chain in [Chain::DockerUser, Chain::Forward, Chain::Input, Chain::Output] {
-        if list(chain).await?.is_some_and(|rules| count(&rules) > 0) {
-            remove_from(chain).await?;
+    for tool in [IPV4, IPV6] {
+        for chain in [Chain::DockerUser, Chain::Forward, Chain::Input, Chain::Output] {
+            if list(tool, chain).await?.is_some_and(|rules| count(&rules) > 0) {
+                remove_from(tool, chain).await?;
+            }
         }
     }
     Ok(())
@@ -73,10 +101,14 @@ pub async fn remove() -> Result<(), ToolError> {
 /// # Errors
 /// When iptables refuses.
 pub async fn let_passed_through() -> Result<(), ToolError> {
-    let Some(chain) = list(Chain::Forward).await?.as_deref().and_then(chain_for_rules) else {
+    let Some(chain) = list(IPV4, Chain::Forward)
+        .await?
+        .as_deref()
+        .and_then(chain_for_rules)
+    else {
         return Ok(());
     };
-    if list(chain)
+    if list(IPV4, chain)
         .await?
         .is_none_or(|listed| is_passed_rule_first(&listed))
     {
@@ -85,8 +117,9 @@ pub async fn let_passed_through() -> Result<(), ToolError> {
     stop_passed().await?;
     let operation = "add the rule that accepts passed connections";
     accepted(
+        IPV4,
         operation,
-        run(operation, &["-I", chain.name()], &passed_rule()).await?,
+        run(IPV4, operation, &["-I", chain.name()], &passed_rule()).await?,
     )
 }
 
@@ -97,8 +130,12 @@ pub async fn let_passed_through() -> Result<(), ToolError> {
 pub async fn stop_passed() -> Result<(), ToolError> {
     let (rule, operation) = (passed_rule(), "remove the rule that accepts passed connections");
     for chain in [Chain::DockerUser, Chain::Forward] {
-        while list(chain).await?.is_some() && has(chain, &rule).await? {
-            accepted(operation, run(operation, &["-D", chain.name()], &rule).await?)?;
+        while list(IPV4, chain).await?.is_some() && has(IPV4, chain, &rule).await? {
+            accepted(
+                IPV4,
+                operation,
+                run(IPV4, operation, &["-D", chain.name()], &rule).await?,
+            )?;
         }
     }
     Ok(())
@@ -109,8 +146,8 @@ fn count(rules: &str) -> usize {
 }
 
 /// Lists a chain's rules. Returns `None` if the chain is missing, or if iptables is missing (possible with Docker's nftables backend).
-async fn list(chain: Chain) -> Result<Option<String>, ToolError> {
-    match run("list a chain", &["-S", chain.name()], &[]).await {
+async fn list(tool: &'static str, chain: Chain) -> Result<Option<String>, ToolError> {
+    match run(tool, "list a chain", &["-S", chain.name()], &[]).await {
         Ok(output) if output.status.success() => {
             Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()))
         }
@@ -120,44 +157,57 @@ async fn list(chain: Chain) -> Result<Option<String>, ToolError> {
     }
 }
 
-async fn add_to(chain: Chain) -> Result<(), ToolError> {
+async fn add_to(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
     for rule in chain.rules() {
-        if !has(chain, &rule).await? {
+        if !has(tool, chain, &rule).await? {
             let operation = "add a rule that lets containers' packets pass";
-            accepted(operation, run(operation, &["-I", chain.name()], &rule).await?)?;
+            accepted(
+                tool,
+                operation,
+                run(tool, operation, &["-I", chain.name()], &rule).await?,
+            )?;
         }
     }
     Ok(())
 }
 
-async fn remove_from(chain: Chain) -> Result<(), ToolError> {
+async fn remove_from(tool: &'static str, chain: Chain) -> Result<(), ToolError> {
     for rule in chain.rules() {
-        if has(chain, &rule).await? {
+        if has(tool, chain, &rule).await? {
             let operation = "remove a rule that lets containers' packets pass";
-            accepted(operation, run(operation, &["-D", chain.name()], &rule).await?)?;
+            accepted(
+                tool,
+                operation,
+                run(tool, operation, &["-D", chain.name()], &rule).await?,
+            )?;
         }
     }
     Ok(())
 }
 
-async fn has(chain: Chain, rule: &[String]) -> Result<bool, ToolError> {
-    let output = run("check a rule", &["-C", chain.name()], rule).await?;
+async fn has(tool: &'static str, chain: Chain, rule: &[String]) -> Result<bool, ToolError> {
+    let output = run(tool, "check a rule", &["-C", chain.name()], rule).await?;
     Ok(output.status.success())
 }
 
-fn accepted(operation: &'static str, output: Output) -> Result<(), ToolError> {
+fn accepted(tool: &'static str, operation: &'static str, output: Output) -> Result<(), ToolError> {
     if output.status.success() {
         return Ok(());
     }
     let message = reason(&String::from_utf8_lossy(&output.stderr));
-    Err(ToolError::Refused("iptables", operation, message))
+    Err(ToolError::Refused(tool, operation, message))
 }
 
-async fn run(operation: &'static str, head: &[&str], rule: &[String]) -> Result<Output, ToolError> {
-    let mut command = Command::new("iptables");
+async fn run(
+    tool: &'static str,
+    operation: &'static str,
+    head: &[&str],
+    rule: &[String],
+) -> Result<Output, ToolError> {
+    let mut command = Command::new(tool);
     command.arg("--wait").args(head).args(rule).kill_on_drop(true);
     let output = timeout(DEADLINE, command.output())
         .await
-        .map_err(|_| ToolError::TimedOut("iptables", operation, DEADLINE))?;
-    output.map_err(|source| ToolError::Run("iptables", operation, source))
+        .map_err(|_| ToolError::TimedOut(tool, operation, DEADLINE))?;
+    output.map_err(|source| ToolError::Run(tool, operation, source))
 }

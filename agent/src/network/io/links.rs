@@ -2,6 +2,7 @@
 //! fails if another VXLAN device already uses the `--data-path-port`. The names and MTUs of interfaces are in `network/core/links.rs`.
 
 mod ingress_ipv6;
+mod ipv6_routes;
 pub mod read;
 mod repair;
 mod tunnel;
@@ -151,7 +152,10 @@ impl Links {
             links: links.collect(),
             ..Snapshot::default()
         };
-        for route in self.routes().await? {
+        for route in self
+            .routes(RouteMessageBuilder::<Ipv4Addr>::new().build())
+            .await?
+        {
             read_route(&route, &mut snapshot);
         }
         Ok(snapshot)
@@ -183,8 +187,7 @@ impl Links {
         Ok(subnets)
     }
 
-    async fn routes(&self) -> Result<Vec<RouteMessage>, LinkError> {
-        let all = RouteMessageBuilder::<Ipv4Addr>::new().build();
+    async fn routes(&self, all: RouteMessage) -> Result<Vec<RouteMessage>, LinkError> {
         let _listing = self.listing.lock().await;
         let messages = self
             .handle
@@ -336,6 +339,7 @@ impl Links {
             .address(GATEWAY_MAC.to_vec());
         self.add(host_name, pair.build()).await?;
         let index = self.index_of(host_name).await?;
+        sysctl::disable_ipv6(host_name)?;
         self.configure_endpoint(host_name, index, address).await?;
         Ok(index)
     }
@@ -430,6 +434,7 @@ impl Links {
 
 fn set_node_sysctls() -> Result<(), LinkError> {
     NODE_LINKS.into_iter().try_for_each(sysctl::container_facing)?;
+    NODE_LINKS.into_iter().try_for_each(sysctl::disable_ipv6)?;
     Ok(sysctl::route_localnet(HOST_NAME, true)?)
 }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use skep_plumbing::{FileContext, FileError};
 
+const IPV6: &str = "/proc/sys/net/ipv6/conf";
 /// Skep raises the limits of each neighbour table to at least these values. The kernel begins to evict entries at `gc_thresh2`
 /// (default 512), and refuses new entries at `gc_thresh3` (default 1,024).
 const NEIGHBOURS: [(&str, u64); 2] = [("gc_thresh3", 32_768), ("gc_thresh2", 16_384)];
@@ -20,10 +21,15 @@ pub fn container_facing(interface: &str) -> Result<(), FileError> {
     // overrides a strict setting (1) in `all`, because the kernel uses the larger of the two values.
     write_ipv4(interface, "rp_filter", "2")?;
     write_ipv4(interface, "send_redirects", "0")?;
-    write_ipv4(interface, "forwarding", "1")?;
-    let ipv6 = Path::new("/proc/sys/net/ipv6/conf")
-        .join(interface)
-        .join("disable_ipv6");
+    write_ipv4(interface, "forwarding", "1")
+}
+
+/// Turns IPv6 off for an interface. A kernel without IPv6 is fine.
+///
+/// # Errors
+/// When the setting cannot be written.
+pub fn disable_ipv6(interface: &str) -> Result<(), FileError> {
+    let ipv6 = Path::new(IPV6).join(interface).join("disable_ipv6");
     if ipv6.exists() {
         write(ipv6, "1")?;
     }
@@ -35,9 +41,7 @@ pub fn container_facing(interface: &str) -> Result<(), FileError> {
 /// # Errors
 /// When the setting cannot be written.
 pub fn set_ipv6(interface: &str, enabled: bool) -> Result<(), FileError> {
-    let path = Path::new("/proc/sys/net/ipv6/conf")
-        .join(interface)
-        .join("disable_ipv6");
+    let path = Path::new(IPV6).join(interface).join("disable_ipv6");
     write(path, if enabled { "0" } else { "1" })
 }
 
@@ -94,6 +98,43 @@ pub fn forward() -> Result<(), FileError> {
     write(PathBuf::from("/proc/sys/net/ipv4/ip_forward"), "1")
 }
 
+/// Whether the node forwards IPv6. A kernel without IPv6 does not.
+pub fn is_forwarding_ipv6() -> bool {
+    has_value(&Path::new(IPV6).join("all/forwarding"), "1")
+}
+
+/// Turns on IPv6 forwarding. That would delete the routes from router advertisements unless `accept_ra` is 2
+/// (Documentation/networking/ip-sysctl.rst), so interfaces that accept advertisements get that value first.
+///
+/// # Errors
+/// When a setting cannot be written. Forwarding then stays off.
+pub fn forward_ipv6() -> Result<(), FileError> {
+    let root = Path::new(IPV6);
+    for entry in fs::read_dir(root).on_file("list", root)? {
+        let scope = entry.on_file("list", root)?.path();
+        if has_value(&scope.join("accept_ra"), "1") && has_value(&scope.join("forwarding"), "0") {
+            write(scope.join("accept_ra"), "2")?;
+        }
+    }
+    write(root.join("all/forwarding"), "1")
+}
+
+/// Lets the host route IPv6 through a container's interface. The host gets no link-local address there, and so sends nothing itself.
+///
+/// # Errors
+/// When a setting cannot be written.
+pub fn route_ipv6(interface: &str) -> Result<(), FileError> {
+    for (name, value) in [
+        ("accept_ra", "0"),
+        ("addr_gen_mode", "1"),
+        ("forwarding", "1"),
+        ("disable_ipv6", "0"),
+    ] {
+        write(Path::new(IPV6).join(interface).join(name), value)?;
+    }
+    Ok(())
+}
+
 /// Raises the limits of the kernel's neighbour tables (ARP and its IPv6 counterpart), but never lowers them. The host and all its
 /// containers share these tables, so 35 containers that talk to each other fill a table of the default size.
 ///
@@ -125,9 +166,13 @@ fn write_ipv4(interface: &str, name: &str, value: &'static str) -> Result<(), Fi
     )
 }
 
+fn has_value(path: &Path, value: &str) -> bool {
+    fs::read_to_string(path).is_ok_and(|current| current.trim() == value)
+}
+
 fn write(path: PathBuf, value: &str) -> Result<(), FileError> {
     // Writing takes the kernel's RTNL lock, and these settings are checked regularly.
-    if fs::read_to_string(&path).is_ok_and(|current| current.trim() == value) {
+    if has_value(&path, value) {
         return Ok(());
     }
     fs::write(&path, value).on_file(&format!("write {value} to"), &path)

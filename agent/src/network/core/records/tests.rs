@@ -184,7 +184,7 @@ fn subnets_of_a_network_are_neighbours() {
 }
 
 #[test]
-fn ipv6_clients_are_answered_by_way_of_the_ingress_network() {
+fn each_ipv6_endpoint_gets_a_default_route() {
     let mut records = DriverRecords::default();
     let mut items = Items::default();
     for (id, ingress) in [("n1", false), ("n2", true)] {
@@ -233,8 +233,9 @@ fn ipv6_clients_are_answered_by_way_of_the_ingress_network() {
         routes,
         [
             route("n1", "169.254.1.53/32", ""),
+            route("n1", "100::736b:6570:a00:103/128", "fd00:1::1"),
             route("n2", "169.254.1.52/31", ""),
-            route("n2", "100::736b:6570/128", "fd00:1::1")
+            route("n2", "100::736b:6570:a00:103/128", "fd00:1::1")
         ]
     );
 }

@@ -186,9 +186,6 @@ fn route<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     if flags & NETWORK_INTERNAL != 0 {
         return drop(DropReason::InternalNetwork);
     }
-    if !A::WAY_OUT {
-        return refuse(DropReason::NoWayOut);
-    }
     if is_for_control(work) {
         return refuse(DropReason::ControlPort);
     }
@@ -196,6 +193,10 @@ fn route<A: Family>(skb: &mut Skb, work: &mut Work<A>) -> Code {
     let ifindex = send::route(skb, work.headers.source_be, destination_be);
     if ifindex != 0 && unsafe { INTERFACES.get(ifindex) }.is_some() {
         return refuse(DropReason::OtherNetwork);
+    }
+    // The lookup also fails while the host does not forward IPv6 from this interface. The refusal makes clients try IPv4 at once.
+    if A::SIDE != 0 && (ifindex == 0 || destination_be == work.gateway_be) {
+        return refuse(DropReason::NoWayOut);
     }
     skb.set_for_this_host();
     if ifindex == 0 || destination_be == work.gateway_be {

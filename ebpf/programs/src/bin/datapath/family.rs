@@ -28,8 +28,6 @@ pub trait Family: Ip + 'static {
     const NUMBER: u8;
     /// Every link takes packets of this size, in bytes, or has to cut them by itself.
     const SMALLEST_MTU: u32;
-    /// The node leads what its containers send to the outside.
-    const WAY_OUT: bool;
 
     /// This CPU's room. Its contents are left over from the packet before.
     fn work() -> Option<&'static mut Work<Self>>;
@@ -54,7 +52,6 @@ impl Family for u32 {
     const WATCH: u32 = WATCH_V4;
     const NUMBER: u8 = 2;
     const SMALLEST_MTU: u32 = 0;
-    const WAY_OUT: bool = true;
 
     #[inline(always)]
     fn work() -> Option<&'static mut Work<Self>> {
@@ -105,7 +102,6 @@ impl Family for Address {
     const WATCH: u32 = WATCH_V6;
     const NUMBER: u8 = 10;
     const SMALLEST_MTU: u32 = 1280;
-    const WAY_OUT: bool = false;
 
     #[inline(always)]
     fn work() -> Option<&'static mut Work<Self>> {
