@@ -3,7 +3,7 @@
 pub const USAGE: &str = "usage: skep-testbox <command>
   serve [--port N] [--address ADDRESS]
                               HTTP and UDP echo on N (default 80): who am I, whom do I see; with '::' as address
-                              HTTP answers IPv6 clients, too
+                              it answers IPv6 clients, too
   get URL [--count N] [--interval-ms N] [--timeout-ms N]
                               N requests, one started every interval, until SIGTERM; one JSON line each
   stream URL --seconds N      read lines for N seconds; prints the longest gap

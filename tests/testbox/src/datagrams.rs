@@ -3,13 +3,14 @@
 //! This needs care on a machine with several addresses, because an unbound socket would answer from the interface's first address.
 
 use std::io::{IoSlice, IoSliceMut};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use nix::cmsg_space;
 use nix::libc::in_pktinfo;
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt, sockopt,
+    self, AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrIn,
+    SockaddrIn6, recvmsg, sendmsg, setsockopt, sockopt,
 };
 
 /// A socket that [`answer`] can serve.
@@ -36,6 +37,23 @@ pub fn answer(socket: &UdpSocket, who: impl Fn(SocketAddr) -> String) {
             // UDP always names the sender.
             Ok((None, _)) => {}
             Err(error) => eprintln!("receive: {error}"),
+        }
+    }
+}
+
+/// Answers IPv6 datagrams until an error occurs. The route chooses the source address of a reply.
+pub fn answer_ipv6(port: u16, who: impl Fn(SocketAddr) -> String) -> std::io::Result<()> {
+    let fd = socket::socket(AddressFamily::Inet6, SockType::Datagram, SockFlag::empty(), None)?;
+    setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
+    socket::bind(
+        fd.as_raw_fd(),
+        &SockaddrIn6::from(SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, port, 0, 0)),
+    )?;
+    let socket = UdpSocket::from(fd);
+    loop {
+        let (_, client) = socket.recv_from(&mut [0; 2048])?;
+        if let Err(error) = socket.send_to(who(client).as_bytes(), client) {
+            eprintln!("answer to {client}: {error}");
         }
     }
 }

@@ -18,6 +18,12 @@ pub fn serve(address: &str, port: u16) -> Result<(), String> {
     let listener =
         TcpListener::bind((address, port)).map_err(|error| format!("listen on TCP {port}: {error}"))?;
     let socket = datagrams::bind(port)?;
+    if address == "::" {
+        std::thread::spawn(move || {
+            datagrams::answer_ipv6(port, |client| who(client, None))
+                .inspect_err(|error| eprintln!("UDP over IPv6: {error}"))
+        });
+    }
     stop_when_told()?;
     println!("serving on port {port}");
     answer_all(listener, socket);

@@ -1,11 +1,10 @@
 //! The checks that run on every topology.
 
 use anyhow::{Context, Result, ensure};
-use skep_tests::network::OUTSIDE_ADDRESS;
 use skep_tests::overhear::Listener;
 use skep_tests::{Output, client};
 
-use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, Topology, eventually, words};
+use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, Topology, address, eventually, host, words};
 
 /// The options of a batch of requests, which nearly always reaches both tasks.
 const BATCH: &str = "--count 10 --interval-ms 1 --timeout-ms 2000";
@@ -13,7 +12,7 @@ const TRANSFER_BYTES: usize = 500_000;
 
 pub fn run(topology: &'static Topology) -> Result<()> {
     let fixture = Fixture::build(topology)?;
-    let _internet = fixture.cluster.client.start(&["serve"])?;
+    let _internet = fixture.cluster.client.start(&words("serve --address ::"))?;
     let checks = [
         overlays,
         egress,
@@ -72,27 +71,29 @@ pub fn overlays(fixture: &Fixture) -> Result<()> {
 }
 
 pub fn egress(fixture: &Fixture) -> Result<()> {
-    let get = format!("skep-testbox get http://{OUTSIDE_ADDRESS}/");
-    let source = format!("{}.1", fixture.topology.egress);
+    let get = format!("skep-testbox get http://{}/", fixture.topology.internet);
+    let source = address(fixture.topology.egress, 1);
     eventually("egress", || {
         responses(&fixture.in_task(fixture.cluster.node(1), &get)?, 1, Some(&source))
     })
 }
 
 fn from_client(fixture: &Fixture, request: &str, tasks: usize, source: &str) -> Result<()> {
+    // A proxy serves IPv6 clients of ports in host mode, as in Swarm.
+    let is_proxied = request.contains(&format!("]:{HOST_PORT}"));
     eventually(&format!("{request} from {source}"), || {
         let output = fixture
             .cluster
             .client
             .testbox(&words(&format!("{request} {BATCH}")))?;
-        responses(&output, tasks, Some(source))
+        responses(&output, tasks, (!is_proxied).then_some(source))
     })
 }
 
 pub fn published_ports(fixture: &Fixture) -> Result<()> {
     for path in fixture.topology.paths {
         for node in &fixture.cluster.nodes {
-            let host = format!("{}.{}", path.nodes, node.number());
+            let host = host(path.nodes, node.number());
             from_client(
                 fixture,
                 &format!("get http://{host}:{MESH_PORT}/"),
@@ -107,7 +108,7 @@ pub fn published_ports(fixture: &Fixture) -> Result<()> {
                 path.client,
             )?;
         }
-        fixture.on_client(&transfer(&format!("{}.2", path.nodes), MESH_PORT))?;
+        fixture.on_client(&transfer(&address(path.nodes, 2), MESH_PORT))?;
     }
     Ok(())
 }
@@ -119,13 +120,14 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
             .topology
             .paths
             .iter()
-            .map(|path| format!("{}.{}", path.nodes, node.number()));
+            .map(|path| host(path.nodes, node.number()));
         for host in own.chain(["127.0.0.1".to_string()]) {
             let get = format!("get http://{host}:{MESH_PORT}/ {BATCH}");
             eventually(&format!("{get} on {}", node.name()), || {
                 responses(&node.testbox(&words(&get))?, 2, None)
             })?;
-            if host != "127.0.0.1" {
+            // Tasks cannot dial their own node by IPv6: see docs/host-networks.md.
+            if host != "127.0.0.1" && !fixture.topology.is_ipv6() {
                 eventually(&format!("{get} in the task on {}", node.name()), || {
                     responses(&fixture.in_task(node, &format!("skep-testbox {get}"))?, 2, None)
                 })?;
@@ -156,11 +158,11 @@ fn allow_list(fixture: &Fixture) -> Result<()> {
             list.join(",")
         ))
     };
-    allow(paths.iter().map(|path| format!("{}.1", path.nodes)).collect())?;
+    allow(paths.iter().map(|path| address(path.nodes, 1)).collect())?;
     fixture.cluster.node(1).wait_until_all_applied()?;
     for path in paths {
         for port in [MESH_PORT, HOST_PORT] {
-            let get = format!("get http://{}.1:{port}/ --timeout-ms 300", path.nodes);
+            let get = format!("get http://{}:{port}/ --timeout-ms 300", host(path.nodes, 1));
             eventually(&format!("a timeout of {get}"), || {
                 let replies = client::replies(&fixture.cluster.client.testbox(&words(&get))?)?;
                 ensure!(replies[0].error == "timeout", "{replies:?}");
@@ -182,7 +184,7 @@ fn first_node_serves(fixture: &Fixture, port: u16, tasks: usize) -> Result<()> {
     for path in fixture.topology.paths {
         from_client(
             fixture,
-            &format!("get http://{}.1:{port}/", path.nodes),
+            &format!("get http://{}:{port}/", host(path.nodes, 1)),
             tasks,
             path.client,
         )?;

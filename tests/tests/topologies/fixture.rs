@@ -12,11 +12,13 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const MESH_PORT: u16 = 8080;
 pub const HOST_PORT: u16 = 8081;
 
-/// Addresses of nodes are given by their first three octets. The fourth is the node's number.
+/// Addresses of nodes are given as prefixes: see [`address`].
 pub struct Topology {
     /// Changes the flat network before the swarm exists.
     pub connect: fn(&Fixture) -> Result<()>,
     pub advertise: &'static str,
+    /// An address of the client that stands for the internet.
+    pub internet: &'static str,
     /// The addresses under which the internet sees the nodes' tasks.
     pub egress: &'static str,
     pub paths: &'static [Path],
@@ -25,6 +27,26 @@ pub struct Topology {
     pub agent_options: &'static [&'static str],
     /// Checks that only this topology needs.
     pub extra: fn(&Fixture) -> Result<()>,
+}
+
+impl Topology {
+    pub fn is_ipv6(&self) -> bool {
+        self.advertise.contains(':')
+    }
+}
+
+/// Appends a node's number to three octets, or to an IPv6 prefix that ends with `::`.
+pub fn address(prefix: &str, node: usize) -> String {
+    let separator = if prefix.ends_with(':') { "" } else { "." };
+    format!("{prefix}{separator}{node}")
+}
+
+/// Returns [`address`] in the form that a port may follow.
+pub fn host(prefix: &str, node: usize) -> String {
+    match address(prefix, node) {
+        address if address.contains(':') => format!("[{address}]"),
+        address => address,
+    }
 }
 
 /// The client has the source address `client` when it dials the addresses `nodes`.
@@ -57,15 +79,27 @@ impl Fixture {
             "--mode global --network name=plain,alias=plain --network name=secret,alias=secret \
             -p {MESH_PORT}:80 -p {MESH_PORT}:80/udp -p mode=host,published={HOST_PORT},target=80"
         );
-        fixture.tasks = swarm::create(&fixture.cluster, "web", &words(&options), "2/2")?;
+        let manager = fixture.cluster.node(1);
+        if topology.is_ipv6() {
+            manager.skep(&words("ingress ipv6 on"))?;
+        }
+        fixture.docker(&format!(
+            "service create --quiet --detach --name web {options} skep-test skep-testbox serve --address ::"
+        ))?;
+        swarm::wait_for_replicas(manager, "web", "2/2", TIMEOUT)?;
+        fixture.tasks = swarm::containers(&fixture.cluster, "web")?;
         Ok(fixture)
     }
 
     fn join(&self) -> Result<()> {
         let prefix = self.topology.advertise;
-        self.docker(&format!("swarm init --advertise-addr {prefix}.1"))?;
+        self.docker(&format!("swarm init --advertise-addr {}", address(prefix, 1)))?;
         let token = self.docker("swarm join-token -q worker")?;
-        let join = format!("swarm join --token {token} --advertise-addr {prefix}.2 {prefix}.1:2377");
+        let join = format!(
+            "swarm join --token {token} --advertise-addr {} {}:2377",
+            address(prefix, 2),
+            host(prefix, 1)
+        );
         self.cluster.node(2).docker_ok(&words(&join))?;
         swarm::wait_for_nodes(self.cluster.node(1), 2, TIMEOUT).map(drop)
     }

@@ -3,6 +3,7 @@
 mod checks;
 mod dual_stack;
 mod fixture;
+mod ipv6_only;
 mod local;
 mod nat;
 mod repair;
@@ -20,6 +21,7 @@ const TESTS: &[Test<()>] = &[
     ("vpn", |()| checks::run(&table::VPN)),
     ("bridge", |()| checks::run(&table::BRIDGE)),
     ("two_interfaces", |()| checks::run(&table::TWO_INTERFACES)),
+    ("ipv6_only", |()| checks::run(&table::IPV6_ONLY)),
     ("one_host_on_loopback", |()| local::one_host_on_loopback()),
 ];
 

@@ -81,7 +81,7 @@ fn unencrypted_warning(fixture: &Fixture) -> Result<()> {
 }
 
 /// The restart shows that the node remembers its local address.
-fn second_manager(fixture: &Fixture) -> Result<()> {
+pub fn second_manager(fixture: &Fixture) -> Result<()> {
     let cluster = &fixture.cluster;
     cluster.node(2).restart_agent()?;
     fixture.docker("node promote node2")?;

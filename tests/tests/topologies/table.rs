@@ -5,7 +5,7 @@ use anyhow::Result;
 use skep_tests::network;
 
 use crate::fixture::{Fixture, Path, Topology, sh};
-use crate::{checks, nat, repair};
+use crate::{checks, ipv6_only, nat, repair};
 
 const LAN: Path = Path {
     client: "192.168.50.250",
@@ -14,6 +14,7 @@ const LAN: Path = Path {
 const BASE: Topology = Topology {
     connect: |_| Ok(()),
     advertise: LAN.nodes,
+    internet: "203.0.113.1",
     egress: LAN.nodes,
     paths: &[LAN],
     is_encrypted: false,
@@ -76,6 +77,20 @@ pub const NAT: Topology = Topology {
         nodes: "198.51.100",
     }],
     extra: nat::checks,
+    ..BASE
+};
+
+/// The hosts have no IPv4 address. Their default route comes from router advertisements.
+pub const IPV6_ONLY: Topology = Topology {
+    connect: ipv6_only::connect,
+    advertise: "2001:db8:50::",
+    internet: "[2001:db8:99::1]",
+    egress: "2001:db8:50::",
+    paths: &[Path {
+        client: "2001:db8:50::250",
+        nodes: "2001:db8:50::",
+    }],
+    extra: ipv6_only::checks,
     ..BASE
 };
 

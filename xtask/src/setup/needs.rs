@@ -256,6 +256,13 @@ pub const NEEDS: &[Need] = &[
     },
     Need {
         purpose: Purpose::Tests,
+        what: "radvd",
+        why: "sends router advertisements to IPv6-only nodes",
+        source: Source::Packages(&["radvd"]),
+        is_there: || in_path("radvd"),
+    },
+    Need {
+        purpose: Purpose::Tests,
         what: "the newest nft of Debian",
         why: "tests that it takes the agent's rules, too",
         source: Source::Other("mmdebstrap, a few seconds", newest_nft::install),
