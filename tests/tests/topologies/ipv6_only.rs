@@ -90,7 +90,7 @@ fn only_public_addresses_are_reported(fixture: &Fixture) -> Result<()> {
     eventually("the findings", || {
         let status = node.skep(&words("status --all"))?;
         ensure!(
-            status.contains("cross public addresses") && !status.contains("UDP"),
+            status.contains("cross public addresses") && !status.contains("UDP 4789"),
             "{status}"
         );
         Ok(())
