@@ -144,20 +144,26 @@ unsafe extern "C" fn accept4(
     flags: c_int,
 ) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { with_peer(libc::SYS_accept4, socket, peer, length, flags) }
+    unsafe { with_address(libc::SYS_accept4, socket, peer, length, flags) }
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getpeername(socket: c_int, peer: *mut sockaddr, length: *mut socklen_t) -> c_int {
     // SAFETY: the caller's arguments.
-    unsafe { with_peer(libc::SYS_getpeername, socket, peer, length, 0) }
+    unsafe { with_address(libc::SYS_getpeername, socket, peer, length, 0) }
 }
 
-/// Makes a call that returns the peer's address, and replaces a [`client_name`] by the IP address.
-unsafe fn with_peer(
+#[unsafe(no_mangle)]
+unsafe extern "C" fn getsockname(socket: c_int, local: *mut sockaddr, length: *mut socklen_t) -> c_int {
+    // SAFETY: the caller's arguments.
+    unsafe { with_address(libc::SYS_getsockname, socket, local, length, 0) }
+}
+
+/// Makes a call that returns a socket's address, and replaces a [`client_name`] by the IP address.
+unsafe fn with_address(
     number: libc::c_long,
     socket: c_int,
-    peer: *mut sockaddr,
+    output: *mut sockaddr,
     length: *mut socklen_t,
     flags: c_int,
 ) -> c_int {
@@ -166,17 +172,18 @@ unsafe fn with_peer(
         let room = length.as_ref().map_or(0, |length| *length);
         let result = real(
             number,
-            &[socket as usize, peer as usize, length as usize, flags as usize],
+            &[socket as usize, output as usize, length as usize, flags as usize],
         ) as c_int;
         if result >= 0
-            && !peer.is_null()
+            && !output.is_null()
             && let Some(source) = source_in(std::slice::from_raw_parts(
-                peer.cast(),
+                output.cast(),
                 room.min(*length) as usize,
             ))
         {
             let address = SockAddr::from(SocketAddrV4::new(source, 40_000));
-            peer.cast::<u8>()
+            output
+                .cast::<u8>()
                 .copy_from(address.as_ptr().cast(), address.len() as usize);
             *length = address.len();
         }

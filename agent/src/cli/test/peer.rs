@@ -200,6 +200,7 @@ mod tests {
         sleep(Duration::from_secs(3)).await;
         let listener = TcpListener::bind(address).await.unwrap();
         tokio::spawn(async move { answer(listener.accept().await.unwrap().0).await });
-        request.await.unwrap().unwrap();
+        let source = request.await.unwrap().unwrap();
+        assert_eq!(source.seen, source.sent);
     }
 }
