@@ -120,7 +120,7 @@ fn of_host(host: &HostRules) -> Vec<String> {
         }
     }
     if !gwbridge_subnets(&host.v6.routes).is_empty() {
-        notes.push(format!("{GATEWAY_BRIDGE} has IPv6, but containers on overlay networks will reach the outside only by IPv4"));
+        notes.push(format!("{GATEWAY_BRIDGE} has IPv6, but containers will reach the outside by IPv6 only from overlay networks that have IPv6"));
     }
     notes
 }
