@@ -214,6 +214,13 @@ pub const NEEDS: &[Need] = &[
     },
     Need {
         purpose: Purpose::Benches,
+        what: "bpftool",
+        why: "reads the run times of the eBPF programs",
+        source: Source::Packages(&["bpftool"]),
+        is_there: || in_path("bpftool"),
+    },
+    Need {
+        purpose: Purpose::Benches,
         what: "rsync and mkfs for ext4 and XFS",
         why: "a move of data is measured on both file systems, beside rsync",
         source: Source::Packages(&["rsync", "e2fsprogs", "xfsprogs"]),
