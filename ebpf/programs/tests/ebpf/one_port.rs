@@ -1,7 +1,7 @@
 //! Tests a client or load balancer that connects to several nodes at once from the same source port. The task must see separate
 //! connections, and each connection must get its own replies.
 
-use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
@@ -162,26 +162,21 @@ fn a_port_that_was_used_towards_another_node_just_now_connects_at_once() {
     serve(&lab.containers[0].space, 90, "task");
     lab.tables.published[0].target_port = 90;
     lab.sync();
-    let mut took = Vec::new();
     for port in 41_000..41_040 {
         for node in NODES {
             let begin = Datapath::now().expect("a clock");
-            let said = ask_from(&lab.client, port, node_address(node), PORT).expect("published");
-            took.push(Datapath::now().expect("a clock") - begin);
-            assert_eq!(said, format!("task {CLIENT}"));
+            let mut stream = connect_from(&lab.client, port, node_address(node), PORT).expect("published");
+            let took = Datapath::now().expect("a clock") - begin;
+            // A delay without a retransmission comes from the scheduler.
+            assert!(
+                retransmitted(&stream) == 0 || took < Duration::from_millis(900),
+                "a SYN from port {port} timed out"
+            );
+            let mut response = String::new();
+            stream.read_to_string(&mut response).expect("a response");
+            assert_eq!(response, format!("task {CLIENT}"));
         }
     }
-    took.sort_unstable();
-    let late = took
-        .iter()
-        .filter(|took| **took > Duration::from_millis(900))
-        .count();
-    println!(
-        "{} connections, the slowest took {:?}",
-        took.len(),
-        took[took.len() - 1]
-    );
-    assert_eq!(late, 0, "waited for a second SYN");
 }
 
 #[test]
