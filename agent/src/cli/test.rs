@@ -13,6 +13,7 @@ use clap::Subcommand;
 use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::{Value, json};
+use skep_swarm::core::ingress_ipv6;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
@@ -105,8 +106,12 @@ async fn test(egress: Option<String>) -> anyhow::Result<Results> {
         has_egress_target: egress.is_some(),
         ..Results::default()
     };
+    let own = text(&get("/info").await?["Swarm"]["NodeAddr"]);
+    let own: IpAddr = own
+        .parse()
+        .with_context(|| format!("read this node's address {own:?}"))?;
     eprintln!("starting containers on {} nodes", nodes.len());
-    start(PLAIN, json!({}), nodes.len(), &[]).await?;
+    start(PLAIN, json!({}), own.is_ipv6(), nodes.len(), &[]).await?;
     let service = get(&format!("/services/{PLAIN}")).await?;
     let port = service["Endpoint"]["Ports"][0]["PublishedPort"].as_u64();
     let port = port
@@ -124,7 +129,14 @@ async fn test(egress: Option<String>) -> anyhow::Result<Results> {
     let targets: Vec<String> = targets
         .chain(egress.map(|target| format!("--egress={target}")))
         .collect();
-    start(ENCRYPTED, json!({"encrypted": ""}), nodes.len(), &targets).await?;
+    start(
+        ENCRYPTED,
+        json!({"encrypted": ""}),
+        own.is_ipv6(),
+        nodes.len(),
+        &targets,
+    )
+    .await?;
     let began = Instant::now();
     let mut said = 0;
     loop {
@@ -139,19 +151,25 @@ async fn test(egress: Option<String>) -> anyhow::Result<Results> {
         sleep(LOOK).await;
     }
     read_tasks(&mut results, &nodes).await?;
-    let own = text(&get("/info").await?["Swarm"]["NodeAddr"]);
-    let own = own
-        .parse()
-        .with_context(|| format!("read this node's address {own:?}"))?;
     results.entries = join_all(entries.map(|(node, address)| enter(node, address, own, nodes.len()))).await;
     Ok(results)
 }
 
-/// Creates a network and a service, both called `name`.
-async fn start(name: &str, options: Value, count: usize, arguments: &[String]) -> anyhow::Result<()> {
-    let network = json!({"Name": name, "Driver": "overlay", "Options": options});
+/// Creates a network and a service, both called `name`. The containers need `ipv6` if the nodes have IPv6 addresses.
+async fn start(
+    name: &str,
+    options: Value,
+    ipv6: bool,
+    count: usize,
+    arguments: &[String],
+) -> anyhow::Result<()> {
+    let network = json!({"Name": name, "Driver": "overlay", "Options": options, "EnableIPv6": ipv6});
     create("/networks/create", &network).await?;
-    create("/services/create", &service_spec(name, count, arguments)).await
+    let mut service = service_spec(name, count, arguments);
+    if ipv6 && name == PLAIN {
+        service["Labels"][ingress_ipv6::LABEL] = "true".into();
+    }
+    create("/services/create", &service).await
 }
 
 /// What the nodes say to be wrong with them, as soon as one of them says anything.

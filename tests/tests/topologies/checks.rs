@@ -149,6 +149,16 @@ pub fn ingress_address(fixture: &Fixture) -> Result<()> {
     )
 }
 
+pub fn skep_test_network(fixture: &Fixture) -> Result<()> {
+    let command = format!("test network --egress {}:80", fixture.topology.internet);
+    let output = fixture.cluster.node(1).skep(&words(&command))?;
+    ensure!(
+        output.contains("all tests passed") && output.contains("kept"),
+        "{output}"
+    );
+    Ok(())
+}
+
 /// The first list has the node's own addresses, under which no client may appear.
 fn allow_list(fixture: &Fixture) -> Result<()> {
     let paths = fixture.topology.paths;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use skep_tests::{client, swarm};
 
-use crate::checks::responses;
+use crate::checks::{responses, skep_test_network};
 use crate::fixture::{Fixture, MESH_PORT, TIMEOUT, eventually, sh, words};
 use crate::nat::second_manager;
 
@@ -32,6 +32,7 @@ pub fn checks(fixture: &Fixture) -> Result<()> {
     })?;
     egress_from_overlays(fixture)?;
     other_node_is_reachable(fixture)?;
+    skep_test_network(fixture)?;
     second_manager(fixture)?;
     only_public_addresses_are_reported(fixture)
 }

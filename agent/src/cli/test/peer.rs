@@ -2,7 +2,7 @@
 //! other test container and to targets outside its node, and prints the results. This file also sets the program's timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -75,7 +75,12 @@ pub struct Source {
 /// When it cannot serve.
 pub async fn run(peer: Peer) -> anyhow::Result<()> {
     let mut stop = signal(SignalKind::terminate())?;
-    let listener = TcpListener::bind(("0.0.0.0", PORT))
+    // The first address accepts both families. The second is for kernels without IPv6.
+    let addresses: [SocketAddr; 2] = [
+        (Ipv6Addr::UNSPECIFIED, PORT).into(),
+        (Ipv4Addr::UNSPECIFIED, PORT).into(),
+    ];
+    let listener = TcpListener::bind(&addresses[..])
         .await
         .context("listen on port 80")?;
     let own = std::env::var(NODE).with_context(|| format!("read {NODE}"))?;
@@ -94,7 +99,7 @@ pub async fn run(peer: Peer) -> anyhow::Result<()> {
 async fn answer(mut stream: TcpStream) {
     // This fails only if the client has reset the connection.
     let Ok(client) = stream.peer_addr() else { return };
-    let text = format!("{}\n{}", client.ip(), ".".repeat(FILLING));
+    let text = format!("{}\n{}", client.ip().to_canonical(), ".".repeat(FILLING));
     // Who asked finds out what it did not get.
     drop(stream.write_all(text.as_bytes()).await);
     drop(stream.shutdown().await);
@@ -143,9 +148,10 @@ async fn egress(peer: &Peer, node: &str) -> BTreeMap<String, String> {
     join_all(results).await.into_iter().collect()
 }
 
+/// Returns only IPv4 addresses, so that each container counts once.
 async fn resolve(name: &str) -> Vec<SocketAddr> {
     match timeout(TRY, lookup_host((name, PORT))).await {
-        Ok(Ok(addresses)) => addresses.collect(),
+        Ok(Ok(addresses)) => addresses.filter(SocketAddr::is_ipv4).collect(),
         // It is asked again, and missing in the end.
         Ok(Err(_)) | Err(_) => Vec::new(),
     }
