@@ -26,16 +26,15 @@ pub async fn sync(
     if endpoints.is_empty() {
         return Ok(());
     }
-    let routes = links.ipv6_routes().await?;
     if !sysctl::is_forwarding_ipv6() {
-        if !routes.has_default {
+        if snapshot.default_routes_v6.is_empty() {
             return Ok(());
         }
         iptables::restrict_ipv6_forwarding().await?;
         sysctl::forward_ipv6()?;
     }
     for (address, link, mac) in endpoints {
-        if !routes.own.contains(&address) {
+        if !snapshot.own_routes_v6.contains(&address) {
             links.route_ipv6(link, address, mac).await?;
         }
     }

@@ -139,7 +139,7 @@ fn choose<'a>(
     let address = subnet.addr();
     let data_path = snapshot.by_address(data_path_address);
     let has_default_route =
-        |link: &&Link| snapshot.default_routes.contains(&link.index) && link.mac.len() == 6;
+        |link: &&Link| snapshot.default_routes_for(address).contains(&link.index) && link.mac.len() == 6;
     let public = data_path
         .into_iter()
         .chain(outside.clone())
@@ -269,6 +269,16 @@ mod tests {
         ] {
             assert_eq!(home(address, "").0.interface.unwrap().name, name, "{address}");
         }
+    }
+
+    #[test]
+    fn a_routed_ipv6_address_goes_to_the_interface_of_the_ipv6_default_route() {
+        let mut snapshot = snapshot();
+        snapshot.links.push(link(5, "eth3", &["2001:db8:1::1/64"]));
+        snapshot.default_routes_v6 = [5].into();
+        let items = items("2001:db8:2::7/128", "", &[1, 2, 3]);
+        let (homes, _) = homes(&items, &snapshot, IpAddr::from([10, 0, 0, 1]), 1);
+        assert_eq!(homes[&9].interface.as_ref().unwrap().name, "eth3");
     }
 
     #[test]

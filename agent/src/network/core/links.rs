@@ -2,7 +2,7 @@
 //! `network/io/links.rs` makes the interfaces. The MTU of encrypted networks is in `network/core/tunnel.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
@@ -77,17 +77,29 @@ pub struct Vxlan {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Snapshot {
     pub links: Vec<Link>,
-    /// The interfaces that have a default route.
+    /// The interfaces that have an IPv4 default route.
     pub default_routes: BTreeSet<u32>,
+    /// The interfaces that have an IPv6 default route.
+    pub default_routes_v6: BTreeSet<u32>,
     /// The router of each interface's default route, by interface index.
     pub routers: BTreeMap<u32, Ipv4Addr>,
     /// The names of the interfaces that are bridges.
     pub bridges: BTreeSet<String>,
     /// The routes that Skep added to the main table, by destination.
     pub own_routes: BTreeMap<Ipv4Net, Route>,
+    /// The IPv6 addresses of containers to which Skep added a route.
+    pub own_routes_v6: BTreeSet<Ipv6Addr>,
 }
 
 impl Snapshot {
+    /// Returns the interfaces that have a default route in the family of `address`.
+    pub fn default_routes_for(&self, address: IpAddr) -> &BTreeSet<u32> {
+        match address {
+            IpAddr::V4(_) => &self.default_routes,
+            IpAddr::V6(_) => &self.default_routes_v6,
+        }
+    }
+
     pub fn by_index(&self, index: u32) -> Option<&Link> {
         self.links.iter().find(|link| link.index == index)
     }

@@ -21,9 +21,14 @@ pub fn uplinks(
     ingress: &BTreeSet<u32>,
     foreign_bridges: &BTreeSet<String>,
 ) -> Vec<UplinkEntry> {
+    // IPv6 routes count only on hosts without an IPv4 default route, because a VPN often has only the IPv6 one.
+    let default_routes = match snapshot.default_routes.is_empty() {
+        true => &snapshot.default_routes_v6,
+        false => &snapshot.default_routes,
+    };
     let candidates = host_links(snapshot).filter(|link| link.index != LOOPBACK && link.bridge.is_none());
     let entries = candidates.filter_map(|link| {
-        let has_default_route = snapshot.default_routes.contains(&link.index);
+        let has_default_route = default_routes.contains(&link.index);
         let is_primary = has_default_route || link.addresses.contains(&data_path_address);
         let is_bridge = snapshot.bridges.contains(&link.name);
         let addresses: Vec<IpAddr> = addresses(link).collect();
@@ -210,6 +215,24 @@ mod tests {
             ["192.0.2.1", "203.0.113.9", "198.51.100.1"].map(ip)
         );
         assert_eq!(other_addresses(&host(), &found), [ip("172.17.0.1")]);
+    }
+
+    #[test]
+    fn the_ipv6_default_route_counts_on_a_host_without_an_ipv4_one() {
+        let mut host = host();
+        host.default_routes_v6 = [2].into();
+        let with_default_route = |host: &Snapshot| {
+            let found = uplinks(host, ip("192.0.2.1"), &BTreeSet::new(), &BTreeSet::new());
+            Vec::from_iter(
+                found
+                    .iter()
+                    .filter(|uplink| uplink.has_default_route)
+                    .map(|uplink| uplink.ifindex),
+            )
+        };
+        assert_eq!(with_default_route(&host), [4]);
+        host.default_routes.clear();
+        assert_eq!(with_default_route(&host), [2]);
     }
 
     #[test]

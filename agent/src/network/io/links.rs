@@ -9,7 +9,7 @@ mod tunnel;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use skep_plumbing::FileError;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-use self::read::{is_bridge, is_of_the_swarm, read_hops, read_link, read_route, read_subnet};
+use self::read::{is_bridge, is_of_the_swarm, read_hops, read_link, read_route, read_route_v6, read_subnet};
 use crate::core::causes::chain;
 use crate::network::core::bridges::alias_routes;
 use crate::network::core::fixed::{MESH_ADDRESS, PROTOCOL, RESOLVER};
@@ -105,7 +105,7 @@ impl Links {
         })
     }
 
-    /// Returns a counter that grows whenever a link, address or IPv4 route changes. Counting stops when the receiver is dropped.
+    /// Returns a counter that grows whenever a link, address or route changes. Counting stops when the receiver is dropped.
     ///
     /// # Errors
     /// When the kernel gives no socket.
@@ -157,6 +157,12 @@ impl Links {
             .await?
         {
             read_route(&route, &mut snapshot);
+        }
+        for route in self
+            .routes(RouteMessageBuilder::<Ipv6Addr>::new().build())
+            .await?
+        {
+            read_route_v6(&route, &mut snapshot);
         }
         Ok(snapshot)
     }
@@ -444,6 +450,7 @@ fn subscribe() -> Result<impl Stream<Item = impl Send> + Send + Unpin + 'static,
         MulticastGroup::Ipv4Ifaddr,
         MulticastGroup::Ipv6Ifaddr,
         MulticastGroup::Ipv4Route,
+        MulticastGroup::Ipv6Route,
     ];
     let (connection, _handle, messages) = new_multicast_connection(&groups).map_err(LinkError::Open)?;
     tokio::spawn(connection);

@@ -1,9 +1,8 @@
-//! Reads the host's IPv6 routes, and adds those that lead replies from the outside back to containers.
+//! Adds the IPv6 routes that lead replies from the outside back to containers.
 
-use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteProtocol, RouteType};
+use netlink_packet_route::route::RouteProtocol;
 use rtnetlink::RouteMessageBuilder;
 
 use super::{LinkError, Links, change};
@@ -11,36 +10,7 @@ use crate::network::core::fixed::PROTOCOL;
 use crate::network::core::links::Link;
 use crate::network::io::sysctl;
 
-#[derive(Debug, Default)]
-pub struct Ipv6Routes {
-    pub has_default: bool,
-    /// The destinations of Skep's routes.
-    pub own: BTreeSet<Ipv6Addr>,
-}
-
 impl Links {
-    /// # Errors
-    /// When the kernel does not list the routes.
-    pub async fn ipv6_routes(&self) -> Result<Ipv6Routes, LinkError> {
-        let mut found = Ipv6Routes::default();
-        for route in self
-            .routes(RouteMessageBuilder::<Ipv6Addr>::new().build())
-            .await?
-        {
-            let header = &route.header;
-            found.has_default |= header.destination_prefix_length == 0 && header.kind == RouteType::Unicast;
-            if header.protocol == RouteProtocol::Other(PROTOCOL) {
-                found
-                    .own
-                    .extend(route.attributes.iter().filter_map(|attribute| match attribute {
-                        RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(*address),
-                        _ => None,
-                    }));
-            }
-        }
-        Ok(found)
-    }
-
     /// Routes `address` to the container behind `link`. An interface that is gone is fine.
     ///
     /// # Errors

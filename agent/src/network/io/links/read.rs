@@ -4,6 +4,7 @@
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressProtocol};
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoPortKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType,
@@ -70,6 +71,26 @@ pub fn read_route(route: &RouteMessage, snapshot: &mut Snapshot) {
             }
         }
         _ => {}
+    }
+}
+
+/// Adds an IPv6 route to the snapshot, if it is a default route or one of Skep's.
+pub fn read_route_v6(route: &RouteMessage, snapshot: &mut Snapshot) {
+    let header = &route.header;
+    // A kernel without IPv6 responds with the routes of all other families (net/core/rtnetlink.c, rtnl_dump_all).
+    if header.address_family != AddressFamily::Inet6 {
+        return;
+    }
+    if header.destination_prefix_length == 0 && header.kind == RouteType::Unicast {
+        let interfaces = read_hops(route).into_iter().map(|(interface, _)| interface);
+        snapshot.default_routes_v6.extend(interfaces);
+    }
+    if header.protocol == RouteProtocol::Other(PROTOCOL) {
+        let destinations = route.attributes.iter().filter_map(|attribute| match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(*address),
+            _ => None,
+        });
+        snapshot.own_routes_v6.extend(destinations);
     }
 }
 
