@@ -41,6 +41,7 @@ use crate::network::core::tables::{self, Inputs};
 use crate::network::core::uplinks::{other_addresses, primary_addresses, source_address, uplinks};
 use crate::network::core::{limits, passing, paths, problems, source_ports};
 use crate::network::driver::{ApplyRequest, Driver};
+use crate::network::egress_ipv6::EgressIpv6;
 use crate::network::ingress_ipv6::IngressIpv6;
 use crate::network::io::guard::Guards;
 use crate::network::io::links::NodeLinks;
@@ -51,7 +52,7 @@ use crate::network::lookout::Seen;
 use crate::network::remove::remove_host_objects;
 use crate::network::resolvers::Resolvers;
 use crate::network::tunnel::State;
-use crate::network::{Feed, NetworkConfig, NetworkError, egress_ipv6, flow_routes, flows, zones};
+use crate::network::{Feed, NetworkConfig, NetworkError, flow_routes, flows, zones};
 use crate::publish::publish;
 
 /// How often the network is updated even if nothing is known to have changed. These updates retry what has failed, and find unreported
@@ -164,6 +165,7 @@ pub struct Keeper {
     pub sinks: Sinks,
     pub guards: Guards,
     pub ingress_ipv6: IngressIpv6,
+    pub egress_ipv6: EgressIpv6,
     pub zones: zones::Keeper,
     pub resolvers: Resolvers,
     /// The script of the nftables table that is currently installed; empty if the table's state is unknown.
@@ -294,7 +296,8 @@ impl Keeper {
         let withdrawn = self.withdrawn(desired);
         self.keep_links(&snapshot, problems).await?;
         let source = source_address(&snapshot, self.config.data_path_address);
-        self.repair(&snapshot, &locals, source, problems).await;
+        let full = std::mem::take(&mut self.full_check_due);
+        self.repair(&snapshot, &locals, source, full, problems).await;
         let homes = self.ground(&desired.items, &snapshot, problems);
         let bridges = self.driver.bridges().await;
         let ingress = homes
@@ -321,7 +324,10 @@ impl Keeper {
             .ingress_ipv6
             .sync(&desired.items, &locals, self.driver.links(), &snapshot, problems)
             .await;
-        if let Err(error) = egress_ipv6::sync(self.driver.links(), &snapshot, &locals).await {
+        let egress = self
+            .egress_ipv6
+            .sync(self.driver.links(), &snapshot, &locals, full);
+        if let Err(error) = egress.await {
             problems.push(format!("containers do not reach the outside by IPv6: {error}"));
         }
         let inputs = Inputs {
@@ -510,9 +516,9 @@ impl Keeper {
         snapshot: &Snapshot,
         locals: &BTreeMap<String, Local>,
         source: Option<Ipv4Addr>,
+        full: bool,
         problems: &mut Problems,
     ) {
-        let full = std::mem::take(&mut self.full_check_due);
         let links = self.driver.links();
         let mut errors = links
             .repair_endpoints(snapshot, &Vec::from_iter(locals.values()), full)

@@ -13,6 +13,7 @@ use tokio::task::block_in_place;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::core::fixed::{NAMESPACE, RESOLVER};
+use super::egress_ipv6::EgressIpv6;
 use super::ingress_ipv6::IngressIpv6;
 use super::keeper::{Keeper, Sinks, Sources, datapath_config};
 use super::resolvers::Resolvers;
@@ -129,6 +130,7 @@ pub async fn start(
         sources,
         sinks,
         guards: Guards::default(),
+        egress_ipv6: EgressIpv6::default(),
         ingress_ipv6: IngressIpv6::new(&driver.locals().borrow()),
         zones,
         resolvers,

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use skep_tests::{client, swarm};
 
-use crate::checks::{responses, skep_test_network};
+use crate::checks::{egress, responses, skep_test_network};
 use crate::fixture::{Fixture, MESH_PORT, TIMEOUT, eventually, sh, words};
 use crate::nat::second_manager;
 
@@ -26,10 +26,12 @@ pub fn connect(fixture: &Fixture) -> Result<()> {
 
 pub fn checks(fixture: &Fixture) -> Result<()> {
     // The hosts forward IPv6 by now, but only for containers, and still learn routes.
-    fixture.on_nodes("ip6tables -S FORWARD | grep -e '-P FORWARD DROP'; ip -6 route flush proto ra")?;
+    fixture.on_nodes("ip6tables -S FORWARD | grep -e '-P FORWARD DROP'")?;
+    fixture.on_nodes("sysctl -qw net.ipv6.conf.eth0.accept_ra=1; ip -6 route flush proto ra; ip -6 neighbour flush nud permanent")?;
     eventually("a router advertisement", || {
         fixture.on_nodes(HAS_ADVERTISED_ROUTE)
     })?;
+    egress(fixture)?;
     egress_from_overlays(fixture)?;
     other_node_is_reachable(fixture)?;
     skep_test_network(fixture)?;

@@ -1,6 +1,7 @@
 //! Changes kernel settings under `/proc/sys/net`. Skep's interfaces get `rp_filter`, `send_redirects`, `forwarding`, `disable_ipv6`
 //! and `route_localnet`. The node gets `ip_forward` and larger neighbour tables.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -103,20 +104,40 @@ pub fn is_forwarding_ipv6() -> bool {
     has_value(&Path::new(IPV6).join("all/forwarding"), "1")
 }
 
-/// Turns on IPv6 forwarding. That would delete the routes from router advertisements unless `accept_ra` is 2
-/// (Documentation/networking/ip-sysctl.rst), so interfaces that accept advertisements get that value first.
+/// Returns the settings folders of the interfaces that accept router advertisements only while IPv6 forwarding is off.
 ///
 /// # Errors
-/// When a setting cannot be written. Forwarding then stays off.
-pub fn forward_ipv6() -> Result<(), FileError> {
+/// When the interfaces cannot be listed.
+pub fn autoconfigured_interfaces() -> Result<Vec<PathBuf>, FileError> {
     let root = Path::new(IPV6);
+    let mut found = Vec::new();
     for entry in fs::read_dir(root).on_file("list", root)? {
         let scope = entry.on_file("list", root)?.path();
         if has_value(&scope.join("accept_ra"), "1") && has_value(&scope.join("forwarding"), "0") {
-            write(scope.join("accept_ra"), "2")?;
+            found.push(scope);
         }
     }
-    write(root.join("all/forwarding"), "1")
+    Ok(found)
+}
+
+/// Raises `accept_ra` from 1 to 2 for [`autoconfigured_interfaces`]. With 1, a host that forwards ignores router advertisements and
+/// deletes their routes (Documentation/networking/ip-sysctl.rst).
+///
+/// # Errors
+/// When a setting cannot be written.
+pub fn keep_router_advertisements(interfaces: &BTreeSet<PathBuf>) -> Result<(), FileError> {
+    let settings = interfaces.iter().map(|scope| scope.join("accept_ra"));
+    settings
+        .filter(|path| has_value(path, "1"))
+        .try_for_each(|path| write(path, "2"))
+}
+
+/// Turns on IPv6 forwarding. Call [`keep_router_advertisements`] first.
+///
+/// # Errors
+/// When the setting cannot be written.
+pub fn forward_ipv6() -> Result<(), FileError> {
+    write(Path::new(IPV6).join("all/forwarding"), "1")
 }
 
 /// Lets the host route IPv6 through a container's interface. The host gets no link-local address there, and so sends nothing itself.

@@ -2,7 +2,7 @@
 //! address, and all routes and neighbours of an interface that goes down. Network managers delete routes that they do not know.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use futures_util::TryStreamExt;
 use ipnet::Ipv4Net;
@@ -79,7 +79,7 @@ impl Links {
                 && snapshot.own_routes.contains_key(&local.address.into())
                 && neighbours
                     .as_ref()
-                    .is_none_or(|all| all.contains(&(link.index, local.address)));
+                    .is_none_or(|all| all.contains(&(link.index, local.address.into())));
             let result = match (is_intact, full) {
                 (false, _) => {
                     self.configure_endpoint(&link.name, link.index, local.address)
@@ -113,7 +113,10 @@ impl Links {
     }
 
     /// Returns pairs of interface index and address.
-    async fn permanent_neighbours(&self) -> Result<BTreeSet<(u32, Ipv4Addr)>, LinkError> {
+    ///
+    /// # Errors
+    /// When the kernel does not list the neighbours.
+    pub async fn permanent_neighbours(&self) -> Result<BTreeSet<(u32, IpAddr)>, LinkError> {
         let _listing = self.listing.lock().await;
         let messages = self.handle.neighbours().get().execute().try_collect().await;
         let messages: Vec<NeighbourMessage> = messages.map_err(change("list", "neighbours"))?;
@@ -123,7 +126,10 @@ impl Links {
         let pairs = permanent.filter_map(|message| {
             message.attributes.iter().find_map(|attribute| match attribute {
                 NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => {
-                    Some((message.header.ifindex, *address))
+                    Some((message.header.ifindex, IpAddr::V4(*address)))
+                }
+                NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => {
+                    Some((message.header.ifindex, IpAddr::V6(*address)))
                 }
                 _ => None,
             })
