@@ -11,6 +11,7 @@ use serde_json::Value;
 use skep_tests::session::Sessions;
 use skep_tests::{Cluster, SessionKind, client, swarm};
 
+use crate::checks::responses;
 use crate::fixture::{TIMEOUT, eventually, sh, words};
 
 const CLIENT: &str = "2001:db8:50::250";
@@ -29,6 +30,7 @@ const DEDICATED_CLIENT: &str = "2001:db8:60::250";
 pub fn run() -> Result<()> {
     let test = DualStack::build()?;
     test.switch_without_restarts()?;
+    test.egress()?;
     test.dedicated_address()?;
     test.failover()
 }
@@ -54,7 +56,8 @@ impl DualStack {
                     ip address add 192.168.50.3/24 dev vmbr0
                     ip route add default via 192.168.50.250
                 fi
-                ip address add 2001:db8:50::$N/64 dev $link nodad";
+                ip address add 2001:db8:50::$N/64 dev $link nodad
+                ip -6 route add default via 2001:db8:50::250";
             sh(&*node.space()?, &format!("N={}; {script}", node.number()))?;
         }
         swarm::form_with(&test.0, 1)?;
@@ -98,6 +101,33 @@ impl DualStack {
             "a task was replaced"
         );
         ensure_alive(ipv4)
+    }
+
+    /// Node 3 starts to forward IPv6 for a task. A virtual machine on its bridge must stay connected.
+    fn egress(&self) -> Result<()> {
+        let node = self.0.node(3);
+        self.docker("network create --driver overlay --ipv6 six")?;
+        let options = words("--network six --constraint node.hostname==node3");
+        let task = swarm::create(&self.0, "caller", &options, "1/1")?.remove(0);
+        let _server = self.0.client.start(&words("serve --address ::"))?;
+        let get = format!("skep-testbox get http://[{CLIENT}]/");
+        eventually("egress", || {
+            let output = node.engine(&words(&format!("exec {} {get}", task.id)))?;
+            responses(&output, 1, Some("2001:db8:50::3"))
+        })?;
+        sh(
+            &*node.space()?,
+            &format!(
+                "sysctl -qw net.bridge.bridge-nf-call-ip6tables=1
+            ip netns add guest
+            ip link add tap100i0 mtu 1280 master vmbr0 up type veth peer name eth0 mtu 1280 netns guest
+            ip -n guest address add 2001:db8:50::33/64 dev eth0 nodad
+            ip -n guest link set eth0 up
+            nsenter --net=/run/netns/guest busybox ping -c 1 -W 30 {CLIENT}
+            ip netns delete guest"
+            ),
+        )?;
+        self.docker("service rm caller").map(drop)
     }
 
     /// The address's label turns IPv6 on for its service, although the default is off.

@@ -419,6 +419,12 @@ pub fn is_passed_rule_first(listed: &str) -> bool {
     rules.next().is_some_and(|rule| rule.contains(PASSED_COMMENT))
 }
 
+/// The `ip6tables` arguments of the rule that accepts bridged frames. The rule is no [`is_own_rule`]: it must stay as long as the policy.
+pub fn bridged_rule() -> Vec<String> {
+    let rule = "-m physdev --physdev-is-bridged -m comment --comment skep-bridged -j ACCEPT";
+    rule.split(' ').map(str::to_string).collect()
+}
+
 /// The rule that lets containers reach their node's DNS and metrics.
 fn resolver_rule() -> Vec<String> {
     let (any, resolver) = (format!("{NAME_PREFIX}+"), RESOLVER.to_string());

@@ -11,7 +11,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::network::core::firewall::{
-    Chain, chain_for_rules, is_own_rule, is_passed_rule_first, may_block, passed_rule,
+    Chain, bridged_rule, chain_for_rules, is_own_rule, is_passed_rule_first, may_block, passed_rule,
 };
 use crate::network::core::refusal::reason;
 use crate::network::io::sysctl;
@@ -46,9 +46,24 @@ pub async fn ensure() -> Result<bool, ToolError> {
 /// Sets the IPv6 FORWARD policy to DROP, and adds Skep's accept rules. Call this before turning on forwarding, so that the host does
 /// not become an open router. Docker 28 does the same.
 ///
+/// With br_netfilter, the policy also applies to bridged frames, such as those of virtual machines. A rule keeps accepting them.
+///
 /// # Errors
 /// When ip6tables is missing or refuses.
 pub async fn restrict_ipv6_forwarding() -> Result<(), ToolError> {
+    let forward = list(IPV6, Chain::Forward).await?.unwrap_or_default();
+    // The rule would load br_netfilter, and so start the filtering of bridged IPv4.
+    if forward.contains("-P FORWARD ACCEPT") && sysctl::has_bridge_netfilter() {
+        let rule = bridged_rule();
+        if !has(IPV6, Chain::Forward, &rule).await? {
+            let operation = "add the rule that accepts bridged frames";
+            accepted(
+                IPV6,
+                operation,
+                run(IPV6, operation, &["-A", "FORWARD"], &rule).await?,
+            )?;
+        }
+    }
     let operation = "set the FORWARD policy";
     accepted(
         IPV6,

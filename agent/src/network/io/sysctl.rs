@@ -99,6 +99,11 @@ pub fn forward() -> Result<(), FileError> {
     write(PathBuf::from("/proc/sys/net/ipv4/ip_forward"), "1")
 }
 
+/// Whether br_netfilter is loaded, which passes bridged frames through the firewall.
+pub fn has_bridge_netfilter() -> bool {
+    Path::new("/proc/sys/net/bridge").exists()
+}
+
 /// Whether the node forwards IPv6. A kernel without IPv6 does not.
 pub fn is_forwarding_ipv6() -> bool {
     has_value(&Path::new(IPV6).join("all/forwarding"), "1")
