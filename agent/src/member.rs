@@ -67,7 +67,7 @@ impl Member {
             has_data_plane: common.has_data_plane,
             ..View::new(start.identity, start.managers, common.clock.clone())
         };
-        if let Some(nat) = nat::load(&common.state_dir) {
+        if let Some(nat) = nat::load_current(&common.state_dir) {
             view.set_nat(nat);
         }
         view.desired.send_replace(Desired {

@@ -16,7 +16,7 @@ use crate::core::nat::local_address;
 use crate::core::own_addresses::is_here;
 use crate::doctor::{Known, Member};
 use crate::io::blocking::in_place;
-use crate::io::{checked, system};
+use crate::io::{checked, nat, system};
 use crate::network::core::problems::Problem;
 use crate::network::core::reach::words::data_path_port;
 use crate::network::core::{paths, tunnel};
@@ -132,6 +132,13 @@ fn member(view: &View) -> Vec<Finding> {
     }
     if let Some(network) = &*view.network.borrow() {
         found.extend(network.problems().borrow().iter().map(Problem::finding));
+    }
+    if let Some(nat) = view.nat.filter(|nat| nat::is_obsolete(*nat)) {
+        let text = format!(
+            "this node assumes NAT and sends from {}, but an interface now has its advertised address {}",
+            nat.local, nat.public
+        );
+        found.push(Finding::warning("nat", text, "systemctl restart skep"));
     }
     found.extend(manager(view));
     found.extend(reach::findings(view));

@@ -8,6 +8,7 @@ use std::path::Path;
 use skep_plumbing::disk;
 
 use crate::core::address::DEFAULT_PORT;
+use crate::core::causes::chain;
 use crate::core::nat::Nat;
 use crate::core::own_addresses::{OwnAddresses, is_here};
 use crate::io::checked::{self, Content};
@@ -36,6 +37,25 @@ pub fn detect(own: &OwnAddresses) -> Result<Option<Nat>, SystemError> {
         local,
         listen_port: own.listen.port(),
     }))
+}
+
+/// Like [`load`], but removes the record if an interface now has the public address. The address of a VPN that was down during the
+/// join is such a case.
+pub fn load_current(state_dir: &Path) -> Option<Nat> {
+    let nat = load(state_dir)?;
+    if !is_obsolete(nat) {
+        return Some(nat);
+    }
+    tracing::info!(address = %nat.public, "an interface has the advertised address: no longer assuming NAT");
+    if let Err(error) = store(state_dir, None) {
+        tracing::warn!(error = %chain(&error), "cannot remove {FILE}");
+    }
+    None
+}
+
+/// Whether an interface has the address that was taken for a translated one.
+pub fn is_obsolete(nat: Nat) -> bool {
+    system::interfaces().is_ok_and(|interfaces| is_here(nat.public, &interfaces))
 }
 
 /// A damaged file counts as missing. The network then stays down, and reports that no interface has the address.

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use skep_tests::swarm;
 
 use crate::checks::{self, responses};
-use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, TIMEOUT, eventually, words};
+use crate::fixture::{Fixture, HOST_PORT, MESH_PORT, TIMEOUT, eventually, sh, words};
 
 /// The nodes have the same private subnet but no private path, as at two providers. No node reaches its own public address.
 pub fn connect(fixture: &Fixture) -> Result<()> {
@@ -30,7 +30,8 @@ pub fn checks(fixture: &Fixture) -> Result<()> {
     unencrypted_warning(fixture)?;
     second_manager(fixture)?;
     other_nat(fixture)?;
-    one_site(fixture)
+    one_site(fixture)?;
+    address_appears(fixture)
 }
 
 fn own_public_address(fixture: &Fixture) -> Result<()> {
@@ -116,4 +117,28 @@ fn one_site(fixture: &Fixture) -> Result<()> {
     fixture.on_client("nft add rule ip cloud between ip protocol udp drop")?;
     expect_warning(fixture, false)?;
     checks::overlays(fixture)
+}
+
+/// The address of a VPN that was down during the join looks like NAT until the VPN starts.
+fn address_appears(fixture: &Fixture) -> Result<()> {
+    let node = fixture.cluster.node(2);
+    let expect = |expected: bool| {
+        eventually(&format!("the warning about NAT to be shown: {expected}"), || {
+            let status = node.skep_output(&["status", "--all"])?.stdout;
+            ensure!(status.contains("assumes NAT") == expected, "{status}");
+            Ok(())
+        })
+    };
+    sh(&*node.space()?, "ip address add 198.51.100.2/32 dev eth0")?;
+    expect(true)?;
+    node.restart_agent()?;
+    swarm::wait_for_nodes(fixture.cluster.node(1), 2, TIMEOUT)?;
+    expect(false)?;
+
+    // The later checks need the node behind NAT again.
+    sh(&*node.space()?, "ip address del 198.51.100.2/32 dev eth0")?;
+    node.skep(&words(
+        "swarm reconnect 198.51.100.1 --advertise-addr 198.51.100.2",
+    ))?;
+    swarm::wait_for_nodes(fixture.cluster.node(1), 2, TIMEOUT).map(drop)
 }
