@@ -38,12 +38,18 @@ fn hooks_assign_addresses_and_report_errors(cloud: &Cloud) -> Result<()> {
         let status = aws(node, "status")?.ok()?;
         ensure!(status.trim() == expected, "{status}");
     }
-    let error = cloud
-        .cluster
-        .node(2)
-        .exec(&["/run/hetzner", "status", "192.0.2.9"])?
-        .refused()?;
-    ensure!(error.contains("192.0.2.9 is not a floating IP"), "{error}");
+    let status = |hook, address| cloud.cluster.node(2).exec(&[hook, "status", address]);
+    for address in ["192.0.2.9", "2001:db8:0:1::9"] {
+        let error = status("/run/hetzner", address)?.refused()?;
+        ensure!(
+            error.contains(&format!("{address} is not a floating IP")),
+            "{error}"
+        );
+    }
+    let found = status("/run/hetzner", "2001:db8::1:0:0:9")?.ok()?;
+    ensure!(found.trim() == "elsewhere unassigned", "{found}");
+    let error = status("/run/aws", "2001:db8::9")?.refused()?;
+    ensure!(error.contains("cannot move the IPv6 address"), "{error}");
     Ok(())
 }
 

@@ -51,7 +51,7 @@ def hetzner(request, query, headers, body):
         return 429, {"error": {"code": "rate_limit_exceeded", "message": "limit of 3600 requests per hour reached"}}
     if request == "GET /v1/floating_ips":
         page = int(query["page"])
-        address = {1: "192.0.2.1", 2: FLOATING_IP}[page]
+        address = {1: "2001:db8::/64", 2: FLOATING_IP}[page]
         entry = {"id": page, "ip": address, "server": servers.get(address)}
         return 200, {"floating_ips": [entry], "meta": {"pagination": {"next_page": 2 if page == 1 else None}}}
     if request == "POST /v1/floating_ips/2/actions/assign" and headers["Content-Type"] == "application/json":
