@@ -126,12 +126,18 @@ pub fn hairpin(fixture: &Fixture) -> Result<()> {
             eventually(&format!("{get} on {}", node.name()), || {
                 responses(&node.testbox(&words(&get))?, 2, None)
             })?;
-            // Tasks cannot dial their own node by IPv6: see docs/host-networks.md.
-            if host != "127.0.0.1" && !fixture.topology.is_ipv6() {
-                eventually(&format!("{get} in the task on {}", node.name()), || {
-                    responses(&fixture.in_task(node, &format!("skep-testbox {get}"))?, 2, None)
-                })?;
+            if host == "127.0.0.1" {
+                continue;
             }
+            // Tasks cannot dial their own node by IPv6, so they use their default gateway: see docs/host-networks.md.
+            let host = match fixture.topology.is_ipv6() {
+                true => "$(busybox ip -4 route | busybox awk '/^default/ { print $3 }')",
+                false => &host,
+            };
+            let get = format!("skep-testbox get http://{host}:{MESH_PORT}/ {BATCH}");
+            eventually(&format!("{get} in the task on {}", node.name()), || {
+                responses(&fixture.in_task(node, &get)?, 2, None)
+            })?;
         }
     }
     Ok(())
