@@ -1,6 +1,8 @@
 //! Tests network faults between hosts, such as a closed port, a smaller MTU on the path, or a duplicate subnet. The affected hosts
 //! must report each fault until it is repaired. New tasks must avoid a node that most other nodes cannot reach.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, ensure};
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until};
@@ -179,7 +181,7 @@ fn a_subnet_that_a_host_uses_for_itself_is_named(cluster: &Cluster) -> Result<()
 }
 
 /// What there is besides the swarm's own: services, networks and images.
-fn inventory(cluster: &Cluster) -> Result<Vec<String>> {
+fn inventory(cluster: &Cluster) -> Result<Vec<BTreeSet<String>>> {
     let mut found = vec![
         cluster.node(1).docker_ok(&["service", "ls", "--quiet"])?,
         cluster.node(1).docker_ok(&[
@@ -195,7 +197,9 @@ fn inventory(cluster: &Cluster) -> Result<Vec<String>> {
         found.push(node.engine(&["images", "--all", "--quiet"])?.ok()?);
         found.push(node.engine(&["ps", "--all", "--quiet"])?.ok()?);
     }
-    Ok(found)
+    // Docker lists objects of the same second in any order.
+    let lines = |list: &String| list.lines().map(str::to_string).collect();
+    Ok(found.iter().map(lines).collect())
 }
 
 fn skep_test_network_tries_everything_and_leaves_nothing(cluster: &Cluster) -> Result<()> {
