@@ -2,8 +2,9 @@
 //! agents change how they attach their eBPF programs (`--attach`). A service's only task must still get new connections while its
 //! agent is down.
 
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -99,18 +100,36 @@ fn under_sessions(cluster: &Cluster, what: &str, change: impl Fn() -> Result<()>
     Ok(gap)
 }
 
-/// A loaded machine can pause a client or a task, which also shows as a gap. So `changes` run a second time after a long gap: a gap that
-/// the changes cause comes again. A broken session always fails the test.
-fn has_short_gaps(limit_ms: u64, changes: impl Fn() -> Result<Vec<u64>>) -> Result<()> {
-    let is_short = |gaps: &[u64]| gaps.iter().all(|gap| *gap < limit_ms);
-    let first = changes()?;
-    if !is_short(&first) {
-        let second = changes()?;
-        ensure!(
-            is_short(&second),
-            "gaps of {first:?} ms, and then of {second:?} ms"
-        );
-    }
+/// Returns the result of `work`, and the longest time in ms for which the machine did not schedule a waiting thread meanwhile.
+fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, u64) {
+    std::thread::scope(|scope| {
+        let (stop, stopped) = mpsc::channel::<()>();
+        let watchdog = scope.spawn(move || {
+            let mut longest = Duration::ZERO;
+            loop {
+                let begin = Instant::now();
+                let result = stopped.recv_timeout(Duration::from_millis(10));
+                longest = longest.max(begin.elapsed());
+                if result != Err(RecvTimeoutError::Timeout) {
+                    return longest;
+                }
+            }
+        });
+        let result = work();
+        drop(stop);
+        let longest = watchdog.join().expect("the watchdog does not panic");
+        (result, longest.as_millis() as u64)
+    })
+}
+
+/// A stall of the machine also shows as a gap, so it is added to the limit.
+fn has_short_gaps(limit_ms: u64, changes: impl FnOnce() -> Result<Vec<u64>>) -> Result<()> {
+    let (gaps, stall_ms) = with_longest_stall(changes);
+    let gaps = gaps?;
+    ensure!(
+        gaps.iter().all(|gap| *gap < limit_ms + stall_ms),
+        "gaps of {gaps:?} ms, and a stall of {stall_ms} ms"
+    );
     Ok(())
 }
 
