@@ -126,6 +126,21 @@ fn place(world: &World) -> &str {
         .node_id
 }
 
+fn update(world: &mut World, change: impl FnOnce(&mut ServiceSpec)) {
+    let service = &world.state.services["db"];
+    let mut spec = service.spec.clone();
+    change(&mut spec);
+    let update = UpdateService {
+        id: "db".into(),
+        version: service.meta.version,
+        spec,
+        rollback: false,
+    };
+    accept(world, Change::UpdateService(update));
+    world.settle();
+    lead(world);
+}
+
 fn label(name: &'static str, value: &'static str) -> impl FnOnce(&mut ServiceSpec) {
     move |spec| drop(spec.labels.insert(name.into(), value.into()))
 }
@@ -493,4 +508,24 @@ fn workers_alone_can_renew_a_lease_and_no_witness_has_the_key_of_another() {
             .key
     };
     assert_eq!(BTreeSet::from(["n1", "n2", "n3"].map(key)).len(), 3);
+}
+
+#[test]
+fn a_dead_source_is_not_removed_while_its_standby_reboots() {
+    let mut world = world(|_| ());
+    world.set_state("n1", NodeState::Down);
+    world.set_state("n2", NodeState::Down);
+    world.settle();
+    lead(&mut world);
+    let removal = Change::RemoveNode(RemoveNode {
+        id: "n1".into(),
+        force: true,
+    });
+    let error = world.apply(removal.clone()).refused.unwrap().message;
+    assert!(
+        error.contains("Start n2") && error.contains("copy=off"),
+        "{error}"
+    );
+    update(&mut world, label(labels::COPY, "off"));
+    accept(&mut world, removal);
 }

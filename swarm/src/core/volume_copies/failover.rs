@@ -105,17 +105,24 @@ pub fn left_behind(state: &ClusterState) -> impl Iterator<Item = (&String, &Volu
 /// Why the node must not be removed yet. Its tasks would start elsewhere without their data, although there is a copy.
 pub fn obstacle_to_removal(state: &ClusterState, node_id: &str) -> Option<String> {
     let mut copies = state.volume_copies.values();
+    // A standby node that is down may only be rebooting.
     let copy = copies.find(|copy| {
-        copy.from == node_id && copy.is_whole() && copy.unused_since == 0 && state.may_run(&copy.to)
+        copy.from == node_id
+            && copy.is_whole()
+            && copy.unused_since == 0
+            && state.nodes.contains_key(&copy.to)
     })?;
-    let (name, holder) = (state.name_of_node(node_id), state.name_of_node(&copy.to));
-    let command = if state.may_run(node_id) {
-        "move"
+    let name = state.name_of_node(node_id);
+    let holder = state.name_of_node(&copy.to);
+    let advice = if state.may_run(node_id) {
+        format!("Run 'skep volume move --from {name}' first")
+    } else if state.may_run(&copy.to) {
+        format!("Run 'skep volume failover --from {name}' first")
     } else {
-        "failover"
+        format!("Start {holder}, and run 'skep volume failover --from {name}' first")
     };
     Some(format!(
-        "node {name} has the data of {}, and {holder} has a copy. Run 'skep volume {command} --from {name}' first. To go on without the data, give its services the label skep.volume.copy=off",
+        "node {name} has the data of {}, and {holder} has a copy. {advice}. To go on without the data, give its services the label skep.volume.copy=off",
         copy.volumes.join(", ")
     ))
 }
