@@ -112,7 +112,7 @@ impl ClusterState {
             Change::StartVolumeJob(c) => volume_backups::start(self, at, c),
             Change::CancelVolumeJob(c) => volume_backups::cancel(self, at, c),
             Change::ReportVolumeJob(c) => volume_backups::report(self, at, c),
-            Change::SetCopyInterval(c) => volume_copies::set_interval(self, c),
+            Change::SetCopyInterval(c) => volume_copies::set_interval(self, at, c),
             Change::PlanCopies(c) => volume_copies::plan(self, at, c),
             Change::ReportCopy(c) => volume_copies::report(self, c),
             Change::ReportLease(c) => volume_copies::report_lease(self, at, c),

@@ -28,9 +28,9 @@ pub struct VolumeCopy {
     pub every: Nanos,
     #[prost(int64, tag = "6")]
     pub longest_pause: Nanos,
-    /// Since when no task needs the copy; 0 while one does.
+    /// When the copy is removed, unless its source is away then; 0 while a task needs the copy.
     #[prost(int64, tag = "7")]
-    pub unused_since: Timestamp,
+    pub expires_at: Timestamp,
     /// `apply` fills in this field and the following ones.
     #[prost(int64, tag = "8")]
     pub created_at: Timestamp,

@@ -1,24 +1,35 @@
 //! Stores the copies of volumes, the leases, and the reports of their nodes. `core/volume_copies.rs` has the rules. This file checks
 //! again that no lease gets a new epoch during its fail-over, and that no copy takes over by itself before the lease is revoked.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::entry::{Answer, At};
 use super::moves;
 use crate::core::state::ClusterState;
-use crate::core::volume_copies::failover;
+use crate::core::volume_copies::{cover, failover};
 use crate::model::*;
 
 /// A day of instants, one each minute, and some more.
 const MOST_INSTANTS: usize = 1500;
 
-pub fn set_interval(state: &mut ClusterState, c: &SetCopyInterval) -> Answer {
+/// An interval of 0 lets all copies expire that no label asks for.
+pub fn set_interval(state: &mut ClusterState, at: At, c: &SetCopyInterval) -> Answer {
     state.copy_interval = c.every;
     if c.every == 0 {
-        let is_away = |copy: &VolumeCopy| state.nodes.contains_key(&copy.from) && !state.is_ready(&copy.from);
-        let mut copies = state.volume_copies.clone();
-        copies.retain(|_, copy| copy.unused_since == 0 || is_away(copy));
-        state.volume_copies = copies;
+        let units = cover::all(state);
+        let asked = units.iter().filter(|unit| unit.settings.is_ok());
+        let needed: BTreeSet<String> = asked
+            .flat_map(|unit| unit.copies(state))
+            .map(|copy| copy.id.clone())
+            .collect();
+        for copy in state
+            .volume_copies
+            .values_mut()
+            .filter(|copy| !needed.contains(&copy.id))
+        {
+            Arc::make_mut(copy).expires_at = at.now;
+        }
     }
     Ok(Applied::default())
 }
@@ -95,7 +106,7 @@ fn put(state: &mut ClusterState, at: At, asked: &VolumeCopy) {
     let copy = VolumeCopy {
         every: asked.every,
         longest_pause: asked.longest_pause,
-        unused_since: asked.unused_since,
+        expires_at: asked.expires_at,
         ..known.unwrap_or_else(new)
     };
     state.volume_copies.insert(asked.id.clone(), Arc::new(copy));

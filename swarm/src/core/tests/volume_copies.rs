@@ -529,3 +529,41 @@ fn a_dead_source_is_not_removed_while_its_standby_reboots() {
     update(&mut world, label(labels::COPY, "off"));
     accept(&mut world, removal);
 }
+
+#[test]
+fn a_copy_that_a_label_asked_for_outlives_the_service_by_a_day() {
+    let mut world = world(label(labels::COPY, "on"));
+    set_interval(&mut world, 0);
+    accept(
+        &mut world,
+        Change::RemoveService(RemoveService { id: "db".into() }),
+    );
+    // The leader looks while the task is still running.
+    lead(&mut world);
+    world.settle();
+    world.now += 23 * 60 * MINUTE;
+    lead(&mut world);
+    assert_eq!(copies(&world).len(), 1);
+    world.now += 2 * 60 * MINUTE;
+    lead(&mut world);
+    assert_eq!(copies(&world).len(), 0);
+}
+
+#[test]
+fn the_history_stays_for_a_day_when_a_service_gets_another_volume() {
+    let mut world = world(|_| ());
+    update(&mut world, |spec| {
+        let mounts = &mut spec.task.container.mounts;
+        mounts.push(Mount {
+            source: "new".into(),
+            target: "/new".into(),
+            ..mounts[0].clone()
+        });
+    });
+    copy_all(&mut world);
+    let sorted = |world: &World| Vec::from_iter(BTreeSet::from_iter(copies(world)));
+    assert_eq!(sorted(&world), ["data,log n1>n2", "data,log,new n1>n3"]);
+    world.now += 25 * 60 * MINUTE;
+    copy_all(&mut world);
+    assert_eq!(sorted(&world), ["data,log,new n1>n3"]);
+}

@@ -30,7 +30,7 @@ pub struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeftOut {
     pub reason: String,
-    /// A user has switched the copies off. Other reasons may pass.
+    /// A label switches the copies off. Other reasons may pass, or come from the removal of the service that asked for copies.
     pub is_off: bool,
 }
 
@@ -106,18 +106,16 @@ fn settings(state: &ClusterState, node_id: &str, group: &Group) -> Result<Settin
         .collect();
     let specs = || users.iter().map(|(service, _)| &service.spec);
     let failover = specs().filter_map(labels::failover).max();
-    let off = |reason: String| Err(LeftOut { reason, is_off: true });
     if let Some(spec) = specs().find(|spec| get(spec, labels::COPY) == OFF) {
-        return off(format!(
-            "service {} has the label {}=off",
-            spec.name,
-            labels::COPY
-        ));
+        let reason = format!("service {} has the label {}=off", spec.name, labels::COPY);
+        return Err(LeftOut { reason, is_off: true });
     }
-    if state.copy_interval == 0 && failover.is_none() && !specs().any(labels::is_on) {
-        return off("copies are off ('skep volume copies')".to_string());
-    }
-    if let Some(reason) = obstacle(state, node_id, group, &users) {
+    let is_asked = state.copy_interval != 0 || failover.is_some() || specs().any(labels::is_on);
+    let reason = match is_asked {
+        true => obstacle(state, node_id, group, &users),
+        false => Some("copies are off ('skep volume copies')".to_string()),
+    };
+    if let Some(reason) = reason {
         return Err(LeftOut {
             reason,
             is_off: false,

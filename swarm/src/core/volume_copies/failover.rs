@@ -107,10 +107,7 @@ pub fn obstacle_to_removal(state: &ClusterState, node_id: &str) -> Option<String
     let mut copies = state.volume_copies.values();
     // A standby node that is down may only be rebooting.
     let copy = copies.find(|copy| {
-        copy.from == node_id
-            && copy.is_whole()
-            && copy.unused_since == 0
-            && state.nodes.contains_key(&copy.to)
+        copy.from == node_id && copy.is_whole() && copy.expires_at == 0 && state.nodes.contains_key(&copy.to)
     })?;
     let name = state.name_of_node(node_id);
     let holder = state.name_of_node(&copy.to);

@@ -1,7 +1,7 @@
 //! Decides which node holds each copy, when a copy gets another holder, and when a copy is removed.
 //!
-//! A copy is removed at once only if a user has switched it off, or if a better copy is whole. No copy is removed while its source is
-//! away, because it may be all that is left of the data.
+//! A copy is removed at once only if a user has switched it off, or if a better copy of the same volumes is complete. No copy is
+//! removed while its source is away, because it may be all that is left of the data.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::core::state::ClusterState;
 use crate::model::*;
 
 /// A copy that no task needs stays for this long. The stack may be deployed again, or its removal may have been a mistake.
-const UNUSED: Nanos = 24 * 3600 * SECOND;
+const RETENTION: Nanos = 24 * 3600 * SECOND;
 /// A holder that is away or fails gets a substitute when its copy is older than this, and older than three intervals.
 const STUCK: Nanos = 10 * 60 * SECOND;
 
@@ -58,8 +58,7 @@ fn keep_up(
         ..VolumeCopy::default()
     };
     for copy in &copies {
-        if (copy.every, copy.longest_pause, copy.unused_since) != (settings.every, settings.longest_pause, 0)
-        {
+        if (copy.every, copy.longest_pause, copy.expires_at) != (settings.every, settings.longest_pause, 0) {
             plan.put.push(wanted(copy.id.clone(), &copy.to));
         }
     }
@@ -118,23 +117,19 @@ fn holder_for<'a>(
 }
 
 fn retire(state: &ClusterState, copy: &VolumeCopy, units: &[Unit], now: Timestamp, plan: &mut PlanCopies) {
-    let is_needless = |unit: &Unit| match &unit.settings {
-        Ok(_) => unit.copies(state).iter().any(|other| other.is_whole()),
-        Err(left_out) => left_out.is_off,
-    };
-    let has_left = |volume: &String| {
+    let is_off = |volume: &String| {
         let mut own = units
             .iter()
             .filter(|unit| unit.node_id == copy.from && unit.volumes.contains(volume));
-        own.any(is_needless)
+        own.any(|unit| unit.settings.as_ref().is_err_and(|left_out| left_out.is_off))
     };
-    let has_expired = copy.unused_since != 0 && now - copy.unused_since > UNUSED;
+    let has_expired = copy.expires_at != 0 && copy.expires_at <= now;
     let is_away = state.nodes.contains_key(&copy.from) && !state.is_ready(&copy.from);
-    if !copy.is_whole() || !is_away && (has_expired || copy.volumes.iter().all(has_left)) {
+    if !copy.is_whole() || !is_away && (has_expired || copy.volumes.iter().all(is_off)) {
         plan.removed.push(copy.id.clone());
-    } else if copy.unused_since == 0 {
+    } else if copy.expires_at == 0 {
         plan.put.push(VolumeCopy {
-            unused_since: now,
+            expires_at: now + RETENTION,
             instants: Vec::new(),
             ..copy.clone()
         });
