@@ -234,7 +234,8 @@ fn nearest(state: &ClusterState, node_id: &str, volume: String, at: Timestamp) -
         (is_nearest && state.may_run(&copy.to)).then(|| Nearest {
             instant: CopyInstant {
                 copy_id: copy.id.clone(),
-                at: at.min(copy.holder.at),
+                // The managers cap `holder.at` at their own clock, which may lag behind the source's.
+                at: at.min(copy.holder.at).max(found),
             },
             known_at: found,
             holder: state.name_of_node(&copy.to).to_string(),

@@ -114,7 +114,7 @@ impl ClusterState {
             Change::ReportVolumeJob(c) => volume_backups::report(self, at, c),
             Change::SetCopyInterval(c) => volume_copies::set_interval(self, at, c),
             Change::PlanCopies(c) => volume_copies::plan(self, at, c),
-            Change::ReportCopy(c) => volume_copies::report(self, c),
+            Change::ReportCopy(c) => volume_copies::report(self, at, c),
             Change::ReportLease(c) => volume_copies::report_lease(self, at, c),
         }
     }

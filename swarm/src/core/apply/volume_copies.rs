@@ -134,7 +134,7 @@ fn put_lease(state: &mut ClusterState, at: At, asked: &VolumeLease) {
     }
 }
 
-pub fn report(state: &mut ClusterState, c: &ReportCopy) -> Answer {
+pub fn report(state: &mut ClusterState, at: At, c: &ReportCopy) -> Answer {
     let Some(copy) = state.volume_copies.get_mut(&c.id).map(Arc::make_mut) else {
         return Ok(Applied::default());
     };
@@ -144,10 +144,15 @@ pub fn report(state: &mut ClusterState, c: &ReportCopy) -> Answer {
         // The holder has not looked at its copy yet.
         copy.holder.error.clone_from(&c.status.error);
     } else if copy.to == c.node_id {
-        if copy.is_whole() && c.status.at > copy.holder.at {
-            copy.real_interval = c.status.at.saturating_sub(copy.holder.at);
+        // A copy from the future would never count as old, and would displace all other copies.
+        let newest = c.status.at.clamp(0, at.now.max(0));
+        if copy.is_whole() && newest > copy.holder.at {
+            copy.real_interval = newest - copy.holder.at;
         }
-        copy.holder = c.status.clone();
+        copy.holder = CopyStatus {
+            at: newest,
+            ..c.status.clone()
+        };
         note_instants(copy);
     }
     Ok(Applied::default())

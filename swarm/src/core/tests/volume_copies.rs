@@ -567,3 +567,24 @@ fn the_history_stays_for_a_day_when_a_service_gets_another_volume() {
     copy_all(&mut world);
     assert_eq!(sorted(&world), ["data,log,new n1>n3"]);
 }
+
+#[test]
+fn a_copy_from_the_future_ages_like_any_other() {
+    let mut world = world(|_| ());
+    let id = world.state.volume_copies.keys().next().unwrap().clone();
+    let status = CopyStatus {
+        port: Some(1),
+        at: i64::MAX,
+        ..CopyStatus::default()
+    };
+    accept(
+        &mut world,
+        Change::ReportCopy(ReportCopy {
+            id,
+            node_id: "n2".into(),
+            status,
+        }),
+    );
+    world.now += 6 * MINUTE;
+    assert!(faults(&world).contains("is 6 min old"), "{}", faults(&world));
+}
