@@ -68,11 +68,20 @@ async fn take_all_parts(common: &Common, view: &View, door: &Door) {
         let now = desired.borrow_and_update().clone();
         // The items from the ledger may name a copy that has taken over long ago, so only the managers' items count.
         if now.complete {
-            let start = |item| take_part(common.clone(), view.clone(), door.clone(), shelf.clone(), item);
+            let new = now.items.swarm.as_ref().map_or(0, |swarm| swarm.generation);
+            let start = |item| {
+                take_part(
+                    common.clone(),
+                    view.clone(),
+                    door.clone(),
+                    shelf.clone(),
+                    new,
+                    item,
+                )
+            };
             let gone = parts.follow(&now.items.copies, start);
             // Managers that were restored from a backup have not dropped the copies that they lack.
-            let new = now.items.swarm.as_ref().map(|swarm| swarm.generation);
-            let gone = if std::mem::replace(&mut generation, new) == new {
+            let gone = if generation.replace(new) == Some(new) {
                 gone
             } else {
                 Vec::new()
@@ -81,7 +90,7 @@ async fn take_all_parts(common: &Common, view: &View, door: &Door) {
                 dropped.extend(gone);
                 sweep_at = Instant::now() + SWEEP;
                 match shelf
-                    .sweep(|id| now.items.copies.contains_key(id), &dropped)
+                    .sweep(|id| now.items.copies.contains_key(id), &dropped, new)
                     .await
                 {
                     Ok(()) => dropped.clear(),
@@ -99,7 +108,14 @@ async fn take_all_parts(common: &Common, view: &View, door: &Door) {
     }
 }
 
-async fn take_part(common: Common, view: View, door: Door, shelf: Shelf, item: watch::Receiver<CopyItem>) {
+async fn take_part(
+    common: Common,
+    view: View,
+    door: Door,
+    shelf: Shelf,
+    generation: u64,
+    item: watch::Receiver<CopyItem>,
+) {
     let CopyItem {
         id,
         is_source,
@@ -118,7 +134,7 @@ async fn take_part(common: Common, view: View, door: Door, shelf: Shelf, item: w
     let work = async {
         match is_source {
             true => source::run(&Rounds::new(&common, &view, item.clone()), item, &status).await,
-            false => holder::run(&shelf, &door, item, &status).await,
+            false => holder::run(&shelf, &door, item, generation, &status).await,
         }
     };
     let send = |mut status: CopyStatus| {

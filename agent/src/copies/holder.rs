@@ -20,6 +20,7 @@ pub async fn run(
     shelf: &Shelf,
     door: &Door,
     item: watch::Receiver<CopyItem>,
+    generation: u64,
     status: &watch::Sender<CopyStatus>,
 ) {
     let id = item.borrow().id.clone();
@@ -47,7 +48,7 @@ pub async fn run(
                 // The source has given up an earlier connection that still looks open here.
                 Some(arrival) = connections.recv() => {
                     let item = item.borrow().clone();
-                    session = (!item.is_paused).then(|| Box::pin(serve(shelf, item, arrival, &held)) as _);
+                    session = (!item.is_paused).then(|| Box::pin(serve(shelf, item, generation, arrival, &held)) as _);
                 }
                 () = until(&item, |item| item.is_paused), if session.is_some() => session = None,
                 Some(ended) = OptionFuture::from(session.as_mut()) => {
@@ -65,12 +66,13 @@ pub async fn run(
 async fn serve(
     shelf: &Shelf,
     item: CopyItem,
+    generation: u64,
     (number, connection): Arrival,
     held: &watch::Sender<Held>,
 ) -> Result<(), Fault> {
     let greeting = connection.greeting.clone();
     let before = *held.borrow();
-    let (location, options) = shelf.prepare(&greeting, before).await?;
+    let (location, options) = shelf.prepare(&greeting, before, generation).await?;
     let line = connection.welcome().await?;
     match greeting.wanted_at {
         // The source gets the error, and the copy is not at fault.

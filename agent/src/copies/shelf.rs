@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `copy/` | the copy itself (`volume/src/copies/layout.rs`) |
 //! | `greeting` | what the source has said about the volumes |
+//! | `generation` | the swarm's generation at the last session |
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use prost::Message;
-use skep_plumbing::{FileContext, disk, if_found};
+use skep_plumbing::{FileContext, FileError, disk, if_found};
 use skep_swarm::core::faults::{DISK_BYTES, DISK_PART};
 use skep_swarm::model::MoveItem;
 use skep_volume::Options;
@@ -24,8 +25,7 @@ use crate::moves::link::Greeting;
 use crate::moves::place::for_copy;
 use crate::moves::store::Store;
 
-/// A copy that the managers do not name stays for this long after its last change, unless the agent saw them drop it. Managers that
-/// were restored from an old backup may only have forgotten it.
+/// A copy that the managers have dropped while the agent was down stays for this long after its last change.
 const UNKNOWN: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Clone)]
@@ -55,13 +55,19 @@ impl Shelf {
     }
 
     /// Makes the folder for the source's session. Returns that folder, and the limits for it.
-    pub async fn prepare(&self, greeting: &Greeting, held: Held) -> Result<(PathBuf, Options), Fault> {
+    pub async fn prepare(
+        &self,
+        greeting: &Greeting,
+        held: Held,
+        generation: u64,
+    ) -> Result<(PathBuf, Options), Fault> {
         let folder = self.root().await?.join(&greeting.id);
         self.store.ensure_same_users(greeting.root_uid)?;
         let (location, note) = (folder.join("copy"), folder.join("greeting"));
         in_place(|| {
             disk::make_folder(&location).on_file("create", &location)?;
             if greeting.wanted_at.is_none() {
+                write_generation(&folder, generation)?;
                 disk::replace(&note, &greeting.encode_to_vec()).on_file("write", &note)?;
             }
             // A copy stops before the disk counts as nearly full, because the node's own tasks need the room more.
@@ -114,11 +120,12 @@ impl Shelf {
         Ok(unpack(&folder.join("copy"), i64::MAX, folders, options).await?)
     }
 
-    /// Removes the copies that the managers have `dropped`, and old ones that they do not know.
+    /// Removes the copies that the managers have `dropped`, and old ones that the managers of this `generation` once knew.
     pub async fn sweep(
         &self,
         is_wanted: impl Fn(&str) -> bool,
         dropped: &BTreeSet<String>,
+        generation: u64,
     ) -> Result<(), Fault> {
         let root = self.root().await?;
         for folder in in_place(|| if_found(disk::list(&root)))
@@ -130,7 +137,7 @@ impl Shelf {
                 .unwrap_or_default()
                 .to_string_lossy()
                 .into_owned();
-            if !is_wanted(&id) && (dropped.contains(&id) || in_place(|| is_old(&folder.join("copy")))) {
+            if !is_wanted(&id) && (dropped.contains(&id) || in_place(|| is_abandoned(&folder, generation))) {
                 tracing::info!(id, "removing a copy of volumes");
                 blocking(move || disk::remove_folder(&folder).on_file("remove", &folder)).await?;
             }
@@ -146,10 +153,43 @@ pub fn greeting_in(folder: &Path) -> Result<Greeting, Fault> {
     Greeting::decode(bytes.as_slice()).map_err(|_| Fault::lasting(format!("{} is damaged", note.display())))
 }
 
-/// Each round replaces a file in the folder. What a removal has left without that folder counts as old.
-fn is_old(location: &Path) -> bool {
-    match if_found(fs::metadata(location).and_then(|found| found.modified())) {
-        Ok(changed) => changed.is_none_or(|changed| changed.elapsed().is_ok_and(|age| age > UNKNOWN)),
+fn write_generation(folder: &Path, generation: u64) -> Result<(), FileError> {
+    let path = folder.join("generation");
+    disk::replace(&path, generation.to_string().as_bytes()).on_file("write", &path)
+}
+
+/// Whether a copy that the managers do not name may be removed. Managers that were restored from a backup have another generation.
+/// They may have forgotten the last copy of a dead node, so such a copy stays.
+fn is_abandoned(folder: &Path, generation: u64) -> bool {
+    // Each round replaces a file in `copy/`.
+    match if_found(fs::metadata(folder.join("copy")).and_then(|found| found.modified())) {
+        // A removal was interrupted.
+        Ok(None) => true,
+        Ok(Some(changed)) => {
+            let stored = fs::read_to_string(folder.join("generation"));
+            changed.elapsed().is_ok_and(|age| age > UNKNOWN)
+                && stored.is_ok_and(|text| text == generation.to_string())
+        }
         Err(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn a_restored_swarm_keeps_the_copies_that_it_has_forgotten() {
+        let folder = tempfile::tempdir().unwrap();
+        let copy = folder.path().join("copy");
+        fs::create_dir(&copy).unwrap();
+        write_generation(folder.path(), 1).unwrap();
+        assert!(!is_abandoned(folder.path(), 1));
+        let last_round = SystemTime::now() - 2 * UNKNOWN;
+        fs::File::open(&copy).unwrap().set_modified(last_round).unwrap();
+        assert!(is_abandoned(folder.path(), 1));
+        assert!(!is_abandoned(folder.path(), 2));
     }
 }
