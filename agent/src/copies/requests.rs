@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use skep_swarm::core::state::{ClusterState, is_wanted, node_name};
 use skep_swarm::core::volume_backups::due;
 use skep_swarm::core::volume_copies::cover::{self, trouble};
-use skep_swarm::core::volume_copies::failover;
+use skep_swarm::core::volume_copies::{failover, labels};
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 
@@ -17,6 +17,8 @@ pub enum Request {
     List,
     /// In nanoseconds; 0 for no copies.
     SetInterval(Nanos),
+    /// Sets the swarm's label `skep.volume.copy-nodes`.
+    SetNodes(String),
     /// A [`Proposed`] for each group of volumes.
     ProposeFailover {
         volume: Option<String>,
@@ -36,6 +38,8 @@ pub enum Request {
 pub struct Copies {
     /// The swarm's time between two copies, in seconds; 0 if copies are off.
     pub every_s: i64,
+    /// The names of the nodes that may store copies of services without the label `skep.volume.copy-nodes`.
+    pub nodes: Vec<String>,
     pub copies: Vec<CopyRow>,
 }
 
@@ -87,6 +91,7 @@ pub fn answer(state: &ClusterState, request: Request) -> anyhow::Result<(Value, 
             Value::Null,
             Some(Change::SetCopyInterval(SetCopyInterval { every })),
         ),
+        Request::SetNodes(text) => (Value::Null, Some(set_nodes(state, text)?)),
         Request::ProposeFailover { volume, from } => (json!(propose(state, volume, from.as_deref())?), None),
         Request::StartFailover(confirmed) => {
             let moves = confirmed
@@ -100,11 +105,30 @@ pub fn answer(state: &ClusterState, request: Request) -> anyhow::Result<(Value, 
     })
 }
 
+fn set_nodes(state: &ClusterState, text: String) -> anyhow::Result<Change> {
+    labels::parse_nodes(&text).map_err(|reason| anyhow!("invalid --nodes {text}: {reason}"))?;
+    let cluster = state.cluster.as_ref().context("the swarm is not initialized")?;
+    let mut spec = cluster.spec.clone();
+    spec.labels.insert(labels::NODES.to_string(), text);
+    Ok(Change::UpdateCluster(UpdateCluster {
+        version: cluster.meta.version,
+        spec: Some(spec),
+        ..UpdateCluster::default()
+    }))
+}
+
 fn list(state: &ClusterState) -> Copies {
     let units = cover::all(state);
     let row = |copy: &VolumeCopy| {
         let unit = units.iter().find(|unit| copy.covers(unit.node_id, &unit.volumes));
         let reason = match unit.map(|unit| &unit.settings) {
+            _ if copy.is_forbidden => Some(format!(
+                "{} no longer allows this node, so the copy is removed within a day",
+                labels::NODES
+            )),
+            Some(Ok(_)) if copy.expires_at != 0 => {
+                Some("another copy replaces it, so it is kept for a day".to_string())
+            }
             Some(Ok(_)) => None,
             Some(Err(left_out)) => Some(left_out.reason.clone()),
             None => Some("no task uses it, so it is kept for a day".to_string()),
@@ -139,8 +163,15 @@ fn list(state: &ClusterState) -> Copies {
             }),
     );
     copies.sort_by(|one, other| (&one.volumes, &one.from).cmp(&(&other.volumes, &other.from)));
+    let allowed = state
+        .nodes
+        .values()
+        .filter(|node| labels::allows(labels::default_nodes(state), node));
+    let mut nodes: Vec<String> = allowed.map(|node| node_name(node).to_string()).collect();
+    nodes.sort();
     Copies {
         every_s: state.copy_interval / SECOND,
+        nodes,
         copies,
     }
 }

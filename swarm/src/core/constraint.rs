@@ -53,6 +53,11 @@ pub fn parse_known(text: &str) -> Result<Constraint, String> {
     Err(format!("key '{key}' is not known: {KNOWN_KEYS} are"))
 }
 
+/// Parses constraints that are separated by commas, and refuses unknown keys.
+pub fn parse_list(text: &str) -> Result<Vec<Constraint>, String> {
+    text.split(',').map(parse_known).collect()
+}
+
 /// Whether the key matches the regular expression `^(?i)[a-z_][a-z0-9\-_.]+$`.
 fn is_key(key: &str) -> bool {
     let mut bytes = key.bytes();

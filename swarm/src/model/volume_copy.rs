@@ -31,6 +31,9 @@ pub struct VolumeCopy {
     /// When the copy is removed, unless its source is away then; 0 while a task needs the copy.
     #[prost(int64, tag = "7")]
     pub expires_at: Timestamp,
+    /// The label `skep.volume.copy-nodes` no longer allows the holder, so the source sends nothing more.
+    #[prost(bool, tag = "13")]
+    pub is_forbidden: bool,
     /// `apply` fills in this field and the following ones.
     #[prost(int64, tag = "8")]
     pub created_at: Timestamp,
@@ -223,7 +226,7 @@ pub struct CopyItem {
     pub every: Nanos,
     #[prost(int64, tag = "7")]
     pub longest_pause: Nanos,
-    /// A fail-over needs the copy, or a restore works on the source's data.
+    /// A fail-over needs the copy, a restore works on the source's data, or the holder is no longer allowed.
     #[prost(bool, tag = "8")]
     pub is_paused: bool,
 }

@@ -4,7 +4,7 @@ use anyhow::{bail, ensure};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use skep_swarm::core::duration::age;
-use skep_swarm::core::volume_copies::labels::parse_interval;
+use skep_swarm::core::volume_copies::labels::{NODES, parse_interval};
 use skep_swarm::model::SECOND;
 
 use super::{jobs, moving};
@@ -20,6 +20,10 @@ pub struct CopiesOptions {
     /// Copy the volumes of all services this often, such as 1min. The label skep.volume.copy overrules this
     #[arg(long, value_name = "TIME", value_parser = parse_interval)]
     every: Option<i64>,
+    /// Store copies only on nodes that meet these constraints, such as node.labels.zone!=dmz, or on `all`. The label
+    /// skep.volume.copy-nodes overrules this
+    #[arg(long, value_name = "CONSTRAINTS", conflicts_with = "off")]
+    nodes: Option<String>,
     /// End the copies and remove them, except for services with the label skep.volume.copy or skep.volume.failover
     #[arg(long, conflicts_with = "every")]
     off: bool,
@@ -51,6 +55,13 @@ pub async fn request<T: DeserializeOwned>(request: Request) -> anyhow::Result<T>
 }
 
 pub async fn run(options: CopiesOptions) -> anyhow::Result<()> {
+    // The constraints come first, so that no data goes to another node in between.
+    if let Some(nodes) = &options.nodes {
+        request::<()>(Request::SetNodes(nodes.clone())).await?;
+    }
+    if options.nodes.is_some() || options.every.is_some() {
+        say!("{}", destinations(&request::<Copies>(Request::List).await?.nodes));
+    }
     if let Some(every) = options.every {
         request::<()>(Request::SetInterval(every)).await?;
         let time = age(every / SECOND);
@@ -66,13 +77,29 @@ pub async fn run(options: CopiesOptions) -> anyhow::Result<()> {
         say!(
             "Copies are off, except for services that ask for them by a label. Copies of a node that is down stay."
         );
-    } else {
+    } else if options.nodes.is_none() {
         options
             .output
             .output
             .print(request::<Copies>(Request::List).await?, shown)?;
     }
     Ok(())
+}
+
+fn destinations(nodes: &[String]) -> String {
+    const MAX_NAMES: usize = 10;
+    let names = match nodes.len() {
+        0 => return "No node meets the constraints of --nodes, so no copies are made.".to_string(),
+        count if count > MAX_NAMES => format!(
+            "{} and {} more nodes",
+            nodes[..MAX_NAMES].join(", "),
+            count - MAX_NAMES
+        ),
+        _ => nodes.join(", "),
+    };
+    format!(
+        "Copies may go to {names}. Root on these nodes can read the data. To exclude nodes, use --nodes or the label {NODES}."
+    )
 }
 
 /// The time since an instant in nanoseconds.
@@ -85,7 +112,7 @@ pub fn slowness(every: i64, real: i64) -> Option<String> {
     (real > every + every / 2 + 5).then(|| format!("the last two copies were {} apart", age(real)))
 }
 
-fn shown(Copies { every_s, copies }: Copies) -> String {
+fn shown(Copies { every_s, copies, .. }: Copies) -> String {
     let title = match every_s {
         0 => "Copies are off, unless a service has a label for them. Switch them on with --every 1min."
             .to_string(),

@@ -107,6 +107,7 @@ fn put(state: &mut ClusterState, at: At, asked: &VolumeCopy) {
         every: asked.every,
         longest_pause: asked.longest_pause,
         expires_at: asked.expires_at,
+        is_forbidden: asked.is_forbidden,
         ..known.unwrap_or_else(new)
     };
     state.volume_copies.insert(asked.id.clone(), Arc::new(copy));

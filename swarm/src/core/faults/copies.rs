@@ -5,7 +5,7 @@ use crate::core::duration::age;
 use crate::core::finding::Finding;
 use crate::core::state::ClusterState;
 use crate::core::volume_copies::cover::{self, Settings, Unit, is_too_old, trouble};
-use crate::core::volume_copies::labels::{self, FAILOVER};
+use crate::core::volume_copies::labels::{self, FAILOVER, NODES};
 use crate::core::volume_copies::{failover, lease};
 use crate::model::*;
 
@@ -61,8 +61,12 @@ fn subject(state: &ClusterState, unit: &Unit) -> String {
 
 fn copy_is_old(state: &ClusterState, unit: &Unit, now: Timestamp) -> Option<Finding> {
     let subject = subject(state, unit);
+    let others = || state.ready_nodes().filter(|node| node.id != unit.node_id);
     let text = match unit.best_copy(state) {
-        None if state.ready_nodes().any(|node| node.id != unit.node_id) => return None,
+        None if others().any(|node| unit.allows(state, node)) => return None,
+        None if others().next().is_some() => {
+            format!("{subject} has no copy, because the label {NODES} allows no other ready node")
+        }
         None => format!("{subject} has no copy, because no other node is ready"),
         // A first copy may take hours.
         Some(copy) if !copy.is_whole() && now - copy.created_at > GRACE => {

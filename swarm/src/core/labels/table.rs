@@ -80,6 +80,8 @@ pub const LABELS: &[Label] = &[
         "An empty volume is [filled from its backup](backups.md#an-empty-volume-is-filled-first)"),
     label("skep.volume.copy", &[Service], Duration("1s", "24h"), &["on", "off"], "as set by `skep volume copies`",
         "Whether and how often the volumes are [copied to another node](copies.md#what-is-copied-and-where-to)"),
+    label("skep.volume.copy-nodes", &[Service, Swarm], Constraints, &["all"], "the swarm's value, else `all`",
+        "Which nodes may [store a copy](copies.md#where-copies-go)"),
     label("skep.volume.copy-pause", &[Service], Duration("1ms", "10m"), &[], "`1s`",
         "How long a copy may [freeze the task](copies.md#how-a-copy-is-made)"),
     // The tasks freeze 10 s before a fail-over, and an agent must be able to restart in the time that is left.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use ipnet::IpNet;
 
 use crate::core::cron::schedule::{Schedule, find_zone};
-use crate::core::duration;
+use crate::core::{constraint, duration};
 use crate::model::{Nanos, ip_of};
 
 /// The max number of networks in one label.
@@ -25,6 +25,8 @@ pub enum Type {
     Address,
     Addresses,
     Networks,
+    /// Placement constraints, separated by commas.
+    Constraints,
     Schedule,
     TimeZone,
     /// Free text, or a syntax that only the label's reader knows.
@@ -42,6 +44,7 @@ impl Type {
             Type::Address => ip_of(text).is_some(),
             Type::Addresses => text.split(',').all(|word| word.trim().parse::<IpAddr>().is_ok()),
             Type::Networks => return parse_networks(text).map(drop),
+            Type::Constraints => return constraint::parse_list(text).map(drop),
             Type::Schedule => return Schedule::parse(text, "").map(drop),
             Type::TimeZone => return find_zone(text).map(drop),
             Type::Text => true,
@@ -73,6 +76,7 @@ impl Type {
             Type::Address => "an address such as 192.168.50.100",
             Type::Addresses => "addresses such as 203.0.113.7,2001:db8::7",
             Type::Networks => "networks such as 10.0.0.0/8,192.168.1.7",
+            Type::Constraints => "constraints such as node.labels.zone!=dmz, separated by commas",
             Type::Schedule => "a schedule",
             Type::TimeZone => "a time zone such as Europe/Berlin",
             Type::Text => "text",

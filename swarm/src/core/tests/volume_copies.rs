@@ -588,3 +588,32 @@ fn a_copy_from_the_future_ages_like_any_other() {
     world.now += 6 * MINUTE;
     assert!(faults(&world).contains("is 6 min old"), "{}", faults(&world));
 }
+
+#[test]
+fn data_goes_only_to_allowed_nodes() {
+    let mut world = world(label(labels::NODES, "node.hostname!=n2"));
+    assert_eq!(copies(&world), ["data,log n1>n3"]);
+    let is_paused = |world: &World| {
+        let items = assign(&world.state, "n1", &BTreeSet::new());
+        Vec::from_iter(items.copies.values().map(|copy| copy.is_paused))
+    };
+
+    update(
+        &mut world,
+        label(labels::NODES, "node.role==worker,node.hostname==n4"),
+    );
+    assert_eq!(is_paused(&world), [true]);
+    assert!(
+        faults(&world).contains("allows no other ready node"),
+        "{}",
+        faults(&world)
+    );
+
+    update(&mut world, label(labels::NODES, "all"));
+    assert_eq!(is_paused(&world), [false]);
+
+    update(&mut world, label(labels::NODES, "node.hostname==n2"));
+    world.now += 25 * 60 * MINUTE;
+    copy_all(&mut world);
+    assert_eq!(copies(&world), ["data,log n1>n2"]);
+}

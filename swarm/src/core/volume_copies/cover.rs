@@ -70,10 +70,30 @@ pub fn on<'a>(state: &'a ClusterState, node_id: &'a str) -> Vec<Unit<'a>> {
 }
 
 impl Unit<'_> {
-    /// The copies that have exactly these volumes.
+    /// Whether all services of the unit let this node store their data.
+    pub fn allows(&self, state: &ClusterState, node: &Node) -> bool {
+        self.group.tasks().iter().all(|task| {
+            let service = state.services.get(&task.service_id);
+            let own = service
+                .map_or(&task.service.labels, |service| &service.spec.labels)
+                .get(labels::NODES);
+            labels::allows(own.map_or(labels::default_nodes(state), String::as_str), node)
+        })
+    }
+
+    /// Whether the copy is on a node that the unit does not allow.
+    pub fn forbids(&self, state: &ClusterState, copy: &VolumeCopy) -> bool {
+        state
+            .nodes
+            .get(&copy.to)
+            .is_some_and(|node| !self.allows(state, node))
+    }
+
+    /// The copies that have exactly these volumes, on allowed nodes.
     pub fn copies<'s>(&self, state: &'s ClusterState) -> Vec<&'s VolumeCopy> {
         let all = state.volume_copies.values().map(|copy| &**copy);
         all.filter(|copy| copy.from == self.node_id && copy.volumes == self.volumes)
+            .filter(|copy| !self.forbids(state, copy))
             .collect()
     }
 

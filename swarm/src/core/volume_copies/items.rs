@@ -60,8 +60,8 @@ fn copy_item(state: &ClusterState, copy: &VolumeCopy, is_source: bool) -> CopyIt
         .values()
         .any(|job| job.kind() == VolumeJobKind::Restore && job.shares(&copy.from, &copy.volumes).is_some());
     // The holder may have to send the data for a restore.
-    let is_paused =
-        is_source && is_restored || failover::under_way(state, &copy.from, &copy.volumes).is_some();
+    let is_paused = is_source && (is_restored || copy.is_forbidden)
+        || failover::under_way(state, &copy.from, &copy.volumes).is_some();
     CopyItem {
         id: copy.id.clone(),
         is_source,

@@ -98,7 +98,7 @@ fn is_stuck(state: &ClusterState, copy: &VolumeCopy, now: Timestamp) -> bool {
     is_old && fails || !state.nodes.contains_key(&copy.to)
 }
 
-/// The node with the fewest copies among those that could run the tasks. If none could, any node still keeps the data safe.
+/// The node with the fewest copies among those that could run the tasks. If none could, any allowed node still keeps the data safe.
 fn holder_for<'a>(
     state: &'a ClusterState,
     unit: &Unit,
@@ -107,6 +107,7 @@ fn holder_for<'a>(
 ) -> Option<&'a Node> {
     let is_free = |node: &&Node| node.id != unit.node_id && taken.iter().all(|copy| copy.to != node.id);
     let mut nodes: Vec<&Node> = state.ready_nodes().map(|node| &**node).filter(is_free).collect();
+    nodes.retain(|node| unit.allows(state, node));
     nodes.sort_by_cached_key(|node| {
         let copies = state.volume_copies.values().map(|copy| &**copy).chain(planned);
         let is_resting = node.spec.availability() != Availability::Active;
@@ -125,11 +126,16 @@ fn retire(state: &ClusterState, copy: &VolumeCopy, units: &[Unit], now: Timestam
     };
     let has_expired = copy.expires_at != 0 && copy.expires_at <= now;
     let is_away = state.nodes.contains_key(&copy.from) && !state.is_ready(&copy.from);
+    let mut own = units
+        .iter()
+        .filter(|unit| copy.covers(unit.node_id, &unit.volumes));
+    let is_forbidden = copy.is_forbidden || own.any(|unit| unit.forbids(state, copy));
     if !copy.is_whole() || !is_away && (has_expired || copy.volumes.iter().all(is_off)) {
         plan.removed.push(copy.id.clone());
-    } else if copy.expires_at == 0 {
+    } else if copy.expires_at == 0 || is_forbidden != copy.is_forbidden {
         plan.put.push(VolumeCopy {
             expires_at: now + RETENTION,
+            is_forbidden,
             instants: Vec::new(),
             ..copy.clone()
         });

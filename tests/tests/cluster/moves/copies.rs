@@ -47,7 +47,16 @@ pub fn copies(site: &Site) -> Result<()> {
     let rounds = std::env::var("SKEP_COPY_FAULTS").map_or(Ok(0), |text| text.parse())?;
     let any = site.home()?;
     refusal(any, "volume failover postgres --yes", "is not down")?;
-    skep(any, "volume copies --every 3s")?;
+    refusal(
+        any,
+        "volume copies --every 3s --nodes node.lables.a==b",
+        "is not known",
+    )?;
+    let output = skep(any, "volume copies --every 3s --nodes node.labels.zone==safe")?;
+    ensure!(output.contains("No node meets"), "{output}");
+    wait_for_words("allows no other ready node", || super::backups::status(any))?;
+    let output = skep(any, "volume copies --nodes all")?;
+    ensure!(output.contains("may go to node1, node2, node3."), "{output}");
     let result = (|| {
         go_back(site)?;
         cut_off(site)?;
