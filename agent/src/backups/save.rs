@@ -17,7 +17,7 @@ use super::job::Job;
 use super::order::Work;
 use super::scratch::Scratch;
 use crate::io::blocking::in_place;
-use crate::io::docker::backups::service_of;
+use crate::io::docker::backups::{hidden_volume, service_of};
 use crate::moves::fault::{Fault, ensure_whole};
 use crate::moves::place::{for_copy, has_data};
 
@@ -36,6 +36,11 @@ pub async fn run(job: &Job) -> Result<String, Fault> {
     job.say("opening the repository");
     job.work::<Vec<Backup>>(Work::List).await?;
     let dumped = dump(job, &volumes).await;
+    let folders: Vec<PathBuf> = volumes.iter().map(|(_, live)| live.clone()).collect();
+    let containers = writers(job, &volumes).await?;
+    let hidden = containers
+        .iter()
+        .find_map(|container| hidden_volume(container, &folders));
     job.say("copying the data on its node");
     let parts = job.scratch.begin(&volumes).await?;
     let mut copied = copy(job, &volumes, &parts).await;
@@ -66,6 +71,11 @@ pub async fn run(job: &Job) -> Result<String, Fault> {
             fault.text
         ))
     })?;
+    if let Some(reason) = hidden {
+        return Err(Fault::lasting(format!(
+            "backup {id} was stored, but is incomplete: {reason}"
+        )));
+    }
     let pause = pause.map_or("nothing was frozen".to_string(), |pause| {
         format!("frozen for {} ms", pause.as_millis())
     });

@@ -17,6 +17,7 @@ use super::source::{Round, Source};
 use crate::backups::freeze::{Freezer, switches_of};
 use crate::common::{Common, View};
 use crate::io::blocking::in_place;
+use crate::io::docker::backups::hidden_volume;
 use crate::moves::fault::{Fault, ensure_whole};
 use crate::moves::link::{Described, Greeting, dial};
 use crate::moves::place::for_copy;
@@ -52,7 +53,14 @@ impl Rounds {
     /// Freezes the containers for the last changes. The inner error says why these changes are no instant.
     async fn capture(&self, session: &mut Session) -> Result<Result<Commit, String>, Fault> {
         let limit = Duration::from_nanos(self.item.borrow().longest_pause.unsigned_abs());
-        let switches = switches_of(&self.store.engine.writers(session.live.clone()).await?)?;
+        let writers = self.store.engine.writers(session.live.clone()).await?;
+        if let Some(reason) = writers
+            .iter()
+            .find_map(|container| hidden_volume(container, &session.live))
+        {
+            return Err(Fault::lasting(reason));
+        }
+        let switches = switches_of(&writers)?;
         // A copier cannot be cancelled, so the capture goes on after the containers were thawed.
         let mut capture = std::pin::pin!(session.copier.capture());
         let (mut at, mut captured) = (0, None);

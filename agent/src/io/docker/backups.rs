@@ -19,6 +19,38 @@ pub fn service_of(container: &ContainerInspectResponse) -> Option<&String> {
     container.config.as_ref()?.labels.as_ref()?.get(label::SERVICE_ID)
 }
 
+/// Describes an anonymous volume that a task's image declares inside the mount of one of these folders. The task's data is then in
+/// the anonymous volume, and is lost with the task. Mounts that the service asks for do not count.
+pub fn hidden_volume(container: &ContainerInspectResponse, folders: &[PathBuf]) -> Option<String> {
+    service_of(container)?;
+    let path = |text: &Option<String>| PathBuf::from(text.as_deref().unwrap_or_default());
+    let mounts = container.mounts.as_deref().unwrap_or_default();
+    let requested = container
+        .host_config
+        .as_ref()?
+        .mounts
+        .as_deref()
+        .unwrap_or_default();
+    let is_inside = |inner: &Path| {
+        mounts.iter().any(|outer| {
+            folders
+                .iter()
+                .any(|folder| path(&outer.source).starts_with(folder))
+                && inner.starts_with(path(&outer.destination))
+        })
+    };
+    let hidden = mounts
+        .iter()
+        .filter(|mount| mount.name.is_some())
+        .map(|mount| path(&mount.destination));
+    let mut hidden = hidden.filter(|target| requested.iter().all(|mount| path(&mount.target) != *target));
+    let target = hidden.find(|target| is_inside(target))?;
+    Some(format!(
+        "the image keeps {} in an anonymous volume, which is lost with the task. Save that data, then mount a named volume there",
+        target.display()
+    ))
+}
+
 fn keep_tail(tail: &mut Vec<u8>, more: &[u8]) {
     tail.extend_from_slice(more);
     tail.drain(..tail.len().saturating_sub(TAIL));

@@ -105,9 +105,31 @@ pub fn in_a_folder(site: &Site) -> Result<()> {
         fs::rename(&away, &repository)?;
         site.check_went_back_to(&before, home)?;
         site.check_leftovers(home)?;
+        anonymous_volume_is_reported(other)?;
         replace_lost(site, other, &repository)
     })();
     result.and(skep(other, "volume target --off").map(drop))
+}
+
+/// The image of PostgreSQL 17 has `VOLUME /var/lib/postgresql/data`, and people mount their volume one level above.
+fn anonymous_volume_is_reported(node: &Node) -> Result<()> {
+    let docker = |line: &str| node.docker_ok(&line.split(' ').collect::<Vec<_>>());
+    node.engine(&["create", "--name", "template", "busybox", "true"])?
+        .ok()?;
+    node.engine(&["commit", "--change", "VOLUME /app/data", "template", "nested"])?
+        .ok()?;
+    node.engine(&["rm", "template"])?.ok()?;
+    docker(&format!(
+        "service create --quiet --detach --no-resolve-image --init --name nested --constraint node.hostname=={} \
+        --mount src=app,dst=/app nested sleep 1000",
+        node.name()
+    ))?;
+    wait_for_words("keeps /app/data in an anonymous volume", || status(node))?;
+    docker("service rm nested")?;
+    wait::every(PAUSE, "the removal of the volume", PATIENCE, || {
+        node.engine(&["volume", "rm", "app"])?.ok().map(Some)
+    })?;
+    skep(node, "volume forget app").map(drop)
 }
 
 /// Only `--replace-lost` makes a new repository in the place of one that is gone.
