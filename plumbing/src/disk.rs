@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use crate::file::or_empty;
+use crate::tree::remove_tree;
 
 /// The system calls that this module needs. No method syncs anything unless its description says so.
 pub trait Disk: Send + Sync {
@@ -182,7 +183,7 @@ impl Disk for Real {
     }
 
     fn remove_folder(&self, path: &Path) -> io::Result<()> {
-        fs::remove_dir_all(path)
+        remove_tree(path)
     }
 
     fn sync_folder(&self, path: &Path) -> io::Result<()> {

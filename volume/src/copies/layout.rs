@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message;
 use rustix::io::Errno;
-use skep_plumbing::{disk, if_found};
+use skep_plumbing::{disk, if_found, remove_tree};
 
 use crate::core::index::{Difference, Id, Index};
 use crate::error::Error;
@@ -155,7 +155,7 @@ pub fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error 
 /// Removes a file or a folder, if it exists. The removal is not synced: the next session repeats it after a power cut.
 pub fn remove(path: &Path) -> Result<(), Error> {
     let removed = match std::fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::IsADirectory => std::fs::remove_dir_all(path),
+        Err(error) if error.kind() == io::ErrorKind::IsADirectory => remove_tree(path),
         other => other,
     };
     if_found(removed).map(drop).map_err(failed("remove", path))

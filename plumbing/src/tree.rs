@@ -1,0 +1,150 @@
+//! Removes a directory tree of any depth.
+//!
+//! `std::fs::remove_dir_all` uses a stack frame and a file descriptor for each level, so a container can crash it with nested folders.
+//! This module keeps its position on the heap and returns to a parent through `..`, as GNU `fts` does.
+
+use std::ffi::CString;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::Path;
+
+use rustix::fs::{self, AtFlags, Dir, Mode, OFlags};
+use rustix::io::Errno;
+
+use crate::file::{if_found, or_empty};
+
+/// A folder between the root and the current folder.
+struct Level {
+    /// The device and inode number of the folder.
+    id: (u64, u64),
+    /// The subfolders that still exist. The walk is inside the last one, unless this is the current folder.
+    subfolders: Vec<CString>,
+}
+
+/// Removes a folder and its content, like `std::fs::remove_dir_all`. Follows no symbolic link, and syncs nothing.
+///
+/// # Errors
+/// `NotFound` only if `path` itself is missing. Also fails if another program moves a folder that is being emptied.
+pub fn remove_tree(path: &Path) -> io::Result<()> {
+    if std::fs::symlink_metadata(path)?.is_symlink() {
+        return std::fs::remove_file(path);
+    }
+    remove_content(open_folder(fs::CWD, path)?)?;
+    or_empty(std::fs::remove_dir(path))
+}
+
+fn remove_content(mut current: OwnedFd) -> io::Result<()> {
+    let mut level = remove_files(&current)?;
+    let mut ancestors = Vec::new();
+    loop {
+        if let Some(name) = level.subfolders.last() {
+            match if_found(open_folder(&current, name))? {
+                Some(child) => {
+                    ancestors.push(std::mem::replace(&mut level, remove_files(&child)?));
+                    current = child;
+                }
+                None => drop(level.subfolders.pop()),
+            }
+            continue;
+        }
+        let Some(parent) = ancestors.pop() else {
+            return Ok(());
+        };
+        current = open_parent(&current, parent.id)?;
+        level = parent;
+        if let Some(name) = level.subfolders.pop() {
+            or_empty(fs::unlinkat(&current, name, AtFlags::REMOVEDIR).map_err(io::Error::from))?;
+        }
+    }
+}
+
+/// Unlinks all entries of a folder except its subfolders.
+fn remove_files(folder: &OwnedFd) -> io::Result<Level> {
+    let mut subfolders = Vec::new();
+    for entry in Dir::new(folder.try_clone()?)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if name == c"." || name == c".." {
+            continue;
+        }
+        match fs::unlinkat(folder, name, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => {}
+            Err(Errno::ISDIR) => subfolders.push(name.to_owned()),
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    let id = id_of(folder)?;
+    Ok(Level { id, subfolders })
+}
+
+/// The `..` of a folder that was moved may be outside the tree, where nothing must be removed.
+fn open_parent(folder: &OwnedFd, expected: (u64, u64)) -> io::Result<OwnedFd> {
+    match if_found(open_folder(folder, c".."))? {
+        Some(parent) if id_of(&parent)? == expected => Ok(parent),
+        _ => Err(io::Error::other("a folder was moved during its removal")),
+    }
+}
+
+fn open_folder(parent: impl AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(fs::openat(parent, name, flags, Mode::empty())?)
+}
+
+fn id_of(folder: &OwnedFd) -> io::Result<(u64, u64)> {
+    let stat = fs::fstat(folder)?;
+    Ok((stat.st_dev, stat.st_ino))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn deeply_nested_folders_are_removed() {
+        // On a disk, this many folders can take a minute.
+        let base = tempfile::tempdir_in("/dev/shm").unwrap();
+        let mut current = open_folder(fs::CWD, base.path()).unwrap();
+        for _ in 0..30_000 {
+            fs::mkdirat(&current, "d", Mode::RWXU).unwrap();
+            current = open_folder(&current, "d").unwrap();
+        }
+        // An open folder pins the cache entries of all its ancestors, and each rmdir would scan them.
+        drop(current);
+        let root = base.path().join("d");
+        crate::disk::remove_folder(&root).unwrap();
+        assert!(!root.exists());
+    }
+
+    #[test]
+    fn symbolic_links_are_not_followed() {
+        let base = tempfile::tempdir().unwrap();
+        let path = |name| base.path().join(name);
+        for folder in ["outside", "tree/a/b", "tree/c"] {
+            std::fs::create_dir_all(path(folder)).unwrap();
+            std::fs::write(path(folder).join("file"), "").unwrap();
+        }
+        symlink(path("outside"), path("tree/a/link")).unwrap();
+        symlink(path("outside"), path("link")).unwrap();
+        for root in ["tree", "link"] {
+            remove_tree(&path(root)).unwrap();
+            assert_eq!(remove_tree(&path(root)).unwrap_err().kind(), ErrorKind::NotFound);
+        }
+        let error = remove_tree(&path("outside/file")).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::NotADirectory);
+    }
+
+    #[test]
+    fn a_moved_folder_does_not_lead_out_of_the_tree() {
+        let base = tempfile::tempdir().unwrap();
+        let path = |name| base.path().join(name);
+        std::fs::create_dir_all(path("tree/child")).unwrap();
+        let tree = id_of(&open_folder(fs::CWD, path("tree")).unwrap()).unwrap();
+        let child = open_folder(fs::CWD, path("tree/child")).unwrap();
+        open_parent(&child, tree).unwrap();
+        std::fs::rename(path("tree/child"), path("moved")).unwrap();
+        open_parent(&child, tree).unwrap_err();
+    }
+}
