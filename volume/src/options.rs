@@ -18,6 +18,8 @@ pub struct Options {
     /// How long the target of `copies` keeps an instant after the next one has come. It drops instants sooner while less than twice
     /// `keep_free` is free.
     pub history: Duration,
+    /// The bytes by which the journal of `copies` may exceed twice the size of the data. Rounds without a commit make it grow.
+    pub max_backlog: u64,
     /// `copies::unpack` links files to the copy instead of copying them. That takes no time and no room, but **a write to such a file
     /// changes the copy.**
     pub may_link: bool,
@@ -31,6 +33,7 @@ impl Default for Options {
             settle: Duration::from_secs(3),
             is_durable: true,
             history: Duration::from_secs(24 * 3600),
+            max_backlog: 1 << 30,
             may_link: false,
         }
     }

@@ -28,8 +28,6 @@ use crate::receiver::apply::Target;
 /// The free room is checked again after this many bytes. A change counts as at least one block of the disk.
 const ROOM_CHECK: u64 = 4 << 20;
 const LEAST_BYTES: u64 = 4096;
-/// The journal may grow to twice the size of the data, plus this many bytes.
-const BACKLOG: u64 = 1 << 30;
 
 pub struct Store<'a> {
     layout: &'a Layout,
@@ -42,6 +40,8 @@ pub struct Store<'a> {
     committed: Index,
     /// The index with all changes that have arrived.
     pub index: Index,
+    /// The size of the files in `index`.
+    bytes: u64,
     last_id: Id,
     redo: Option<Journal>,
     /// The parts of the newest state's files that the journal changes.
@@ -74,6 +74,7 @@ impl<'a> Store<'a> {
                 Index::default()
             },
             memory: index.memory(),
+            bytes: index.bytes(),
             index,
             last_id: head.last_id,
             head,
@@ -139,6 +140,7 @@ impl<'a> Store<'a> {
             _ if !file.kind.is_file() => return Err(Error::Protocol("its file has no contents")),
             Body::Resize(size) if i64::try_from(*size).is_ok() => {
                 let old = std::mem::replace(&mut file.size, *size);
+                self.bytes = self.bytes.saturating_sub(old).saturating_add(*size);
                 (old.min(*size)..old, 0)
             }
             Body::Write(write) => (
@@ -163,7 +165,9 @@ impl<'a> Store<'a> {
             )?),
         };
         redo.add(id, change)?;
-        match redo.bytes > self.head.held.bytes.saturating_mul(2).saturating_add(BACKLOG) {
+        // The journal holds all that a file has grown by, so the limit must follow the new size.
+        let size = self.bytes.max(self.head.held.bytes);
+        match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
             true => Err(Error::Backlog),
             false => Ok(()),
         }
@@ -177,6 +181,7 @@ impl<'a> Store<'a> {
                 self.target.apply(&path_of(id), Body::Remove(()))?;
             }
         }
+        self.bytes = self.index.bytes();
         let parts: usize = self.overwritten.values().map(Vec::len).sum();
         self.memory = self.index.memory() + (parts * size_of::<Range<u64>>()) as u64;
         Ok(())

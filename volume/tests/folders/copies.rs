@@ -406,3 +406,28 @@ async fn a_folder_on_another_mount_gets_its_own_sparse_files() {
         "2\\tone/table\nend\n"
     );
 }
+
+#[tokio::test]
+async fn the_backlog_limit_follows_a_growing_file() {
+    let disk = Disk::new(EXT4);
+    let options = Options {
+        max_backlog: 1 << 20,
+        ..options()
+    };
+    let mut pair = Pair::with(&disk, options, u64::MAX).await.unwrap();
+    sh(&disk.source, "echo small >one/table");
+    pair.round(1).await.unwrap();
+    write(&disk, 4);
+    remember(&disk, 2);
+    pair.round(2).await.unwrap();
+
+    // Passes without a commit still reach the limit.
+    let mut result = Ok(());
+    for _ in 0..3 {
+        write(&disk, 4);
+        result = result.and(pair.copier.catch_up().await.map(drop));
+    }
+    assert_eq!(result.unwrap_err().to_string(), Error::Backlog.to_string());
+    pair.end().await;
+    assert_instant(&disk, &disk.target, NEWEST, 2).await;
+}
