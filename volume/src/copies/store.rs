@@ -44,6 +44,8 @@ pub struct Store<'a> {
     bytes: u64,
     last_id: Id,
     redo: Option<Journal>,
+    /// The disk space that applying the journal may take. A run of zeros is short in the journal, but not in its file.
+    replay_bytes: u64,
     /// The parts of the newest state's files that the journal changes.
     overwritten: BTreeMap<Id, Vec<Range<u64>>>,
     /// The bytes that may be written before the next check of the free room.
@@ -79,6 +81,7 @@ impl<'a> Store<'a> {
             last_id: head.last_id,
             head,
             redo: None,
+            replay_bytes: 0,
             overwritten: BTreeMap::new(),
             allowance: 0,
         };
@@ -165,6 +168,7 @@ impl<'a> Store<'a> {
             )?),
         };
         redo.add(id, change)?;
+        self.replay_bytes = self.replay_bytes.saturating_add(bytes.max(LEAST_BYTES));
         // The journal holds all that a file has grown by, so the limit must follow the new size.
         let size = self.bytes.max(self.head.held.bytes);
         match redo.bytes > size.saturating_mul(2).saturating_add(self.options.max_backlog) {
@@ -204,6 +208,9 @@ impl<'a> Store<'a> {
         if has_changed {
             repair::redo(self.layout, &head, &self.index, &mut self.target)?;
             remove(&self.layout.numbered("index", head.number - 1))?;
+            if head.oldest == head.number {
+                self.remove_deleted_files()?;
+            }
             self.committed = self.index.clone();
         }
         self.history.expire(&mut self.head, self.files, self.options)
@@ -211,8 +218,9 @@ impl<'a> Store<'a> {
 
     /// Writes everything that the next state needs, and returns the head that makes it count.
     fn prepare(&mut self, commit: Commit) -> Result<Head, Error> {
-        // The bytes of the journal are written twice more: to the history, and to the files.
-        self.reserve(2 * self.redo.as_ref().map_or(0, |redo| redo.bytes))?;
+        let overwritten = std::mem::take(&mut self.overwritten);
+        let undo_bytes = self.history.undo_bytes(&self.committed, &overwritten)?;
+        let undo_fits = self.reserve_commit(undo_bytes)?;
         self.target.sync()?;
         self.redo.take().map(Journal::finish).transpose()?;
         let mut head = Head {
@@ -220,8 +228,7 @@ impl<'a> Store<'a> {
             last_id: self.last_id,
             ..self.head
         };
-        if self.head.is_whole() {
-            let overwritten = std::mem::take(&mut self.overwritten);
+        if self.head.is_whole() && undo_fits {
             head.held.history_bytes +=
                 self.history
                     .add(&self.head, &self.committed, &self.index, overwritten)?;
@@ -232,6 +239,27 @@ impl<'a> Store<'a> {
         head.held.bytes = self.index.bytes();
         self.layout.write_index(head.number, &self.index)?;
         Ok(head)
+    }
+
+    /// Reserves disk space for the replay and for the undo journal. If only the replay fits, drops the history and returns `false`.
+    /// Otherwise a truncated file that is larger than the free space would block the copy forever.
+    fn reserve_commit(&mut self, undo_bytes: u64) -> Result<bool, Error> {
+        let replay_bytes = std::mem::take(&mut self.replay_bytes);
+        match self.reserve(replay_bytes.saturating_add(undo_bytes)) {
+            Err(Error::Full { .. }) => {
+                self.reserve(replay_bytes)?;
+                self.history.clear(&mut self.head)?;
+                Ok(false)
+            }
+            result => result.map(|()| true),
+        }
+    }
+
+    /// Removes the contents of the files that a commit has deleted. Only the history could need them.
+    fn remove_deleted_files(&self) -> Result<(), Error> {
+        let ids = self.committed.files.keys();
+        ids.filter(|id| !self.index.files.contains_key(id))
+            .try_for_each(|id| remove(&self.layout.file(*id)))
     }
 
     /// Ends a session. What has arrived of a first copy is kept, so the next session need not send it again.

@@ -431,3 +431,48 @@ async fn the_backlog_limit_follows_a_growing_file() {
     pair.end().await;
     assert_instant(&disk, &disk.target, NEWEST, 2).await;
 }
+
+/// Leaves 10 MiB of the disk free, beside the reserve for root.
+fn fill_disk(disk: &Disk) {
+    sh(&disk.source, "sync -f .");
+    let bytes = skep_volume::room(&disk.target).unwrap().free - (10 << 20);
+    sh(&disk.source, &format!("fallocate -l {bytes} ../filler"));
+}
+
+#[tokio::test]
+async fn zeros_that_do_not_fit_are_refused_before_the_commit() {
+    let disk = Disk::new(EXT4);
+    write(&disk, 1);
+    remember(&disk, 1);
+    let mut pair = Pair::start(&disk).await;
+    pair.round(1).await.unwrap();
+    sh(&disk.source, "head -c 50M /dev/zero >>one/table");
+    fill_disk(&disk);
+    let error = pair.round(2).await.unwrap_err();
+    assert!(error.to_string().contains("disk is full"), "{error}");
+    pair.end().await;
+    assert_eq!(held(&disk.target).unwrap().at, 1);
+    assert_instant(&disk, &disk.target, NEWEST, 1).await;
+}
+
+#[tokio::test]
+async fn an_undo_journal_that_does_not_fit_ends_the_history() {
+    let disk = Disk::new(EXT4);
+    let mut pair = Pair::start(&disk).await;
+    sh(&disk.source, "head -c 50M /dev/zero >one/table");
+    pair.round(1).await.unwrap();
+    sh(&disk.source, "echo x >two/deleted");
+    pair.round(2).await.unwrap();
+    sh(&disk.source, "truncate -s 1 one/table; rm two/deleted");
+    remember(&disk, 3);
+    fill_disk(&disk);
+    pair.round(3).await.unwrap();
+    pair.end().await;
+    let held = held(&disk.target).unwrap();
+    assert_eq!((held.oldest_at, held.history_bytes), (3, 0));
+    assert_eq!(
+        sh(&disk.target, "ls -x; ls files | wc -l"),
+        "files  head  index-3\n1\n"
+    );
+    assert_instant(&disk, &disk.target, NEWEST, 3).await;
+}

@@ -7,12 +7,17 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::copies::journal::Journal;
 use crate::copies::layout::{Head, Layout, Past, failed, remove};
+use crate::core::blocks::SPAN;
 use crate::core::index::{Id, Index};
 use crate::core::wire::Body;
 use crate::error::Error;
+use crate::io::content::data_in;
 use crate::io::folder::Folder;
 use crate::io::size::room_of;
 use crate::options::Options;
+
+/// An upper bound for the bytes of a journal's frame, without its data.
+const FRAME_OVERHEAD: u64 = 64;
 
 pub struct History<'a> {
     layout: &'a Layout,
@@ -23,6 +28,22 @@ pub struct History<'a> {
 impl<'a> History<'a> {
     pub fn new(layout: &'a Layout) -> Self {
         Self { layout, oldest: None }
+    }
+
+    /// The disk space that [`Self::add`] needs for the undo journal. It saves no holes, and nothing beyond a file's old size.
+    pub fn undo_bytes(&self, old: &Index, overwritten: &BTreeMap<Id, Vec<Range<u64>>>) -> Result<u64, Error> {
+        let mut bytes = 0;
+        for (id, parts) in overwritten {
+            let path = self.layout.file(*id);
+            let file = File::open(&path).map_err(failed("open", &path))?;
+            let size = old.files.get(id).map_or(0, |file| file.size);
+            bytes += FRAME_OVERHEAD;
+            for part in merged(parts.clone(), size) {
+                let runs = data_in(&file, part).map_err(|errno| failed("read", &path)(errno.into()))?;
+                bytes += FRAME_OVERHEAD + runs.iter().map(journal_bytes).sum::<u64>();
+            }
+        }
+        Ok(bytes)
     }
 
     /// Stores the way from `new` back to the head's state, whose files are still unchanged. Returns the disk space that this takes.
@@ -81,6 +102,14 @@ impl<'a> History<'a> {
         Ok(())
     }
 
+    /// Drops all earlier states.
+    pub fn clear(&self, head: &mut Head) -> Result<(), Error> {
+        while head.oldest < head.number {
+            self.drop_oldest(head)?;
+        }
+        Ok(())
+    }
+
     fn drop_oldest(&self, head: &mut Head) -> Result<(), Error> {
         let (number, past) = (head.oldest, self.layout.past(head.oldest)?);
         head.oldest += 1;
@@ -100,6 +129,12 @@ impl<'a> History<'a> {
             .chain([undo, self.layout.numbered("past", number)])
             .try_for_each(|path| remove(&path))
     }
+}
+
+/// The bytes that a run of data takes in a journal: a frame for each span, and one for the hole before the run.
+fn journal_bytes(run: &Range<u64>) -> u64 {
+    let length = run.end - run.start;
+    length + FRAME_OVERHEAD * (length.div_ceil(SPAN) + 1)
 }
 
 fn now_s() -> u64 {
