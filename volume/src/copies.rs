@@ -9,6 +9,8 @@ mod holder;
 mod journal;
 mod layout;
 mod store;
+#[cfg(test)]
+mod tests;
 mod unpack;
 
 pub use copier::Copier;

@@ -10,8 +10,6 @@ pub mod repair;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use prost::Message as _;
-
 use self::history::History;
 use super::journal::Journal;
 use super::layout::{Head, Held, Layout, path_of, remove};
@@ -111,29 +109,30 @@ impl<'a> Store<'a> {
             }
             Body::Remove(()) => self.index.remove_name(&name),
             Body::Attributes(attributes) => {
-                let bytes = attributes.encoded_len() as u64;
-                let old = self.index.find(&name)?.1.attributes.replace(attributes);
-                self.use_memory(bytes.saturating_sub(old.map_or(0, |old| old.encoded_len() as u64)))
+                let (_, file) = self.index.find(&name)?;
+                let before = file.memory();
+                // A clone has no spare capacity. A decoded message can have a lot, which the estimate would miss.
+                file.attributes = Some(attributes.clone());
+                let added = file.memory().saturating_sub(before);
+                self.use_memory(added)
             }
             _ => self.change_contents(&name, change),
         }
     }
 
     fn make(&mut self, name: Vec<u8>, kind: Kind) -> Result<(), Error> {
-        self.use_memory(memory_of_name(&name) + kind.target.len() as u64)?;
+        let file = File {
+            kind,
+            ..File::default()
+        };
+        self.use_memory(memory_of_name(&name) + file.memory())?;
         self.last_id += 1;
-        if kind.is_file() {
+        if file.kind.is_file() {
             self.reserve(LEAST_BYTES)?;
             self.target
                 .apply(&path_of(self.last_id), Body::Make(Kind::of(Kind::FILE)))?;
         }
-        self.index.files.insert(
-            self.last_id,
-            File {
-                kind,
-                ..File::default()
-            },
-        );
+        self.index.files.insert(self.last_id, file);
         self.index.add_name(name, self.last_id)
     }
 

@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::entry::{Kind, memory_of_name};
 use super::path;
-use super::wire::Attributes;
+use super::wire::{Attributes, Xattr};
 use crate::error::Error;
 
 /// Identifies a file under all its names. An id is never used twice, and is never 0.
@@ -23,6 +23,19 @@ pub struct File {
     pub size: u64,
     #[prost(message, optional, tag = "3")]
     pub attributes: Option<Attributes>,
+}
+
+/// The bytes of memory that an extended attribute takes beside its name and value: two vectors, and the allocator's overhead for each.
+const XATTR_OVERHEAD: usize = size_of::<Xattr>() + 2 * 32;
+
+impl File {
+    /// An estimate of the bytes of memory that the file's link target and extended attributes take. The standby has each file in two
+    /// indexes. [`memory_of_name`] covers the fields of fixed size.
+    pub fn memory(&self) -> u64 {
+        let xattrs = self.attributes.iter().flat_map(|attributes| &attributes.xattrs);
+        let bytes = xattrs.map(|xattr| XATTR_OVERHEAD + xattr.name.len() + xattr.value.len());
+        2 * (self.kind.target.len() + bytes.sum::<usize>()) as u64
+    }
 }
 
 /// Each name's parent is a directory in the index, so no name leads through a symbolic link.
@@ -114,9 +127,7 @@ impl Index {
     /// An estimate of the bytes of memory that the index takes.
     pub fn memory(&self) -> u64 {
         let names = self.names.keys().map(|name| memory_of_name(name));
-        names
-            .chain(self.files.values().map(|file| file.encoded_len() as u64))
-            .sum()
+        names.chain(self.files.values().map(File::memory)).sum()
     }
 
     pub fn difference_to(&self, new: &Index) -> Difference {
