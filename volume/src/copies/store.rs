@@ -13,6 +13,7 @@ use std::ops::Range;
 use self::history::History;
 use super::journal::Journal;
 use super::layout::{Head, Held, Layout, path_of, remove};
+use crate::core::clock::commit_time;
 use crate::core::entry::{Kind, memory_of_name};
 use crate::core::index::{self, File, Id, Index};
 use crate::core::wire::{Body, Commit};
@@ -191,9 +192,14 @@ impl<'a> Store<'a> {
     }
 
     /// Makes all changes count. Returns when they are on disk.
-    pub fn commit(&mut self, commit: Commit) -> Result<(), Error> {
+    pub fn commit(&mut self, mut commit: Commit) -> Result<(), Error> {
         if commit.at <= 0 {
             return Err(Error::Protocol("its time is out of range"));
+        }
+        commit.at = commit_time(commit.at, self.head.held.at, history::now_ns());
+        if commit.at < self.head.held.at {
+            tracing::warn!("a copy of volumes has times in the future; correcting them");
+            self.history.clamp_times(&mut self.head, commit.at)?;
         }
         self.end_pass()?;
         let has_changed = self.redo.is_some() || self.index != self.committed;

@@ -476,3 +476,35 @@ async fn an_undo_journal_that_does_not_fit_ends_the_history() {
     );
     assert_instant(&disk, &disk.target, NEWEST, 3).await;
 }
+
+#[tokio::test]
+async fn a_clock_that_falls_behind_does_not_hide_the_history() {
+    let disk = Disk::new(EXT4);
+    let mut pair = Pair::start(&disk).await;
+    for at in [10, 20, 5] {
+        sh(&disk.source, &format!("echo {at} >one/table"));
+        remember(&disk, at);
+        pair.round(at).await.unwrap();
+    }
+    pair.end().await;
+    for (asked, expected) in [(10, 10), (20, 20), (NEWEST, 5)] {
+        assert_instant(&disk, &disk.target, asked, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_clock_that_was_ahead_does_not_block_the_copy() {
+    let disk = Disk::new(EXT4);
+    let mut pair = Pair::start(&disk).await;
+    for at in [10, NEWEST - 2, NEWEST - 1] {
+        sh(&disk.source, &format!("echo {at} >one/table"));
+        remember(&disk, at);
+        pair.round(at).await.unwrap();
+    }
+    pair.copier.end_round(commit(20)).await.unwrap();
+    pair.end().await;
+    let held = held(&disk.target).unwrap();
+    assert_eq!((held.oldest_at, held.changed_at, held.at), (10, 20, 20));
+    assert_instant(&disk, &disk.target, 19, 10).await;
+    assert_instant(&disk, &disk.target, 20, NEWEST - 1).await;
+}

@@ -102,6 +102,20 @@ impl<'a> History<'a> {
         Ok(())
     }
 
+    /// Lowers all times after `max` to `max`, so that the states stay in order. The caller writes the head.
+    pub fn clamp_times(&self, head: &mut Head, max: i64) -> Result<(), Error> {
+        for number in (head.oldest..head.number).rev() {
+            let past = self.layout.past(number)?;
+            if past.at <= max {
+                break;
+            }
+            self.layout.write_past(number, &Past { at: max, ..past })?;
+        }
+        head.held.changed_at = head.held.changed_at.min(max);
+        head.held.oldest_at = head.held.oldest_at.min(max);
+        Ok(())
+    }
+
     /// Drops all earlier states.
     pub fn clear(&self, head: &mut Head) -> Result<(), Error> {
         while head.oldest < head.number {
@@ -135,6 +149,12 @@ impl<'a> History<'a> {
 fn journal_bytes(run: &Range<u64>) -> u64 {
     let length = run.end - run.start;
     length + FRAME_OVERHEAD * (length.div_ceil(SPAN) + 1)
+}
+
+/// The standby's clock, in nanoseconds since 1970.
+pub fn now_ns() -> i64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.map_or(0, |time| time.as_nanos().try_into().unwrap_or(i64::MAX))
 }
 
 fn now_s() -> u64 {

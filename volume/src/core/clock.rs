@@ -1,0 +1,24 @@
+//! Chooses the time of a recovery point when the source's clock has gone backwards.
+
+/// The time to record for a commit. `source` is the commit's own time, `previous` is that of the commit before, and `standby` is the
+/// standby's clock. All are in nanoseconds since 1970.
+///
+/// A result before `previous` means that both clocks contradict `previous`. The caller must then correct the history.
+pub fn commit_time(source: i64, previous: i64, standby: i64) -> i64 {
+    // With the source's time, a restore to an earlier time would get this newer data.
+    let source_is_behind = source < previous && previous <= standby;
+    if source_is_behind { standby } else { source }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_standby_decides_only_if_the_source_goes_backwards() {
+        assert_eq!(commit_time(20, 10, 5), 20);
+        assert_eq!(commit_time(20, 10, 30), 20);
+        assert_eq!(commit_time(5, 10, 30), 30);
+        assert_eq!(commit_time(20, 1000, 30), 20);
+    }
+}
