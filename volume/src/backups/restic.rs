@@ -308,7 +308,10 @@ impl ReadBackend for Shared {
             ));
         }
         let files = self.call(|storage| storage.list(kind.dirname()))?.into_iter();
+        // A crash of the storage can leave an empty file. It holds nothing, and the library would fail on it.
+        let is_empty_snapshot = |size| kind == FileType::Snapshot && size == 0;
         Ok(files
+            .filter(|(_, size)| !is_empty_snapshot(*size))
             .filter_map(|(name, size)| Some((name.parse().ok()?, size.try_into().ok()?)))
             .collect())
     }

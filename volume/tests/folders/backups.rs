@@ -68,6 +68,7 @@ fn backups_are_whole_or_missing() {
     for part in [
         skep_and_restic_restore_everything,
         pruning_keeps_what_the_other_backups_need,
+        only_an_empty_snapshot_is_ignored,
         a_failure_is_named_and_leaves_no_backup,
     ] {
         let clear = "find . ../target -mindepth 1 -delete; rm -rf ../repository/{data,index,snapshots}";
@@ -201,4 +202,26 @@ fn pruning_keeps_what_the_other_backups_need(site: &Site) {
     site.open().fetch(&last.id, &parts(&site.disk.target), 0).unwrap();
     site.disk.assert_copied();
     sh(source, &format!("{RESTIC} check --read-data"));
+}
+
+fn only_an_empty_snapshot_is_ignored(site: &Site) {
+    sh(&site.disk.source, "echo content > file");
+    let backup = site.save(DAY).unwrap();
+    let name = "ab".repeat(32);
+    sh(&site.place, &format!("touch snapshots/{name}"));
+    assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&backup));
+    assert_eq!(site.open().prune("ours", 9 * DAY), Ok(0));
+    site.open()
+        .fetch(&backup.id, &parts(&site.disk.target), 0)
+        .unwrap();
+    site.disk.assert_copied();
+
+    // This file may be the newest backup, so the older one must not take its place.
+    sh(
+        &site.place,
+        &format!("head -c 200 /dev/urandom > snapshots/{name}"),
+    );
+    let error = site.open().backups().unwrap_err().to_string();
+    assert!(error.contains(&name[..8]), "{error}");
+    site.open().prune("ours", 9 * DAY).unwrap_err();
 }
