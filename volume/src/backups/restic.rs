@@ -4,7 +4,7 @@
 //! The library leaves out a file that it cannot read, and stores the backup without it. Skep must never do that. So [`Shared`] notes the
 //! first failure, and counts the files that were read to their end. Without all files, the snapshot is not written.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use rustic_core::jiff::Timestamp;
 use rustic_core::jiff::tz::TimeZone;
-use rustic_core::repofile::{Metadata, Node, NodeType, SnapshotFile};
+use rustic_core::repofile::{IndexFile, Metadata, Node, NodeType, SnapshotFile};
 use rustic_core::{
     BackupOptions, BytesList, ConfigOptions, Credentials, ErrorKind, FileType, Id, IndexedFullStatus,
     KeyOptions, OpenStatus, PruneOptions, ReadBackend, ReadSource, ReadSourceEntry, ReadSourceOpen,
@@ -132,7 +132,9 @@ impl Repository {
 
     /// Stores all files of the parts, or no backup at all. `wanted` gives the instant, the node and the swarm.
     pub fn save(self, wanted: &Backup, parts: &[Part]) -> Result<Backup, Error> {
-        let (items, shared) = (source::list(parts)?, self.shared);
+        let items = source::list(parts)?;
+        let damaged_packs = self.hide_damaged_packs()?;
+        let shared = self.shared;
         shared.unread.store(
             items
                 .iter()
@@ -156,16 +158,24 @@ impl Repository {
         (options.parent_opts.force, options.no_scan) = (true, true);
         let paths: Vec<PathBuf> = parts.iter().map(|part| path_of(&part.volume)).collect();
         let files = Files(Arc::new(items), shared.clone());
-        let indexed = shared.check(self.inner.to_indexed_ids())?;
+        let indexed = shared.check(match damaged_packs.is_empty() {
+            true => self.inner.to_indexed_ids(),
+            false => self.inner.to_indexed_ids_checked(),
+        })?;
         let stored = shared.check(indexed.archive(&options, &files, snapshot, &paths))?;
         backup_of(&stored).ok_or_else(|| Error::Backup("the backup has no volume".to_string()))
     }
 
     /// Writes volumes of a backup into empty folders, and syncs them. Fails when fewer than `keep_free` bytes would stay free.
     pub fn fetch(self, id: &str, parts: &[Part], keep_free: u64) -> Result<(), Error> {
+        let damaged_packs = self.hide_damaged_packs()?;
         let shared = self.shared;
         let snapshot = shared.check(self.inner.get_snapshot_from_str(id, |_| true))?;
-        let repository = shared.check(self.inner.to_indexed())?;
+        // A blob that was stored again is in the index twice, and only the checked index is sure to choose the intact pack.
+        let repository = shared.check(match damaged_packs.is_empty() {
+            true => self.inner.to_indexed(),
+            false => self.inner.to_indexed_checked(),
+        })?;
         for part in parts {
             let root = shared.check(repository.node_from_path(snapshot.tree, &path_of(&part.volume)))?;
             let sink = Sink::open(&part.folder, keep_free, &shared.activity)?;
@@ -178,6 +188,14 @@ impl Repository {
     /// Removes the expired backups of `swarm`, and returns their number. Data that no backup needs is marked, and a call that comes at
     /// least 23 hours later deletes it. No backup may be made meanwhile. `now` is in nanoseconds since 1970.
     pub fn prune(self, swarm: &str, now: i64) -> Result<usize, Error> {
+        // An expired backup may be the last one that can be restored.
+        if let Some(pack) = self.hide_damaged_packs()?.first() {
+            return Err(Error::Backup(format!(
+                "{} is missing or has a wrong size in {}, so some backups may be damaged and none is removed: put the file back, or run `restic rebuild-index` and forget the backups that `restic check` names",
+                name_of(FileType::Pack, pack),
+                self.shared.storage.location()
+            )));
+        }
         let snapshots = self.shared.check(self.inner.get_all_snapshots())?;
         let backups: Vec<Backup> = snapshots.iter().filter_map(backup_of).collect();
         let old = expired(&backups, swarm, now);
@@ -196,6 +214,27 @@ impl Repository {
         self.shared.check(self.inner.prune(&options, plan))?;
         Ok(ids.len())
     }
+
+    /// Returns the packs of the index that are missing or have a wrong size. If there are any, later lists have only the intact packs.
+    ///
+    /// The library's checked index leaves out the packs that are not listed, so a backup stores their data again. But it fails on a
+    /// truncated pack, and it adds packs without an index entry, which prune would delete. So both kinds are hidden from it.
+    fn hide_damaged_packs(&self) -> Result<BTreeSet<Id>, Error> {
+        let shared = &self.shared;
+        // The index is read first, because a concurrent backup writes its packs before its index.
+        let mut indexed = HashSet::new();
+        for file in shared.check(self.inner.stream_files::<IndexFile>())? {
+            let (_, index) = shared.check(file)?;
+            indexed.extend(index.packs.iter().map(|pack| (*pack.id, pack.pack_size())));
+        }
+        let mut intact = shared.check(shared.list_with_size(FileType::Pack))?;
+        intact.retain(|pack| indexed.remove(pack));
+        let damaged: BTreeSet<Id> = indexed.into_iter().map(|(id, _)| id).collect();
+        if !damaged.is_empty() {
+            shared.intact_packs.get_or_init(|| intact);
+        }
+        Ok(damaged)
+    }
 }
 
 fn connect(
@@ -207,6 +246,7 @@ fn connect(
         activity,
         failure: OnceLock::new(),
         unread: AtomicUsize::new(0),
+        intact_packs: OnceLock::new(),
     });
     let (options, backends) = (
         RepositoryOptions::default().no_cache(true),
@@ -248,6 +288,8 @@ struct Shared {
     failure: OnceLock<Error>,
     /// The names that have yet to be listed, plus the files that have yet to be read to their end.
     unread: AtomicUsize,
+    /// Replaces the list of packs in a damaged repository. See [`Repository::hide_damaged_packs`].
+    intact_packs: OnceLock<Vec<(Id, u32)>>,
 }
 
 impl Shared {
@@ -306,6 +348,9 @@ impl ReadBackend for Shared {
             return Ok(Vec::from_iter(
                 config.map(|content| (Id::default(), content.len() as u32)),
             ));
+        }
+        if let (FileType::Pack, Some(packs)) = (kind, self.intact_packs.get()) {
+            return Ok(packs.clone());
         }
         let files = self.call(|storage| storage.list(kind.dirname()))?.into_iter();
         // A crash of the storage can leave an empty file. It holds nothing, and the library would fail on it.

@@ -69,6 +69,8 @@ fn backups_are_whole_or_missing() {
         skep_and_restic_restore_everything,
         pruning_keeps_what_the_other_backups_need,
         only_an_empty_snapshot_is_ignored,
+        |site: &Site| a_backup_does_not_depend_on_damaged_packs(site, "rm"),
+        |site: &Site| a_backup_does_not_depend_on_damaged_packs(site, "truncate -s 100"),
         a_failure_is_named_and_leaves_no_backup,
     ] {
         let clear = "find . ../target -mindepth 1 -delete; rm -rf ../repository/{data,index,snapshots}";
@@ -224,4 +226,34 @@ fn only_an_empty_snapshot_is_ignored(site: &Site) {
     let error = site.open().backups().unwrap_err().to_string();
     assert!(error.contains(&name[..8]), "{error}");
     site.open().prune("ours", 9 * DAY).unwrap_err();
+}
+
+fn a_backup_does_not_depend_on_damaged_packs(site: &Site, damage: &str) {
+    let source = &site.disk.source;
+    let fetch = |backup: &Backup| {
+        sh(&site.disk.target, "rm -f *");
+        site.open().fetch(&backup.id, &parts(&site.disk.target), 0)
+    };
+    // An interrupted backup leaves packs without an index.
+    sh(source, "head -c 20K /dev/urandom > unindexed");
+    site.save(DAY).unwrap();
+    sh(&site.place, "rm index/* snapshots/*");
+    sh(source, "mv unindexed ..; head -c 200K /dev/urandom > lost");
+    let first = site.save(DAY).unwrap();
+    sh(&site.place, &format!("{damage} $(find data -type f -size +100k)"));
+    fetch(&first).unwrap_err();
+
+    sh(source, "mv ../unindexed .");
+    let second = site.save(DAY + 1).unwrap();
+    assert!(second.added_bytes > 220 << 10, "{second:?}");
+    fetch(&second).unwrap();
+    site.disk.assert_copied();
+
+    let error = site.open().prune("ours", 9 * DAY).unwrap_err().to_string();
+    assert!(error.contains("restic rebuild-index"), "{error}");
+    assert_eq!(site.open().backups().unwrap().len(), 2);
+    sh(source, &format!("{RESTIC} rebuild-index"));
+    assert_eq!(site.open().prune("ours", 9 * DAY), Ok(1));
+    fetch(&second).unwrap();
+    site.disk.assert_copied();
 }
