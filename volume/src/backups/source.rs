@@ -10,12 +10,17 @@ use rustix::fs::OFlags;
 
 use super::record::{Part, path_of};
 use crate::core::entry::Entry;
+use crate::core::path;
 use crate::core::wire::Attributes;
 use crate::error::Error;
 use crate::io::attributes;
+use crate::io::content::data_in;
 use crate::io::folder::Folder;
 use crate::io::scan::scan;
 use crate::options::Options;
+
+/// The bytes of holes that one backup may have. The library reads and hashes holes as zeros, and other backups of the node wait meanwhile.
+const MAX_HOLE_BYTES: u64 = 256 << 30;
 
 /// A file of any kind.
 #[derive(Clone)]
@@ -44,6 +49,35 @@ impl Item {
             .and_then(|handle| handle.expect(&self.entry)?.open(OFlags::RDONLY));
         opened.map_err(self.folder.error("open", &self.inside))
     }
+
+    fn hole_bytes(&self) -> Result<u64, Error> {
+        let size = self.entry.stamp.size;
+        if size <= self.entry.bytes_on_disk {
+            return Ok(0);
+        }
+        // A compressed file also takes fewer bytes than its size, so only the file system can tell what is a hole.
+        let runs = data_in(&self.open()?, 0..size).map_err(self.folder.error("read", &self.inside))?;
+        Ok(size - runs.iter().map(|run| run.end - run.start).sum::<u64>())
+    }
+}
+
+/// Fails if the files have more than [`MAX_HOLE_BYTES`] of holes together. The error names the file with the most.
+fn check_holes(items: &[Item]) -> Result<(), Error> {
+    let holes = items
+        .iter()
+        .map(Item::hole_bytes)
+        .collect::<Result<Vec<_>, _>>()?;
+    let total = holes.iter().copied().fold(0, u64::saturating_add);
+    match items.iter().zip(holes).max_by_key(|(_, bytes)| *bytes) {
+        Some((item, bytes)) if total > MAX_HOLE_BYTES => Err(Error::Backup(format!(
+            "sparse files have {} GiB of holes, and a backup reads at most {} GiB: shrink or remove {} ({} GiB of holes), or give its service the label skep.volume.backup=off",
+            total >> 30,
+            MAX_HOLE_BYTES >> 30,
+            path::show(item.path.as_os_str().as_bytes()),
+            bytes >> 30
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// All files of the parts. A directory is followed by its contents, which are sorted by name.
@@ -65,6 +99,7 @@ pub fn list(parts: &[Part]) -> Result<Vec<Item>, Error> {
             inside,
         }));
     }
+    check_holes(&items)?;
     items.sort_by(|one, other| one.path.cmp(&other.path));
     match items.windows(2).find(|pair| pair[0].path == pair[1].path) {
         Some(pair) => Err(Error::Backup(format!(

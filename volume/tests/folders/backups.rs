@@ -71,6 +71,7 @@ fn backups_are_whole_or_missing() {
         only_an_empty_snapshot_is_ignored,
         |site: &Site| a_backup_does_not_depend_on_damaged_packs(site, "rm"),
         |site: &Site| a_backup_does_not_depend_on_damaged_packs(site, "truncate -s 100"),
+        huge_holes_fail_the_backup,
         a_failure_is_named_and_leaves_no_backup,
     ] {
         let clear = "find . ../target -mindepth 1 -delete; rm -rf ../repository/{data,index,snapshots}";
@@ -256,4 +257,16 @@ fn a_backup_does_not_depend_on_damaged_packs(site: &Site, damage: &str) {
     assert_eq!(site.open().prune("ours", 9 * DAY), Ok(1));
     fetch(&second).unwrap();
     site.disk.assert_copied();
+}
+
+fn huge_holes_fail_the_backup(site: &Site) {
+    for script in [
+        "truncate -s 8T huge",
+        "truncate -s 200G huge; truncate -s 100G other",
+    ] {
+        sh(&site.disk.source, script);
+        let error = site.save(DAY).unwrap_err().to_string();
+        assert!(error.contains("shrink or remove \"/volumes/db/huge\""), "{error}");
+    }
+    assert_eq!(site.open().backups().unwrap(), []);
 }
