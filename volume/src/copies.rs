@@ -12,6 +12,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod unpack;
+mod verify;
 
 pub use copier::Copier;
 pub use holder::{held, hold};

@@ -2,6 +2,7 @@
 
 pub mod arrange;
 pub mod blocks;
+pub mod checksum;
 pub mod clock;
 pub mod entry;
 pub mod index;

@@ -20,7 +20,7 @@ pub struct Options {
     pub history: Duration,
     /// The bytes by which the journal of `copies` may exceed twice the size of the data. Rounds without a commit make it grow.
     pub max_backlog: u64,
-    /// `copies::unpack` links files to the copy instead of copying them. That takes no time and no room, but **a write to such a file
+    /// `copies::unpack` links files to the copy instead of copying them. That takes no room, but **a write to such a file
     /// changes the copy.**
     pub may_link: bool,
 }

@@ -2,7 +2,7 @@
 //!
 //! 1. [`Copier::catch_up`] sends what has changed, while the programs run.
 //! 2. [`Copier::capture`] looks at the last changes, while the programs are frozen. It never waits for the network.
-//! 3. [`Copier::end_round`] sends these changes, and tells the target that it has an instant.
+//! 3. [`Copier::end_round`] sends these changes and the checksums of changed files, and tells the target that it has an instant.
 
 use std::path::PathBuf;
 
@@ -76,6 +76,9 @@ impl Copier {
         let end = move |all: &mut Folders, link: &Link| {
             link.release()?;
             all.each(link, |session| session.send_snapshots(link))?;
+            if commit.is_some() {
+                all.each(link, |session| session.send_checksums(link))?;
+            }
             link.send(b"", commit.map_or(Body::Sync(()), Body::Commit))?;
             expect(link, &Body::Synced(()))?;
             all.is_current = commit.is_some();

@@ -117,6 +117,10 @@ impl<'a> Store<'a> {
                 let added = file.memory().saturating_sub(before);
                 self.use_memory(added)
             }
+            Body::Checksum(checksum) => {
+                self.index.find(&name)?.1.checksum = checksum;
+                Ok(())
+            }
             _ => self.change_contents(&name, change),
         }
     }

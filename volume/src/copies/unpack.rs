@@ -1,5 +1,5 @@
-//! Makes real folders from an instant of a copy. With [`Options::may_link`], the time depends on the number of files and not on their
-//! size.
+//! Makes real folders from an instant of a copy. With [`Options::may_link`], no data is written, but all of it is read once to verify
+//! the checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::journal::replay;
 use super::layout::{Head, Layout, failed, remove};
 use super::store::repair::{self, copy_contents, duplicate};
+use super::verify::verify;
 use crate::core::entry::Kind;
 use crate::core::index::{Id, Index};
 use crate::core::path;
@@ -30,7 +31,8 @@ use crate::sender::pass::Session;
 /// Fills the empty `folders` with the last instant up to `at`, and returns when they are on disk. Dropping the future stops the work.
 ///
 /// # Errors
-/// [`Error::NoInstant`] if the copy has no instant up to `at`.
+/// [`Error::NoInstant`] if the copy has no instant up to `at`. [`Error::Damaged`] if a file has a wrong checksum. The folders are
+/// complete in that case, so that a person can rescue the other files.
 pub async fn unpack(location: &Path, at: i64, folders: Vec<PathBuf>, options: Options) -> Result<(), Error> {
     let layout = Layout(location.to_path_buf());
     cancellable(move |go_on| {
@@ -101,7 +103,10 @@ fn fill_all(
     let result = unpacker.go_back(&head, index, at, folders).and_then(|state| {
         folders
             .iter()
-            .try_for_each(|(number, folder)| unpacker.fill(&state, *number, folder))
+            .try_for_each(|(number, folder)| unpacker.fill(&state, *number, folder))?;
+        folders
+            .iter()
+            .try_for_each(|(number, folder)| verify(&state.index, *number, folder, go_on))
     });
     result.and(remove(&work))
 }

@@ -21,7 +21,8 @@ pub const HOLE: Hash = 0;
 const UNKNOWN: Hash = 1;
 /// Stands for a block that was not read, because it has not changed. [`Blocks::complete`] replaces this value.
 pub const UNREAD: Hash = 2;
-static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK]));
+/// The hash of a full block of zeros.
+pub static ZEROS: LazyLock<Hash> = LazyLock::new(|| hash(&[0; BLOCK]));
 
 pub fn hash(data: &[u8]) -> Hash {
     let mut first = [0; 16];
@@ -99,6 +100,11 @@ impl Blocks {
         if let Some(border) = hashes.get_mut(rest / BLOCK).filter(|hash| **hash != HOLE) {
             *border = UNKNOWN;
         }
+    }
+
+    /// The numbers and hashes of the spans that have data.
+    pub fn spans(&self) -> impl Iterator<Item = (u64, &[Hash])> {
+        self.0.iter().map(|(span, hashes)| (*span, hashes.as_slice()))
     }
 
     /// The bytes of memory that the hashes take.

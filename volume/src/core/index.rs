@@ -23,6 +23,9 @@ pub struct File {
     pub size: u64,
     #[prost(message, optional, tag = "3")]
     pub attributes: Option<Attributes>,
+    /// The checksum of the contents, from the source (`checksum.rs`). It has no meaning for an empty file.
+    #[prost(fixed64, tag = "4")]
+    pub checksum: u64,
 }
 
 /// The bytes of memory that an extended attribute takes beside its name and value: two vectors, and the allocator's overhead for each.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::blocks::{self, BLOCKS_IN_SPAN, Blocks, Hash, SPAN};
+use super::checksum::{self, Checksum};
 use super::entry::{Entry, Inode, Kind, Stamp, Time, memory_of_name};
 use super::wire::{Hashes, Have};
 use crate::error::Error;
@@ -28,11 +29,27 @@ pub struct File {
     /// The hash of the attributes and the access time that were sent last. A change of the contents resets it, because such a change
     /// also sets the target's time stamps and can remove setuid bits.
     pub attributes: Option<(Hash, Time)>,
+    /// Whether the standby has the checksum of the current contents.
+    pub has_checksum: bool,
 }
 
 impl File {
     pub fn is_current(&self, source: &Entry) -> bool {
         self.settled == Some(source.stamp)
+    }
+
+    /// Notes a change of the contents, after which the attributes and the checksum must be sent again.
+    pub fn mark_changed(&mut self) {
+        self.attributes = None;
+        self.has_checksum = false;
+    }
+
+    /// The checksum of the contents. It is valid only after a pass that has read all changes.
+    pub fn checksum(&self) -> Checksum {
+        let spans = self.blocks.spans();
+        spans.fold(0, |sum, (span, hashes)| {
+            sum ^ checksum::of_span(self.size, span, hashes)
+        })
     }
 }
 

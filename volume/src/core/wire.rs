@@ -91,7 +91,7 @@ struct Message {
     path: Vec<u8>,
     #[prost(
         oneof = "Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     body: Option<Body>,
 }
@@ -140,6 +140,9 @@ pub enum Body {
     Select(u32),
     #[prost(message, tag = "19")]
     Commit(Commit),
+    /// The checksum of a file's contents (`checksum.rs`). It is sent before `Commit` for each file that has changed and is not empty.
+    #[prost(fixed64, tag = "20")]
+    Checksum(u64),
 }
 
 /// With the changes so far, the target has the source's folders as they were at one instant.

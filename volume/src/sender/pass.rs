@@ -176,6 +176,18 @@ impl Session {
         };
         transfer.send_snapshots(&mut self.replica, &std::mem::take(&mut self.snapshots))
     }
+
+    /// Sends the checksums of the files that have changed since the last call. The first call sends all.
+    pub fn send_checksums(&mut self, link: &Link) -> Result<(), Error> {
+        for (path, number) in &self.replica.names {
+            let file = &mut self.replica.files[*number];
+            if file.size > 0 && !file.has_checksum {
+                link.send(path, Body::Checksum(file.checksum()))?;
+                file.has_checksum = true;
+            }
+        }
+        Ok(())
+    }
 }
 
 pub fn expect(link: &Link, answer: &Body) -> Result<(), Error> {

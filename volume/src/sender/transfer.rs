@@ -176,7 +176,8 @@ impl Transfer<'_> {
             return Ok(());
         }
         file.blocks.resize(file.size, size);
-        (file.size, file.attributes) = (size, None);
+        file.size = size;
+        file.mark_changed();
         self.link.send(path, Body::Resize(size))
     }
 
@@ -208,7 +209,7 @@ impl Transfer<'_> {
                 }
             };
             if !changes.is_empty() {
-                replica.lock().files[job.file].attributes = None;
+                replica.lock().files[job.file].mark_changed();
             }
             for change in changes {
                 self.link.send(job.path, change)?;

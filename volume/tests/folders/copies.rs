@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use skep_volume::copies::{Commit, Copier, Held, held, hold, unpack};
-use skep_volume::{Error, Options};
+use skep_volume::copies::{Commit, Copier, Held, held, hold, send_back, unpack};
+use skep_volume::{Error, Options, receive};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -507,4 +507,55 @@ async fn a_clock_that_was_ahead_does_not_block_the_copy() {
     assert_eq!((held.oldest_at, held.changed_at, held.at), (10, 20, 20));
     assert_instant(&disk, &disk.target, 19, 10).await;
     assert_instant(&disk, &disk.target, 20, NEWEST - 1).await;
+}
+
+/// Expects that the instant can neither be unpacked nor sent back, because of the file `one/table`.
+async fn assert_damaged(disk: &Disk, at: i64) {
+    let expected = Err(Error::Damaged("\"table\" has a wrong checksum".to_string()));
+    sh(&disk.target, "rm -rf ../unpacked ../returned; mkdir ../returned");
+    let folders = folders_in(&disk.target.with_file_name("unpacked"));
+    assert_eq!(unpack(&disk.target, at, folders, options()).await, expected);
+    sh(&disk.target, "cmp ../unpacked/two/table ../source/two/table");
+
+    let (near, far) = tokio::io::duplex(1 << 20);
+    let returned = disk.target.with_file_name("returned");
+    let (sent, received) = tokio::join!(
+        send_back(near, &disk.target, 0, at, options()),
+        receive(far, &returned, options())
+    );
+    assert_eq!(sent, expected);
+    received.unwrap_err();
+    assert_eq!(sh(&returned, "ls"), "");
+}
+
+#[tokio::test]
+async fn a_changed_byte_on_the_standby_is_detected() {
+    let disk = Disk::new(EXT4);
+    let mut pair = Pair::start(&disk).await;
+    sh(
+        &disk.source,
+        "echo intact >two/table; yes | head -c 3M >one/table",
+    );
+    pair.round(1).await.unwrap();
+    sh(&disk.source, "printf new | dd of=one/table conv=notrunc");
+    remember(&disk, 2);
+    pair.round(2).await.unwrap();
+    pair.end().await;
+
+    sh(
+        &disk.target,
+        "printf X | dd of=undo-1 bs=1 seek=1000 conv=notrunc",
+    );
+    assert_damaged(&disk, 1).await;
+    assert_instant(&disk, &disk.target, NEWEST, 2).await;
+
+    let damage = "printf X | dd of=$(find files -type f -size +1M) bs=1 seek=2000000 conv=notrunc";
+    sh(&disk.target, damage);
+    assert_damaged(&disk, NEWEST).await;
+
+    // The next session repairs the file.
+    let mut pair = Pair::start(&disk).await;
+    pair.round(3).await.unwrap();
+    pair.end().await;
+    assert_instant(&disk, &disk.target, NEWEST, 2).await;
 }
