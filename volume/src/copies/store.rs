@@ -10,6 +10,9 @@ pub mod repair;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use rustix::fs::{OFlags, SeekFrom, seek};
+use rustix::io::Errno;
+
 use self::history::History;
 use super::journal::Journal;
 use super::layout::{Head, Held, Layout, path_of, remove};
@@ -163,6 +166,9 @@ impl<'a> Store<'a> {
             self.head.held.bytes += if self.head.is_whole() { 0 } else { bytes };
             return self.target.apply(&path_of(id), change);
         }
+        if let Body::Resize(size) = change {
+            self.check_size(id, size)?;
+        }
         self.use_memory(size_of::<Range<u64>>() as u64)?;
         self.overwritten.entry(id).or_default().push(part);
         let redo = match &mut self.redo {
@@ -179,6 +185,21 @@ impl<'a> Store<'a> {
             true => Err(Error::Backlog),
             false => Ok(()),
         }
+    }
+
+    /// Fails if the file system cannot store a file of this size. In the replay of the journal, that failure would be permanent.
+    fn check_size(&self, id: Id, size: u64) -> Result<(), Error> {
+        let path = path_of(id);
+        let file = self
+            .files
+            .find(&path)
+            .and_then(|handle| handle.open(OFlags::RDONLY));
+        // lseek(2) has the same limit as ftruncate(2), and changes nothing.
+        let result = match file.and_then(|file| seek(file, SeekFrom::Start(size))) {
+            Err(Errno::INVAL) => Err(Errno::FBIG),
+            other => other.map(drop),
+        };
+        result.map_err(self.files.error("resize", &path))
     }
 
     /// Frees the room of new files that have lost their names.
@@ -324,6 +345,10 @@ impl<'a> Store<'a> {
 }
 
 fn inside(file: &File, offset: u64, length: u64) -> Result<Range<u64>, Error> {
+    // The kernel refuses an empty hole, and the replay of a journal must not fail.
+    if length == 0 {
+        return Err(Error::Protocol("it changes an empty part of its file"));
+    }
     let end = offset.checked_add(length).filter(|end| *end <= file.size);
     Ok(offset..end.ok_or(Error::Protocol("it writes beyond the end of its file"))?)
 }

@@ -5,7 +5,7 @@ use tokio::sync::watch;
 
 use super::hold;
 use crate::core::entry::Kind;
-use crate::core::wire::{self, Attributes, Body, MOST_XATTRS, Xattr};
+use crate::core::wire::{self, Attributes, Body, Extent, MOST_XATTRS, Xattr};
 use crate::error::Error;
 use crate::options::Options;
 
@@ -43,4 +43,19 @@ async fn empty_xattrs_count_towards_the_memory_limit() {
     }
     let limit = options.memory;
     assert_eq!(send(changes, options).await, Error::TooLarge { limit });
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_empty_hole_is_refused() {
+    let options = Options {
+        keep_free: 0,
+        ..Options::default()
+    };
+    let changes = [Body::Make(Kind::of(Kind::FILE)), Body::Hole(Extent::default())];
+    let error = send(
+        changes.map(|change| ("file".to_string(), change)).to_vec(),
+        options,
+    )
+    .await;
+    assert_eq!(error, Error::Protocol("it changes an empty part of its file"));
 }

@@ -559,3 +559,19 @@ async fn a_changed_byte_on_the_standby_is_detected() {
     pair.end().await;
     assert_instant(&disk, &disk.target, NEWEST, 2).await;
 }
+
+#[tokio::test]
+async fn a_size_that_the_standby_cannot_store_is_refused_before_the_commit() {
+    let mut disk = Disk::new(EXT4);
+    // The folder above the disk is a tmpfs, which allows larger files than ext4.
+    disk.source = disk.source.parent().unwrap().with_file_name("source");
+    let mut pair = Pair::start(&disk).await;
+    write(&disk, 1);
+    remember(&disk, 1);
+    pair.round(1).await.unwrap();
+    sh(&disk.source, "truncate -s 100T one/table");
+    let error = pair.round(2).await.unwrap_err();
+    assert!(error.to_string().contains("File too large"), "{error}");
+    pair.end().await;
+    assert_instant(&disk, &disk.target, NEWEST, 1).await;
+}
