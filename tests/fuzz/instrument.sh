@@ -5,7 +5,7 @@ set -eu
 
 case " $* " in
 *" --crate-name skep_control "* | *" --crate-name skep_dns "* | *" --crate-name skep_ingress "* | \
-    *" --crate-name skep_probe "* | *" --crate-name skep_swarm "*)
+    *" --crate-name skep_probe "* | *" --crate-name skep_swarm "* | *" --crate-name skep_volume "*)
     set -- "$@" -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters
     ;;
 esac

@@ -5,6 +5,8 @@
 //! makes real folders from an instant, and [`send_back`] takes one to the source.
 
 mod copier;
+#[cfg(test)]
+mod fuzz;
 mod holder;
 mod journal;
 mod layout;

@@ -75,17 +75,29 @@ fn take_changes(link: &Link, store: &mut Store, folders: usize, held: &watch::Se
         let (path, body) = link.receive()?;
         link.check()?;
         let is_answered = matches!(body, Body::Sync(()) | Body::Commit(_));
-        match body {
-            Body::Select(number) if (number as usize) < folders => folder = number as usize,
-            Body::Sync(()) => store.end_pass()?,
-            Body::Commit(commit) => store.commit(commit)?,
-            change => store.change(folder, &path, change)?,
-        }
+        handle_message(store, folders, &mut folder, &path, body)?;
         held.send_if_modified(|known| std::mem::replace(known, store.held()) != store.held());
         if is_answered {
             link.send(b"", Body::Synced(()))?;
         }
     }
+}
+
+/// Applies one message of the source. `selected` is the number of the folder that changes apply to.
+pub fn handle_message(
+    store: &mut Store,
+    folders: usize,
+    selected: &mut usize,
+    path: &[u8],
+    body: Body,
+) -> Result<(), Error> {
+    match body {
+        Body::Select(number) if (number as usize) < folders => *selected = number as usize,
+        Body::Sync(()) => store.end_pass()?,
+        Body::Commit(commit) => store.commit(commit)?,
+        change => store.change(*selected, path, change)?,
+    }
+    Ok(())
 }
 
 /// Tells the source the names and hashes of one folder. The hashes come from the files themselves, so the source also mends damage.
