@@ -23,7 +23,10 @@ stalled = []
 def complete(action):
     server = action["server"]
     with lock:
-        subprocess.run(["ip", "route", "replace", FLOATING_IP, "via", f"198.51.100.{server}"], check=True)
+        route = subprocess.run(["ip", "route", "replace", FLOATING_IP, "via", f"198.51.100.{server}"])
+        if route.returncode != 0:
+            # The interface of a dead server vanishes with its network namespace.
+            subprocess.run(["ip", "route", "replace", "blackhole", FLOATING_IP], check=True)
         servers[FLOATING_IP] = server
         action["status"] = "success"
 
