@@ -2,20 +2,20 @@
 //! this node, and removes what finished jobs have left. On the leader, it also starts the jobs that are due.
 //!
 //! - `save.rs`, `restore.rs` and `trial.rs` have the steps of a backup, a restore and a test. `job.rs` is what they share.
-//! - `fill.rs` fills empty volumes for the reconciler, and `requests.rs` answers the `skep volume` commands.
+//! - `requests.rs` answers the `skep volume` commands, and `recovery.rs` finds the volumes of a lost swarm.
 //! - All work on the repository runs in a process of its own (`order.rs`, `worker.rs`, `s3.rs`), and so does the freeze (`freeze.rs`).
 //!
 //! After a restart of the agent, a job begins again. Only a restore goes on where it was.
 
-pub mod fill;
 pub mod freeze;
 mod job;
 pub mod order;
+pub mod recovery;
 pub mod requests;
 mod restore;
 mod s3;
 mod save;
-mod scratch;
+pub mod scratch;
 mod trial;
 pub mod worker;
 
@@ -131,7 +131,14 @@ async fn prune(job: &Job) -> Result<String, Fault> {
     job.say("removing old backups");
     let (swarm, now) = (job.view.cluster_id.clone(), job.clock.now());
     Ok(
-        match job.work::<Option<usize>>(Work::Prune { swarm, now }).await? {
+        match job
+            .work::<Option<usize>>(Work::Prune {
+                swarm,
+                now,
+                keep: job.item().recorded,
+            })
+            .await?
+        {
             Some(count) => format!("removed {count} old backups"),
             None => "the swarm's key may not delete, so all backups stay".to_string(),
         },

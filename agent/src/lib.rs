@@ -12,7 +12,7 @@
 //! - [`common`]: the state and the channels that the agent's parts share.
 //! - [`reconciler`]: runs this node's tasks as containers.
 //! - [`session`]: talks to a manager. [`storage`] saves the assignments. [`logs`] and [`visits`] serve the managers' requests.
-//! - [`moves`]: this node's part in moves of volumes. [`backups`]: saves, restores and fills volumes.
+//! - [`moves`]: this node's part in moves of volumes. [`backups`]: saves and restores volumes. [`volumes`]: checks their identity.
 //! - [`faults`]: what this node knows to be wrong in the swarm.
 //! - [`measure`], [`metrics`]: CPU, memory and traffic of this node and its tasks, for `skep stats` and for Prometheus.
 //! - [`certificates`], [`alerts`]: jobs that [`leading`] runs only on the leader. [`ui`]: serves the live page.
@@ -62,3 +62,4 @@ pub mod shutdown;
 pub mod storage;
 pub mod ui;
 pub mod visits;
+pub mod volumes;

@@ -14,7 +14,9 @@ use crate::core::desired::Desired;
 use crate::io::{local_networks, nat};
 use crate::logs::Logs;
 use crate::network::Leftover;
-use crate::{alerts, backups, certificates, copies, leases, metrics, moves, reconciler, session, ui};
+use crate::{
+    alerts, backups, certificates, copies, leases, metrics, moves, reconciler, session, ui, volumes,
+};
 
 mod anycast;
 mod attachments;
@@ -142,6 +144,7 @@ impl Member {
         self.spawn(copies::run(common.clone(), view.clone(), door));
         self.spawn(leases::run(common.clone(), view.clone()));
         self.spawn(backups::run(common.clone(), view.clone()));
+        self.spawn(volumes::run(common.clone(), view.clone()));
         self.spawn(search::run(view.clone()));
         self.spawn(metrics::run(common.clone(), view.clone()));
         let (manager, clock) = (view.manager.subscribe(), &common.clock);

@@ -20,7 +20,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::backups::fill::Filler;
 use crate::common::View;
 use crate::core::backoff::Backoff;
 use crate::core::causes::chain;
@@ -34,6 +33,7 @@ use crate::io::docker::pulls::Pulls;
 use crate::io::docker::{ContainerEvent, Engine, EngineError};
 use crate::io::task_files::TaskFiles;
 use crate::moves::store::Store;
+use crate::volumes::prepare::Preparer;
 
 mod etc_files;
 mod events;
@@ -105,7 +105,7 @@ pub async fn run(setup: Setup) {
     );
     // A task of its own, because the disk may hang.
     let worker = reconciler.worker.clone();
-    let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.filler.sweep().await }));
+    let _sweep = AbortOnDropHandle::new(tokio::spawn(async move { worker.volumes.sweep().await }));
     tokio::select! {
         () = reconciler.forever() => {}
         () = shutdown.cancelled() => {}
@@ -123,7 +123,7 @@ impl Reconciler {
             state_dir: setup.files.state_dir(),
         };
         let worker = Worker {
-            filler: Filler::new(store, setup.view.cluster_id.clone()),
+            volumes: Preparer::new(store),
             engine: setup.engine,
             files: setup.files,
             sockets: setup.sockets,

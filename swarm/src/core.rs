@@ -63,6 +63,7 @@ pub mod ui;
 pub mod validate;
 pub mod volume_backups;
 pub mod volume_copies;
+pub mod volume_records;
 pub mod volumes;
 pub mod zones;
 

@@ -34,6 +34,7 @@ pub mod update;
 pub mod volume_backup;
 pub mod volume_copy;
 pub mod volume_move;
+pub mod volume_record;
 
 pub use address::*;
 pub use assignment::*;
@@ -61,3 +62,4 @@ pub use update::*;
 pub use volume_backup::*;
 pub use volume_copy::*;
 pub use volume_move::*;
+pub use volume_record::*;

@@ -37,7 +37,11 @@ pub enum Work {
     /// An empty answer.
     Fetch { id: String, parts: Vec<Part> },
     /// The number of backups that were removed, or `None` if the key may not remove files.
-    Prune { swarm: String, now: i64 },
+    Prune {
+        swarm: String,
+        now: i64,
+        keep: Vec<String>,
+    },
 }
 
 /// The only line of the worker's input. The worker exits when its input ends.

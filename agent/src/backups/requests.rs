@@ -12,16 +12,19 @@ use skep_swarm::core::moves::Users;
 use skep_swarm::core::placement::AFFINITY_LABEL;
 use skep_swarm::core::root::digest;
 use skep_swarm::core::state::{ClusterState, node_name};
-use skep_swarm::core::volume_backups::cover::{Cover, is_per_node};
+use skep_swarm::core::volume_backups::cover::Cover;
 use skep_swarm::core::volume_backups::items::has_turn;
 use skep_swarm::core::volume_backups::{DEFAULT_SCHEDULE, labels};
 use skep_swarm::core::volume_copies::failover::way_out;
 use skep_swarm::core::volumes;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
+use skep_volume::backups::Backup;
 
 use super::order::{Work, order};
+use super::recovery;
 use crate::copies;
+use crate::volumes::requests::{self as choices, Choose};
 
 /// A repository, as the user has named it.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -47,7 +50,11 @@ pub enum Request {
         password: Option<String>,
         is_password_new: bool,
         schedule: Option<String>,
+        /// The value of `--recover`. A new repository with volumes of other swarms needs one.
+        recover: Option<String>,
     },
+    /// A line for each volume that is taken over from the swarm with this id.
+    Recover(String),
     SetSchedule(String),
     RemoveTarget,
     ConfirmPassword(String),
@@ -65,11 +72,15 @@ pub enum Request {
         node_id: Option<String>,
         volumes: Vec<String>,
         backup: String,
+        backup_at: Timestamp,
         copy: Option<CopyInstant>,
     },
     /// A [`JobRow`] for each job, oldest first.
     Jobs,
     Cancel(String),
+    /// A [`choices::Description`] of the volume with this name or id.
+    DescribeVolume(String),
+    ChooseVolume(Choose),
     /// See `copies/requests.rs`.
     Copies(copies::requests::Request),
 }
@@ -96,8 +107,8 @@ pub struct Site {
     pub swarm: String,
     pub node_id: String,
     pub node: String,
-    /// The volumes in `volumes` that have no namesake on another node.
-    pub unique: Vec<String>,
+    /// The volume's id; empty if it has no record.
+    pub id: String,
     /// The volumes that are saved at one instant.
     pub volumes: Vec<String>,
     /// The services that run with these volumes.
@@ -143,11 +154,23 @@ pub async fn answer(manager: &Manager, own_id: &str, request: Value) -> anyhow::
             password,
             is_password_new,
             schedule,
+            recover,
         } => {
             let (target, may_remove) = connect(&state, place, password, is_password_new, schedule).await?;
+            let is_known = state
+                .backup_target
+                .as_ref()
+                .is_some_and(|old| old.repository.master_key == target.repository.master_key);
+            if !is_known || recover.is_some() {
+                let backups: Vec<Backup> = work(&target.repository, Work::List).await?;
+                recovery::volumes(&state, &backups, recover.as_deref(), now())?;
+            }
             propose(manager, set_target(Some(target))).await?;
             return Ok(json!(may_remove));
         }
+        Request::Recover(swarm) => return Ok(json!(recover(manager, &target()?.repository, &swarm).await?)),
+        Request::DescribeVolume(volume) => return Ok(json!(choices::describe(&state, &volume, now())?)),
+        Request::ChooseVolume(request) => choices::choose(&state, request)?,
         Request::SetSchedule(text) => set_target(Some(BackupTarget {
             schedule: checked(text)?,
             ..target()?.clone()
@@ -182,6 +205,7 @@ pub async fn answer(manager: &Manager, own_id: &str, request: Value) -> anyhow::
             node_id,
             volumes,
             backup,
+            backup_at,
             copy,
         } => {
             let (id, node_id) = (
@@ -194,6 +218,7 @@ pub async fn answer(manager: &Manager, own_id: &str, request: Value) -> anyhow::
                 node_id,
                 volumes,
                 backup,
+                backup_at,
                 copy,
                 ..VolumeJob::default()
             };
@@ -214,6 +239,25 @@ pub async fn answer(manager: &Manager, own_id: &str, request: Value) -> anyhow::
         }),
     };
     propose(manager, change).await.map(|()| Value::Null)
+}
+
+fn now() -> Timestamp {
+    jiff::Timestamp::now()
+        .as_nanosecond()
+        .try_into()
+        .unwrap_or(Timestamp::MAX)
+}
+
+async fn recover(manager: &Manager, repository: &RepositoryItem, swarm: &str) -> anyhow::Result<Vec<String>> {
+    let backups: Vec<Backup> = work(repository, Work::List).await?;
+    let state = manager.state().borrow().clone();
+    let volumes = recovery::volumes(&state, &backups, Some(swarm), now())?;
+    let import = ImportVolumes {
+        volumes: volumes.clone(),
+    };
+    propose(manager, Change::ImportVolumes(import)).await?;
+    let state = manager.state().borrow().clone();
+    Ok(recovery::summary(&state, &volumes, now()))
 }
 
 async fn propose(manager: &Manager, change: Change) -> anyhow::Result<()> {
@@ -319,11 +363,7 @@ fn locate(state: &ClusterState, volume: &str, asked: Option<&str>) -> anyhow::Re
         None => nodes.retain(|node| Users::on(state, &node.id).volumes().contains(volume)),
     }
     if nodes.is_empty() && asked.is_none() {
-        let home = state.volume_homes.get(volume).filter(|home| !home.has_namesakes);
-        nodes.extend(
-            home.and_then(|home| state.nodes.get(&home.node_id))
-                .map(|node| &**node),
-        );
+        nodes.extend(volumes::only_node(state, volume));
     }
     let node = match (nodes.as_slice(), asked) {
         ([node], _) => *node,
@@ -358,11 +398,7 @@ fn locate(state: &ClusterState, volume: &str, asked: Option<&str>) -> anyhow::Re
     let services = volumes::live_users(state, &node.id, &volumes)
         .map(|task| task.service.name.clone())
         .collect();
-    let mut unique = volumes.clone();
-    unique.retain(|volume| match unit {
-        Some(unit) => !unit.is_per_node(state, &node.id, volume),
-        None => !is_per_node(state, &node.id, None, volume),
-    });
+    let record = volumes::record(state, &node.id, volume);
     Ok(Site {
         swarm: state
             .cluster
@@ -371,7 +407,7 @@ fn locate(state: &ClusterState, volume: &str, asked: Option<&str>) -> anyhow::Re
             .unwrap_or_default(),
         node_id: node.id.clone(),
         node: node_name(node).to_string(),
-        unique,
+        id: record.map(|record| record.id.clone()).unwrap_or_default(),
         volumes,
         services,
     })

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, HealthConfig};
 use futures_util::future::{join_all, try_join_all};
 use skep_swarm::core::volume_backups::labels::{BEFORE, PAUSE};
-use skep_volume::backups::{Backup, Part};
+use skep_volume::backups::{Backup, Identity, Part};
 use skep_volume::{Error, Options, Progress, Sender, receive};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -15,11 +15,11 @@ use tokio::time::{sleep, timeout};
 use super::freeze::switches_of;
 use super::job::Job;
 use super::order::Work;
-use super::scratch::Scratch;
 use crate::io::blocking::in_place;
 use crate::io::docker::backups::{hidden_volume, service_of};
 use crate::moves::fault::{Fault, ensure_whole};
-use crate::moves::place::{for_copy, has_data};
+use crate::moves::place::for_copy;
+use crate::volumes::verify::{note_backup, verify};
 
 /// The default of the label `skep.volume.pause`.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
@@ -32,6 +32,10 @@ const PROGRESS: Duration = Duration::from_secs(2);
 
 pub async fn run(job: &Job) -> Result<String, Fault> {
     let (item, volumes) = (job.item(), local_volumes(job).await?);
+    let mut records = Vec::new();
+    for (name, _) in &volumes {
+        records.push(verify(&job.store, &job.view, name).await?);
+    }
     // No task is frozen for a backup that cannot be stored.
     job.say("opening the repository");
     job.work::<Vec<Backup>>(Work::List).await?;
@@ -50,11 +54,22 @@ pub async fn run(job: &Job) -> Result<String, Fault> {
         }
     }
     let (at, pause) = copied?;
+    let mut identities = Vec::new();
+    for record in records {
+        let marker = note_backup(&job.store, &record, item.job.number).await?;
+        identities.push(Identity {
+            name: marker.name,
+            id: marker.id,
+            generation: marker.generation,
+            backup_number: marker.backup_number,
+            users: record.users,
+        });
+    }
     job.say("storing the backup");
     let backup = Backup {
         at,
         node: item.node_name,
-        per_node: item.per_node,
+        identities,
         swarm: job.view.cluster_id.clone(),
         ..Backup::default()
     };
@@ -90,11 +105,6 @@ async fn local_volumes(job: &Job) -> Result<Vec<(String, PathBuf)>, Fault> {
     for volume in job.item().job.volumes {
         let found = store.readable(&volume).await?;
         let found = found.ok_or_else(|| Fault::lasting(format!("there is no volume {volume}")))?;
-        if Scratch::of_fill(&store.state_dir, &volume).is_noted()? && !in_place(|| has_data(&found.live))? {
-            return Err(Fault::lasting(format!(
-                "{volume} is empty, and waits to be filled from its backup"
-            )));
-        }
         if found.is_local {
             volumes.push((volume, found.live));
         }

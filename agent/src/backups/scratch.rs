@@ -17,7 +17,7 @@ use crate::moves::place::{Place, exists, for_copy};
 
 const NOTES: &str = "volume-work";
 const OF_JOB: &str = "job-";
-const OF_FILL: &str = "fill-";
+const OF_VOLUME: &str = "volume-";
 
 pub struct Scratch {
     name: String,
@@ -34,14 +34,14 @@ impl Scratch {
         Scratch::named(state_dir, format!("{OF_JOB}{id}"))
     }
 
-    /// Its note exists from the moment when a fill is decided until the data is in place.
-    pub fn of_fill(state_dir: &Path, volume: &str) -> Scratch {
+    /// For a backup that is restored before a task starts.
+    pub fn of_volume(state_dir: &Path, volume: &str) -> Scratch {
         let hash: String = digest(volume)
             .iter()
             .take(16)
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        Scratch::named(state_dir, format!("{OF_FILL}{hash}"))
+        Scratch::named(state_dir, format!("{OF_VOLUME}{hash}"))
     }
 
     /// The jobs that have a note.
@@ -49,12 +49,12 @@ impl Scratch {
         Scratch::noted(state_dir, OF_JOB)
     }
 
-    /// The fills that have a note.
-    pub fn of_fills(state_dir: &Path) -> Result<Vec<Scratch>, Fault> {
-        let of_fill = |hash: String| Scratch::named(state_dir, format!("{OF_FILL}{hash}"));
-        Ok(Scratch::noted(state_dir, OF_FILL)?
+    /// The scratches of volumes that have a note.
+    pub fn of_volumes(state_dir: &Path) -> Result<Vec<Scratch>, Fault> {
+        let of_volume = |hash: String| Scratch::named(state_dir, format!("{OF_VOLUME}{hash}"));
+        Ok(Scratch::noted(state_dir, OF_VOLUME)?
             .into_iter()
-            .map(of_fill)
+            .map(of_volume)
             .collect())
     }
 
@@ -66,7 +66,7 @@ impl Scratch {
         Ok(notes.iter().flatten().filter_map(id).collect())
     }
 
-    /// Differs for each job, and for each volume that is filled.
+    /// Differs for each job, and for each volume.
     pub fn name(&self) -> &str {
         &self.name
     }

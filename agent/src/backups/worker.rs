@@ -89,7 +89,9 @@ fn perform(
         Work::Fetch { id, parts } => repository
             .fetch(&id, &parts, Options::default().keep_free)
             .map(|()| Value::Null)?,
-        Work::Prune { swarm, now } if repository.may_remove()? => json!(repository.prune(&swarm, now)?),
+        Work::Prune { swarm, now, keep } if repository.may_remove()? => {
+            json!(repository.prune(&swarm, now, &keep)?)
+        }
         Work::Prune { .. } => Value::Null,
     })
 }

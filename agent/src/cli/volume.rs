@@ -1,6 +1,7 @@
 //! `skep volume`: lists, inspects, moves, copies, saves, restores and removes volumes on all nodes. `docker volume` covers only one node.
 
 mod backups;
+mod choose;
 mod copies;
 mod jobs;
 mod moving;
@@ -29,7 +30,7 @@ pub enum VolumeCommand {
     Ls(Output),
     /// Describe a volume as Docker does, on each node that has one of this name
     Inspect { volume: String },
-    /// Remove a volume with its data
+    /// Remove a volume with its data. Unlike after `docker volume rm`, its backups are not restored automatically
     Rm {
         volume: String,
         /// Name or id of the node; needed if several have a volume of this name
@@ -48,7 +49,9 @@ pub enum VolumeCommand {
         #[arg(long, conflicts_with = "volume")]
         all: bool,
     },
-    /// Forget where a volume is, so that new services may use its name on any node. No data is removed
+    /// Choose the data for a volume whose tasks wait: that of a node, the copy, a backup, or none
+    Choose(choose::ChooseOptions),
+    /// Forget where a volume is and which backups it has, so that services get a new volume of that name. No data is removed
     Forget { volume: String },
     /// Keep a copy of each volume on another node, or show the copies
     Copies(copies::CopiesOptions),
@@ -143,6 +146,7 @@ pub async fn run(command: VolumeCommand) -> anyhow::Result<()> {
                 "no such move or job is under way: see 'skep volume moves' and 'skep volume jobs'"
             );
         }
+        VolumeCommand::Choose(options) => choose::run(options).await?,
         VolumeCommand::Copies(options) => copies::run(options).await?,
         VolumeCommand::Failover(options) => copies::fail_over(options).await?,
         VolumeCommand::Warden { state_dir, run_dir } => warden::run(&state_dir, &run_dir).await?,

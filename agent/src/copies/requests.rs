@@ -4,9 +4,9 @@ use anyhow::{Context, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skep_swarm::core::state::{ClusterState, is_wanted, node_name};
-use skep_swarm::core::volume_backups::due;
 use skep_swarm::core::volume_copies::cover::{self, trouble};
 use skep_swarm::core::volume_copies::{failover, labels};
+use skep_swarm::core::volumes;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 
@@ -202,8 +202,9 @@ fn propose(
             }
         }
     }
-    if groups.iter().any(|(node, _)| !state.may_run(&node.id)) {
-        groups.retain(|(node, _)| !state.may_run(&node.id));
+    let is_gone = |(node, volumes): &(&Node, Vec<String>)| !failover::has_source(state, &node.id, volumes);
+    if groups.iter().any(is_gone) {
+        groups.retain(is_gone);
     }
     match (groups.as_slice(), &volume) {
         ([], Some(volume)) => bail!("no task uses {volume}, and it has no copy"),
@@ -257,7 +258,7 @@ fn start(state: &ClusterState, confirmed: &Proposed) -> anyhow::Result<VolumeMov
 }
 
 fn nearest(state: &ClusterState, node_id: &str, volume: String, at: Timestamp) -> Option<Nearest> {
-    let saved_at = due::record(state, node_id, &volume).map_or(0, |record| record.saved_at);
+    let saved_at = volumes::record(state, node_id, &volume).map_or(0, VolumeRecord::saved_at);
     let mut copies = failover::whole_copies(state, node_id, &[volume]).into_iter();
     copies.find_map(|copy| {
         let found = *copy.instants.iter().rfind(|instant| **instant <= at)?;

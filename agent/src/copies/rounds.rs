@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_control::Clock;
 use skep_swarm::core::volume_copies::labels::PAUSE;
-use skep_swarm::model::{CopyInstant, CopyItem};
+use skep_swarm::model::{CopyInstant, CopyItem, VolumeMarker};
 use skep_volume::backups::Part;
 use skep_volume::copies::{Commit, Copier};
 use skep_volume::{Options, receive};
@@ -22,6 +22,7 @@ use crate::moves::fault::{Fault, ensure_whole};
 use crate::moves::link::{Described, Greeting, dial};
 use crate::moves::place::for_copy;
 use crate::moves::store::Store;
+use crate::volumes::verify::verify;
 
 pub struct Rounds {
     store: Store,
@@ -35,6 +36,8 @@ pub struct Session {
     copier: Copier,
     /// The folders as containers mount them.
     live: Vec<PathBuf>,
+    /// The identities of the data that the copier has opened.
+    markers: Vec<VolumeMarker>,
     /// The freeze for the holder's newest instant.
     pause_ms: u32,
 }
@@ -48,6 +51,17 @@ impl Rounds {
             freezer: Freezer::new(common, view),
             item,
         }
+    }
+
+    /// Fails if a volume has vanished or was replaced, so that other data never displaces the copy.
+    async fn ensure_same_data(&self, session: &Session) -> Result<(), Fault> {
+        for marker in &session.markers {
+            let now = verify(&self.store, &self.view, &marker.name).await?.expected;
+            if (&now.id, now.generation) != (&marker.id, marker.generation) {
+                return Err(Fault::transient(format!("{} has new data", marker.name)));
+            }
+        }
+        Ok(())
     }
 
     /// Freezes the containers for the last changes. The inner error says why these changes are no instant.
@@ -99,7 +113,9 @@ impl Source for Rounds {
             &item,
             item.volumes.first().map_or("", String::as_str),
         );
+        let mut markers = Vec::new();
         for volume in &item.volumes {
+            let marker = verify(&self.store, &self.view, volume).await?.expected;
             let found = self.store.readable(volume).await?;
             let found = found.ok_or_else(|| Fault::lasting(format!("there is no volume {volume}")))?;
             if !found.is_local {
@@ -112,7 +128,9 @@ impl Source for Rounds {
             greeting.volumes.push(Described {
                 name: volume.clone(),
                 labels: found.labels,
+                marker: marker.clone(),
             });
+            markers.push(marker);
             live.push(found.live);
         }
         let (port, mut is_relayed) = (item.port.unwrap_or(0), false);
@@ -126,6 +144,7 @@ impl Source for Rounds {
             Session {
                 copier,
                 live,
+                markers,
                 pause_ms: 0,
             },
             is_relayed,
@@ -140,6 +159,7 @@ impl Source for Rounds {
             true => Ok(Commit { at, pause_ms }),
             false => self.capture(session).await?,
         };
+        self.ensure_same_data(session).await?;
         session.copier.end_round(commit.clone().ok()).await?;
         session.pause_ms = commit.as_ref().map_or(pause_ms, |commit| commit.pause_ms);
         Ok(commit.map_or_else(Round::Skipped, |_| Round::Done))

@@ -23,6 +23,7 @@ use crate::copies::shelf::Shelf;
 use crate::core::causes::chain;
 use crate::io::blocking::in_place;
 use crate::io::docker::own_image;
+use crate::volumes::verify::verify;
 
 /// The longest time that a pull may make no progress.
 const PULL_SILENCE: Duration = Duration::from_secs(60);
@@ -69,6 +70,7 @@ impl Source for Host {
         for (number, volume) in item.volumes.iter().enumerate() {
             let found = self.store.checked(volume).await?;
             let found = found.ok_or_else(|| Fault::lasting(format!("there is no volume {volume}")))?;
+            verify(&self.store, &self.view, volume).await?;
             let greeting = Greeting {
                 id: item.id.clone(),
                 volume: volume.clone(),

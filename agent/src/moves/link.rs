@@ -58,6 +58,8 @@ pub struct Described {
     pub name: String,
     #[prost(map = "string, string", tag = "1")]
     pub labels: HashMap<String, String>,
+    #[prost(message, required, tag = "3")]
+    pub marker: skep_swarm::model::VolumeMarker,
 }
 
 /// Connects to the target. `is_relayed` says whether to skip the direct way, and is set if the connection goes through a manager.

@@ -20,6 +20,7 @@ use crate::common::Common;
 use crate::io::blocking::{blocking, in_place};
 use crate::io::docker::Engine;
 use crate::io::docker::volumes::is_local;
+use crate::volumes::marker;
 
 /// A Docker volume with data that was kept aside has this label. The value is the name of the original volume.
 pub const KEPT_LABEL: &str = "skep.volume.kept";
@@ -306,8 +307,10 @@ impl Store {
         self.kept(item, &[reason]).await
     }
 
-    /// Renames the data in `live`, if there is any, into the volume or folder `name`.
+    /// Renames the data in `live`, if there is any, into the volume or folder `name`. Removes the marker first, so that
+    /// whatever comes into `live` next is not taken for this data.
     pub async fn keep(&self, volume: &str, live: &Path, name: &str) -> Result<(), Fault> {
+        in_place(|| marker::remove(volume, live))?;
         if !in_place(|| has_data(live))? {
             return Ok(());
         }

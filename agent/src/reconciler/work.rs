@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use skep_swarm::core::ports::is_dynamic;
 use skep_swarm::core::sockets::Sockets;
+use skep_swarm::core::template::spec::expand_spec;
 use skep_swarm::model::{NetworkAttachment, Protocol, TaskItem, TaskState, predefined_name};
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
@@ -14,7 +15,6 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::etc_files::{self, HostsError};
 use super::turns::Turns;
-use crate::backups::fill::{Filler, swap_in_the_way};
 use crate::common::View;
 use crate::core::autostart::NOT_UP;
 use crate::core::causes::chain;
@@ -31,6 +31,7 @@ use crate::io::task_files::{Placed, TaskFiles};
 use crate::io::{dynamic_ports, sockets};
 use crate::network::Network;
 use crate::network::io::nft;
+use crate::volumes::prepare::{Preparer, swap_in_the_way};
 
 /// Swarm's default of `--stop-grace-period`.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
@@ -74,7 +75,7 @@ pub struct Worker {
     pub view: View,
     pub turns: Turns,
     pub pulls: Pulls,
-    pub filler: Filler,
+    pub volumes: Preparer,
     /// Whether the Engine may have images of `skep test` or of the gateway.
     pub own_images: Mutex<bool>,
     pub gateway: GatewayFiles,
@@ -118,12 +119,8 @@ impl Worker {
             return outcome;
         }
         // Docker copies the image's files into an empty volume when it creates the container.
-        tokio::select! {
-            biased;
-            filled = self.filler.fill(&desired.items, &task) => if let Err(reason) = filled {
-                return Outcome::Again { reason };
-            },
-            () = self.unwanted(task_id) => return Outcome::Look(task.name(&self.node_id())),
+        if let Err(outcome) = self.prepare_volumes(task_id).await {
+            return outcome;
         }
         // A slow registry must not hold up tasks whose image is here.
         let _turn = self.turns.to_create().await;
@@ -161,6 +158,27 @@ impl Worker {
             Ok(id) => Outcome::Look(id),
             Err(error) if error.status() == Some(409) => self.taken_name(&task, desired, error).await,
             Err(error) => refused(error, rejected),
+        }
+    }
+
+    /// Makes sure that the task's volumes have the data that the managers expect.
+    async fn prepare_volumes(&self, task_id: &str) -> Result<(), Outcome> {
+        let desired = self.view.desired.borrow().clone();
+        let Some(task) = desired
+            .task(task_id)
+            .filter(|task| !task.spec.container.mounts.is_empty())
+        else {
+            return Ok(());
+        };
+        let (context, name) = (self.own_context(&desired), task.name(&desired.node_id));
+        let spec = expand_spec(&task.spec.container, &values(task, &context, &name));
+        let mounts = spec.map_err(|error| rejected(error.to_string()))?.mounts;
+        tokio::select! {
+            biased;
+            prepared = self.volumes.prepare(&desired.items, task_id, &mounts) => {
+                prepared.map_err(|reason| Outcome::Again { reason })
+            }
+            () = self.unwanted(task_id) => Err(Outcome::Look(name)),
         }
     }
 
@@ -347,6 +365,10 @@ impl Worker {
         {
             let reason = "the allow list of the task's host ports is not in force yet".into();
             return Outcome::Again { reason };
+        }
+        // A new volume exists only now, and an old one may have changed since the container was created.
+        if let Err(outcome) = self.prepare_volumes(task_id).await {
+            return outcome;
         }
         let turn = self.turns.to_start().await;
         let swap = swap_in_the_way(&self.view.desired.borrow().items, task_id);

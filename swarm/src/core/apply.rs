@@ -21,6 +21,7 @@ mod service;
 mod task;
 mod volume_backups;
 mod volume_copies;
+mod volume_records;
 
 use super::refusal::{blocked, refuse};
 use super::state::ClusterState;
@@ -75,6 +76,7 @@ impl ClusterState {
                 moves::abandon(self, at);
                 volume_backups::abandon(self, at);
                 volume_copies::abandon(self);
+                volume_records::reports::state_restored(self, at);
             }),
             Change::FinishRootRotation(c) => cluster::finish_rotation(self, at, c),
             Change::CreateNode(c) => node::create(self, at, c),
@@ -106,7 +108,10 @@ impl ClusterState {
             Change::StartMoves(c) => moves::start(self, at, c),
             Change::CancelMove(c) => moves::cancel(self, at, c),
             Change::ReportMove(c) => moves::report(self, at, c),
-            Change::ForgetVolume(c) => moves::forget(self, c),
+            Change::ReportVolumes(c) => volume_records::reports::report(self, at, c),
+            Change::ChooseVolume(c) => volume_records::choice::choose(self, at, c),
+            Change::ImportVolumes(c) => volume_records::choice::import(self, at, c),
+            Change::ForgetVolume(c) => volume_records::choice::forget(self, c),
             Change::SetBackupTarget(c) => volume_backups::set_target(self, at, c),
             Change::SetBackupPassword(c) => volume_backups::set_password(self, c),
             Change::StartVolumeJob(c) => volume_backups::start(self, at, c),

@@ -22,7 +22,7 @@ use super::state::*;
 use super::volumes::is_live;
 use super::{
     affinity, gateway, ingress, ingress_ipv6, metrics, moves, payload, rollout, root, sources, trust,
-    volume_backups, volume_copies, volumes, zones,
+    volume_backups, volume_copies, volume_records, volumes, zones,
 };
 use crate::model::*;
 
@@ -42,7 +42,7 @@ pub fn is_withdrawn(task: &Task) -> bool {
 /// - A node that runs a gateway task is told the routes, the certificates, and the answers to ACME challenges.
 /// - If the swarm has DNS zones, every node is told how to answer queries for them.
 /// - The two nodes of a move or a copy of volumes are told their parts in it. So are the node of a lease and its witnesses.
-/// - A node is told its backups and restores, and which volumes to fill. It gets the secrets of the repository only for these.
+/// - A node is told the identities of its volumes, and its backups and restores. It gets the secrets of the repository only for these.
 ///
 /// The result is empty if the node does not exist.
 pub fn assign(state: &ClusterState, node_id: &str, released: &BTreeSet<String>) -> Items {
@@ -104,7 +104,10 @@ fn common_items(state: &ClusterState) -> Items {
 /// state. That must take almost no time for a node that has no such work.
 fn volume_items(state: &ClusterState, node_id: &str) -> Items {
     let mut items = volume_backups::items::items(state, node_id);
-    items.extend([volume_copies::items::items(state, node_id)]);
+    items.extend([
+        volume_copies::items::items(state, node_id),
+        volume_records::items::items(state, node_id),
+    ]);
     moves::items(state, node_id)
         .into_iter()
         .for_each(|item| items.put(item));

@@ -1,9 +1,10 @@
 //! Decides what is wrong in the swarm. Each rule has a condition, a message and a remedy. `skep status`, `skep doctor`,
 //! `skep explain`, alerts, the live page and the metrics all use these rules, so they always agree.
 //!
-//! To add a rule, write a function in this file (for copies of volumes: in `faults/copies.rs`), list it in `RULES`, and explain its name in `docs/troubleshooting.md`.
+//! To add a rule, write a function in this file (for volumes: in `faults/`), list it in `RULES`, and explain its name in `docs/troubleshooting.md`.
 
 mod copies;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +16,9 @@ use super::state::{ClusterState, is_wanted, node_name};
 use super::volume_backups::cover::{Cover, Unit};
 use super::volume_backups::due;
 use super::volume_copies::failover::way_out;
+use super::volumes::record;
 use super::{labels, level};
-use crate::model::{DiskMeasure, Node, NodeState, Run, RunState, SECOND, TaskState};
+use crate::model::{DiskMeasure, Node, NodeState, Run, RunState, SECOND, TaskState, VolumeRecord};
 
 const RULES: &[Rule] = &[
     Rule::Service(lacks_tasks),
@@ -29,6 +31,7 @@ const RULES: &[Rule] = &[
     Rule::Node(|node, facts| disk_is_full(&node.id, node_name(node), facts.disks.get(&node.id)?)),
     Rule::Certificate(certificate_ends),
     Rule::Volumes(backup_is_missing),
+    Rule::Many(volumes::find),
     Rule::Many(copies::find),
     Rule::Swarm(|state, _| password_is_unconfirmed(state)),
     Rule::Swarm(|state, _| prune_failed(state)),
@@ -341,17 +344,24 @@ fn backup_is_missing(state: &ClusterState, node: &Node, unit: &Unit, facts: &Fac
     let records: Vec<_> = unit
         .volumes
         .iter()
-        .map(|volume| due::record(state, &node.id, volume))
+        .map(|volume| record(state, &node.id, volume))
         .collect();
     let is_late = due::due_at(state, &node.id, unit).is_some_and(|at| (at + due::GRACE) / SECOND < facts.now);
-    let what = match records.iter().flatten().find(|record| !record.error.is_empty()) {
-        Some(record) => format!("the last backup of {volumes} on {name} failed: {}", record.error),
+    let what = match records
+        .iter()
+        .flatten()
+        .find(|record| !record.backup_error.is_empty())
+    {
+        Some(record) => format!(
+            "the last backup of {volumes} on {name} failed: {}",
+            record.backup_error
+        ),
         None if is_late => format!("the backup of {volumes} on {name} is late"),
         None => return None,
     };
     let text = match records
         .iter()
-        .map(|record| record.map_or(0, |record| record.saved_at))
+        .map(|record| record.map_or(0, VolumeRecord::saved_at))
         .min()?
     {
         0 => format!("{what}. There is no backup yet"),

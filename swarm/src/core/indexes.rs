@@ -1,4 +1,4 @@
-//! Says by which keys the tables of the swarm's state find tasks, services, networks and attachments (`table.rs`). A key may depend
+//! Says by which keys the tables of the swarm's state find tasks, services, networks, attachments and volumes (`table.rs`). A key may depend
 //! only on its own object.
 
 use std::borrow::Cow;
@@ -91,5 +91,18 @@ impl Indexed for Attachment {
             key(By::Node, &self.node_id),
             key(By::Network, &self.network.network_id),
         ]
+    }
+}
+
+impl Indexed for VolumeRecord {
+    fn keys(&self) -> Vec<Key<'_>> {
+        let replicas = self.replicas.iter().map(|replica| &replica.node_id);
+        let nodes = [&self.node_id].into_iter().chain(&self.left).chain(replicas);
+        let mut keys = vec![key(By::Name, &self.name)];
+        keys.extend(nodes.map(|id| key(By::Node, id)));
+        keys.extend(self.users.iter().map(|user| key(By::Service, user)));
+        keys.extend(mark(By::Unavailable, self.state().is_unavailable()));
+        keys.extend(mark(By::Moved, !self.left.is_empty()));
+        keys
     }
 }

@@ -66,7 +66,10 @@ fn needed(change: &Change) -> u32 {
         | Change::SetCopyInterval(_)
         | Change::PlanCopies(_)
         | Change::ReportCopy(_)
-        | Change::ReportLease(_) => 1,
+        | Change::ReportLease(_)
+        | Change::ReportVolumes(_)
+        | Change::ChooseVolume(_)
+        | Change::ImportVolumes(_) => 1,
     }
 }
 

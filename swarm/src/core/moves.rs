@@ -10,6 +10,7 @@ use super::placement::{self, AFFINITY_LABEL, UNPIN_LABEL};
 use super::plan::schedule::ask::{Ask, Filter};
 use super::plan::schedule::{room, why};
 use super::state::*;
+use super::volume_records::lookup;
 use super::{constraint, folders, volumes};
 use crate::model::*;
 
@@ -150,18 +151,9 @@ fn stand_in(state: &ClusterState, service: &Service, node_id: &str) -> Option<Ar
     if mode_of(&service.spec).starts_with("global") || !placement::stays_with_data(service) {
         return None;
     }
-    let task = Task {
-        service_id: service.id.clone(),
-        service: Annotations {
-            name: service.spec.name.clone(),
-            labels: service.spec.labels.clone(),
-        }
-        .into(),
-        slot: 1,
-        spec: service.spec.task.clone(),
-        ..Task::default()
-    };
-    let is_elsewhere = volumes::home_of(state, &task).is_some_and(|home| home != node_id);
+    let task = lookup::placeholder(service, 1);
+    let mut records = lookup::of_task(state, &task).into_iter();
+    let is_elsewhere = records.any(|record| record.node_id != node_id && lookup::is_pinned(state, record));
     (!is_elsewhere).then(|| Arc::new(task))
 }
 
@@ -197,8 +189,9 @@ impl Group<'_> {
             return Some(reason);
         }
         // A folder that has moved before had the label then. Its services may be gone now.
-        let is_unnamed =
-            |volume: &&String| folders::is_folder(volume) && !self.state.volume_homes.contains_key(*volume);
+        let is_unnamed = |volume: &&String| {
+            folders::is_folder(volume) && volumes::record(self.state, self.node_id, volume).is_none()
+        };
         if let Some(folder) = self
             .volumes
             .iter()
@@ -235,15 +228,16 @@ impl Group<'_> {
     }
 
     fn has_left(&self, volume: &str) -> Option<String> {
-        let home = self.state.volume_homes.get(volume)?;
-        let to = self.state.nodes.get(&home.node_id)?;
-        let has_left = home.left.iter().any(|id| id == self.node_id);
-        if has_left {
-            return Some(format!("{volume} has moved to {}", node_name(to)));
+        if volumes::record(self.state, self.node_id, volume).is_some() {
+            return None;
         }
-        // A move would make this leftover the valid data.
-        let is_leftover =
-            to.id != self.node_id && !home.has_namesakes && self.tasks.iter().all(|task| task.id.is_empty());
+        let mut records = volumes::named(self.state, volume);
+        if let Some(moved) = records.find(|record| record.left.iter().any(|id| id == self.node_id)) {
+            return Some(format!("{volume} has moved to {}", moved.hostname));
+        }
+        // A move would give this leftover the name of the valid data.
+        let to = volumes::only_node(self.state, volume)?;
+        let is_leftover = self.tasks.iter().all(|task| task.id.is_empty());
         is_leftover.then(|| {
             format!(
                 "services last used {volume} on {}, so this may be old data",
@@ -266,7 +260,12 @@ impl Group<'_> {
         );
         let there = users.group(&names);
         let mut there = there.tasks.iter().chain(&there.strangers);
-        if let Some(task) = there.find(|task| !task.id.is_empty()) {
+        // A task that waits there for one of these volumes has no data of that name.
+        let is_waiting = |task: &Task| {
+            let own = lookup::own(state, task);
+            !volumes::is_live(task) && own.iter().any(|record| record.node_id == self.node_id)
+        };
+        if let Some(task) = there.find(|task| !task.id.is_empty() && !is_waiting(task)) {
             return Some(format!(
                 "service {} uses data of the same name on {name}",
                 task.service.name

@@ -55,20 +55,20 @@ struct Snapshot {
     answers: Vec<ProposerRecord>,
     #[prost(message, repeated, tag = "30")]
     volume_moves: Vec<VolumeMove>,
-    #[prost(message, repeated, tag = "31")]
-    volume_homes: Vec<VolumeHome>,
     #[prost(message, optional, tag = "32")]
     backup_target: Option<BackupTarget>,
     #[prost(message, repeated, tag = "33")]
     volume_jobs: Vec<VolumeJob>,
-    #[prost(message, repeated, tag = "34")]
-    backup_records: Vec<BackupRecord>,
     #[prost(int64, tag = "35")]
     copy_interval: Nanos,
     #[prost(message, repeated, tag = "36")]
     volume_copies: Vec<VolumeCopy>,
     #[prost(message, repeated, tag = "37")]
     volume_leases: Vec<VolumeLease>,
+    #[prost(message, repeated, tag = "38")]
+    volumes: Vec<VolumeRecord>,
+    #[prost(btree_map = "string, uint64", tag = "39")]
+    volume_scans: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -129,10 +129,10 @@ pub fn encode(state: &ClusterState) -> Vec<u8> {
         configs: records(&state.configs),
         answers: state.answers.records(),
         volume_moves: records(&state.volume_moves),
-        volume_homes: records(&state.volume_homes),
+        volumes: records(&state.volumes),
+        volume_scans: state.volume_scans.clone(),
         backup_target: state.backup_target.as_deref().cloned(),
         volume_jobs: records(&state.volume_jobs),
-        backup_records: records(&state.backup_records),
         copy_interval: state.copy_interval,
         volume_copies: records(&state.volume_copies),
         volume_leases: records(&state.volume_leases),
@@ -181,22 +181,13 @@ pub fn decode(bytes: &[u8]) -> Result<ClusterState, SnapshotError> {
         taken: Taken::default(),
         answers: snapshot.answers.into_iter().collect(),
         volume_moves: by_id(snapshot.volume_moves, |of| &of.id),
-        volume_homes: by_id(snapshot.volume_homes, |home| &home.volume),
+        volumes: by_id(snapshot.volumes, |volume| &volume.id),
+        volume_scans: snapshot.volume_scans,
         backup_target: snapshot.backup_target.map(Arc::new),
         volume_jobs: by_id(snapshot.volume_jobs, |job| &job.id),
         copy_interval: snapshot.copy_interval,
         volume_copies: by_id(snapshot.volume_copies, |copy| &copy.id),
         volume_leases: by_id(snapshot.volume_leases, |lease| &lease.terms.id),
-        backup_records: snapshot
-            .backup_records
-            .into_iter()
-            .map(|record| {
-                (
-                    BackupRecord::key(&record.node_id, &record.volume),
-                    Arc::new(record),
-                )
-            })
-            .collect(),
     })
 }
 

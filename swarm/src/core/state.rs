@@ -45,12 +45,11 @@ pub struct ClusterState {
     pub taken: Taken,
     pub answers: Answers,
     pub volume_moves: BTreeMap<String, Arc<VolumeMove>>,
-    /// By the volume's name.
-    pub volume_homes: BTreeMap<String, Arc<VolumeHome>>,
+    pub volumes: Table<VolumeRecord>,
+    /// The nodes that have yet to report their volumes, each with the Raft index of the request.
+    pub volume_scans: BTreeMap<String, u64>,
     pub backup_target: Option<Arc<BackupTarget>>,
     pub volume_jobs: BTreeMap<String, Arc<VolumeJob>>,
-    /// The records of backups, by [`BackupRecord::key`].
-    pub backup_records: BTreeMap<String, Arc<BackupRecord>>,
     /// The time between two copies of a volume, for services without a label; 0 for no copies.
     pub copy_interval: Nanos,
     pub volume_copies: BTreeMap<String, Arc<VolumeCopy>>,

@@ -12,15 +12,15 @@ use super::shared_map::{self, Iter, Prefix, Records, SharedMap};
 /// A kind of key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum By {
-    /// The name of a service or a network, in lower case.
+    /// The name of a service or a network, in lower case. The name of a volume.
     Name,
     /// The id of a network that a task, a service or an attachment is on. Tasks that have ended are left out.
     Network,
-    /// The id of the node of a task or an attachment.
+    /// The id of the node of a task or an attachment. For a volume, also the nodes that have or had its data.
     Node,
     /// The id of the node of a task that is assigned and has not ended. Most tasks of a node are history.
     LiveOn,
-    /// The id of a task's service.
+    /// The id of a task's service. A user of a volume.
     Service,
     /// The id of the service of a task that is wanted and runs, and is no part of a job.
     RunsFor,
@@ -42,6 +42,10 @@ pub enum By {
     Rebalanced,
     /// Marks a global service or a global job.
     Global,
+    /// Marks a volume whose node has reported that it lacks the valid data.
+    Unavailable,
+    /// Marks a volume whose data has left a node.
+    Moved,
 }
 
 impl By {

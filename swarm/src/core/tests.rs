@@ -23,5 +23,6 @@ mod sequence;
 mod updates;
 mod volume_backups;
 mod volume_copies;
+mod volume_records;
 mod volumes;
 mod world;

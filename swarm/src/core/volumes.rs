@@ -1,4 +1,4 @@
-//! Says which local volumes a task uses, which node has their data, and which nodes the task must avoid because of a move or
+//! Says which local volumes a task uses, where their records are, and which nodes the task must avoid because of a move or
 //! a restore. Also decides when a constraint gives way to moved data (`skep.volume.unpin`). `core/moves.rs` decides what can be moved.
 
 use std::collections::BTreeSet;
@@ -60,20 +60,52 @@ pub fn varies(mount: &Mount) -> bool {
     mount.source.contains("{{") && parts.any(|part| mount.source.contains(part))
 }
 
-/// Whether somebody has moved a volume of this name, or has tried to.
-fn was_moved(state: &ClusterState, volume: &String) -> bool {
-    let home = state.volume_homes.get(volume);
-    home.is_some_and(|home| !home.left.is_empty())
-        || state.volume_moves.values().any(|of| of.volumes.contains(volume))
+/// Whether each new task gets another volume.
+pub fn is_named_after_task(mount: &Mount) -> bool {
+    varies(mount)
+        && [".Task.ID", ".Task.Name"]
+            .iter()
+            .any(|part| mount.source.contains(part))
+}
+
+/// The task's slot, as in [`VolumeRecord::users`].
+pub fn user_of(task: &Task) -> String {
+    format!("{}.{}", task.service.name, task.slot)
+}
+
+/// The volume that the node has under this name.
+pub fn record<'a>(state: &'a ClusterState, node_id: &str, name: &str) -> Option<&'a VolumeRecord> {
+    let mut records = state.volumes.by(By::Node, node_id).map(|record| &**record);
+    records.find(|record| record.node_id == node_id && record.name == name)
+}
+
+/// The volumes of this name on all nodes.
+pub fn named<'a>(state: &'a ClusterState, name: &str) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+    state.volumes.by(By::Name, name).map(|record| &**record)
+}
+
+/// The volumes that have this user.
+pub fn used_by<'a>(state: &'a ClusterState, user: &str) -> impl Iterator<Item = &'a VolumeRecord> + use<'a> {
+    state.volumes.by(By::Service, user).map(|record| &**record)
+}
+
+/// The node with the data, if only one volume of this name has any.
+pub fn only_node<'a>(state: &'a ClusterState, name: &str) -> Option<&'a Node> {
+    let with_data = named(state, name).filter(|record| record.has_data());
+    let mut nodes = with_data.filter_map(|record| state.nodes.get(&record.node_id));
+    nodes
+        .next()
+        .filter(|_| nodes.next().is_none())
+        .map(|node| &**node)
 }
 
 /// Whether the task may only run on the node that has its data. A task that only reads its volumes has left no data behind. Such a
-/// task is tied only by the label, or if one of its volumes was moved.
+/// task is tied only by the label, or if it shares a recorded volume.
 pub fn is_tied(state: &ClusterState, service: &Service, task: &Task) -> bool {
     let writes = || mounts_of(task).any(|mount| !mount.read_only) || folders_of(state, task).next().is_some();
-    let has_moved = || of_task(state, task).iter().any(|volume| was_moved(state, volume));
+    let shares = || used_by(state, &user_of(task)).any(|record| of_task(state, task).contains(&record.name));
     let is_asked = service.spec.labels.contains_key(placement::AFFINITY_LABEL);
-    placement::stays_with_data(service) && (is_asked || writes() || has_moved())
+    placement::stays_with_data(service) && (is_asked || writes() || shares())
 }
 
 /// Whether the node decides that the task's data is elsewhere. An `external` volume on NFS or with a plugin looks local in the spec.
@@ -83,7 +115,8 @@ pub fn may_be_elsewhere(state: &ClusterState, task: &Task) -> bool {
         && folders_of(state, task).next().is_none()
 }
 
-fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
+/// The source of a mount, with its templates expanded.
+pub fn expanded(state: &ClusterState, task: &Task, source: &str) -> String {
     if !source.contains("{{") {
         return source.to_string();
     }
@@ -168,15 +201,6 @@ pub fn is_stopped_by_move(state: &ClusterState, task: &Task) -> bool {
     })
 }
 
-/// The task's volumes whose name alone says where the task belongs. That is not so for replicas that all use one name, because each
-/// may have a volume of that name on its own node.
-pub fn own_of(state: &ClusterState, task: &Task) -> BTreeSet<String> {
-    match state.services.get(&task.service_id) {
-        Some(service) if placement::stays_with_data(service) => unique_of(state, task),
-        _ => BTreeSet::new(),
-    }
-}
-
 /// The task's volumes whose names no other task of its service uses.
 pub fn unique_of(state: &ClusterState, task: &Task) -> BTreeSet<String> {
     let Some(service) = state.services.get(&task.service_id).filter(|_| !task.preassigned) else {
@@ -191,40 +215,6 @@ pub fn unique_of(state: &ClusterState, task: &Task) -> BTreeSet<String> {
         .collect()
 }
 
-fn homes<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeHome> {
-    if state.volume_homes.is_empty() {
-        return Vec::new();
-    }
-    let homes = own_of(state, task)
-        .into_iter()
-        .filter_map(|name| state.volume_homes.get(&name));
-    let homes = homes.map(|home| &**home);
-    homes
-        .filter(|home| state.nodes.contains_key(&home.node_id))
-        .collect()
-}
-
-/// The node for a task whose slot has no history, such as the first task of a stack that was removed and deployed again.
-///
-/// A volume that was moved always decides. Any other volume decides only for a service of the same name whose constraints allow the
-/// node, so that a stack can be deployed again elsewhere, as in Swarm.
-pub fn home_of<'a>(state: &'a ClusterState, task: &Task) -> Option<&'a String> {
-    let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
-    let is_allowed = |node: &Node| constraint::unmet(texts, node).is_none();
-    let is_own = |home: &&&VolumeHome| {
-        home.services.contains(&task.service.name)
-            && state
-                .nodes
-                .get(&home.node_id)
-                .is_some_and(|node| is_allowed(node))
-    };
-    let mut homes = homes(state, task);
-    homes.retain(|home| !home.has_namesakes);
-    let moved = homes.iter().find(|home| was_moved(state, &home.volume));
-    let home: &'a VolumeHome = moved.or_else(|| homes.iter().find(is_own))?;
-    Some(&home.node_id)
-}
-
 /// A node that must not get a task.
 pub struct Bar {
     pub node_id: String,
@@ -232,7 +222,7 @@ pub struct Bar {
     pub text: String,
 }
 
-/// The nodes where the task would find a half copy, a stale copy, or nothing because its volume has left.
+/// The nodes where the task would find a half copy or a stale copy.
 ///
 /// From the stop until the decision, both nodes of a move are barred. After the decision, the node with the invalid copy stays barred
 /// until it reports that the copy is out of the way. A node is also barred while a restore swaps the task's data there.
@@ -272,20 +262,11 @@ pub fn bars(state: &ClusterState, task: &Task) -> Vec<Bar> {
             format!("waiting for the restore of {volumes} on {node}"),
         );
     }
-    for home in homes(state, task) {
-        for node_id in &home.left {
-            let (from, to) = (state.name_of_node(node_id), state.name_of_node(&home.node_id));
-            bar(
-                node_id,
-                format!("volume {} has moved from {from} to {to}", home.volume),
-            );
-        }
-    }
     bars
 }
 
-/// Whether the task may be on this node although the node does not meet all of `constraints`. That takes the label
-/// `skep.volume.unpin`, the task's data on this node, and no unmet constraint except those that name a single node.
+/// Whether the task may be on the node with its data although that node does not meet all of `constraints`. That takes the label
+/// `skep.volume.unpin`, and no unmet constraint except those that name a single node.
 pub fn is_unpinned(
     state: &ClusterState,
     task: &Task,
@@ -294,6 +275,5 @@ pub fn is_unpinned(
 ) -> bool {
     let label = labels_of(state, task).get(placement::UNPIN_LABEL);
     label.is_some_and(|value| value == "true")
-        && task.volume_node == node.id
         && constraints.iter().all(|one| one.is_pin() || one.is_met(node))
 }

@@ -21,6 +21,7 @@ use super::time::Timestamp;
 use super::volume_backup::*;
 use super::volume_copy::{PlanCopies, ReportCopy, ReportLease, SetCopyInterval};
 use super::volume_move::*;
+use super::volume_record::*;
 
 /// Tag 1000 is reserved for log entries with several commands (`control/src/raft/batch.rs`).
 #[derive(Clone, PartialEq, Message)]
@@ -30,7 +31,7 @@ pub struct Command {
     pub now: Timestamp,
     #[prost(
         oneof = "Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 50, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67, 68, 69, 70, 71"
     )]
     pub change: Option<Change>,
     /// Distinguishes a repeated command from a new command with the same content.
@@ -140,6 +141,12 @@ pub enum Change {
     ReportCopy(ReportCopy),
     #[prost(message, tag = "68")]
     ReportLease(ReportLease),
+    #[prost(message, tag = "69")]
+    ReportVolumes(ReportVolumes),
+    #[prost(message, tag = "70")]
+    ChooseVolume(ChooseVolume),
+    #[prost(message, tag = "71")]
+    ImportVolumes(ImportVolumes),
 }
 
 /// The first command of a swarm. Creates the swarm's record, the first node and the ingress network.
@@ -349,7 +356,7 @@ pub struct PlanTasks {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct TaskStep {
-    #[prost(oneof = "TaskAction", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 20")]
+    #[prost(oneof = "TaskAction", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 20, 21")]
     pub action: Option<TaskAction>,
 }
 
@@ -384,6 +391,9 @@ pub enum TaskAction {
     Run(RunService),
     #[prost(message, tag = "20")]
     Move(AdvanceMove),
+    /// Issues a new generation for the volume with this id, because its data has vanished.
+    #[prost(string, tag = "21")]
+    RecoverVolume(String),
 }
 
 #[derive(Clone, PartialEq, Message)]

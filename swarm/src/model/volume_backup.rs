@@ -1,4 +1,4 @@
-//! The stored records of backups of volumes: the target, the jobs that nodes carry out, and each volume's last backup. Also the
+//! The stored records of backups of volumes: the target, and the jobs that nodes carry out. Also the
 //! commands that change them, and what nodes are told. `core/volume_backups.rs` has the rules.
 //!
 //! A *volume* is the name of a local Docker volume, or the absolute path of a folder that the label `skep.volume.folders` names.
@@ -65,30 +65,6 @@ pub struct BackupTarget {
     pub prune_error: String,
 }
 
-/// The last backup of one volume on one node.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct BackupRecord {
-    #[prost(string, tag = "1")]
-    pub volume: String,
-    #[prost(string, tag = "2")]
-    pub node_id: String,
-    /// When the last job that stored a backup began; 0 if there is no backup.
-    #[prost(int64, tag = "3")]
-    pub saved_at: Timestamp,
-    /// When the last job that stored no backup ended; 0 if a later job stored one.
-    #[prost(int64, tag = "4")]
-    pub failed_at: Timestamp,
-    /// What went wrong in the last job.
-    #[prost(string, tag = "5")]
-    pub error: String,
-}
-
-impl BackupRecord {
-    pub fn key(node_id: &str, volume: &str) -> String {
-        format!("{node_id}/{volume}")
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum VolumeJobKind {
@@ -147,6 +123,9 @@ pub struct VolumeJob {
     /// For a restore or a test: the id of the backup.
     #[prost(string, tag = "5")]
     pub backup: String,
+    /// The instant of that backup.
+    #[prost(int64, tag = "12")]
+    pub backup_at: Timestamp,
     /// For a restore from a copy instead of a backup.
     #[prost(message, optional, tag = "11")]
     pub copy: Option<CopyInstant>,
@@ -159,28 +138,9 @@ pub struct VolumeJob {
     pub phase: i32,
     #[prost(message, required, tag = "9")]
     pub status: VolumeJobStatus,
-    /// For a restore: the slots whose tasks use the volumes on the node, but have not run there. Nothing else keeps them on the node.
-    #[prost(message, repeated, tag = "10")]
-    pub held: Vec<HeldSlot>,
-}
-
-/// A slot of a service that stays on the node of a restore.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct HeldSlot {
-    #[prost(string, tag = "1")]
-    pub service_id: String,
-    #[prost(uint64, tag = "2")]
-    pub slot: u64,
 }
 
 impl VolumeJob {
-    /// Whether the slot is in [`Self::held`].
-    pub fn holds(&self, service_id: &str, slot: u64) -> bool {
-        self.held
-            .iter()
-            .any(|held| held.service_id == service_id && held.slot == slot)
-    }
-
     pub fn is_open(&self) -> bool {
         self.phase() < VolumeJobPhase::Done
     }
@@ -210,7 +170,7 @@ pub struct VolumeJobStatus {
     pub backup: String,
 }
 
-/// Replaces the target. Without a target, no backups are made and no volume is filled.
+/// Replaces the target. Without a target, no backups are made or restored.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetBackupTarget {
     #[prost(message, optional, tag = "1")]
@@ -254,9 +214,9 @@ pub struct VolumeJobItem {
     pub job: VolumeJob,
     #[prost(string, tag = "2")]
     pub node_name: String,
-    /// For a backup: the volumes under whose names other nodes may have other data.
-    #[prost(string, repeated, tag = "7")]
-    pub per_node: Vec<String>,
+    /// For a prune: the ids of the recorded backups, which must stay.
+    #[prost(string, repeated, tag = "8")]
+    pub recorded: Vec<String>,
     /// For a backup: the label `skep.volume.before`, by service id.
     #[prost(btree_map = "string, string", tag = "4")]
     pub before: BTreeMap<String, String>,
@@ -266,26 +226,4 @@ pub struct VolumeJobItem {
     /// For a restore: all tasks that use the volumes have stopped, and no new task gets this node.
     #[prost(bool, tag = "6")]
     pub may_swap: bool,
-}
-
-/// The volumes that a node fills from their backups, if they are empty, before it creates a task's container.
-#[derive(Clone, PartialEq, Message)]
-pub struct FillItem {
-    #[prost(string, tag = "1")]
-    pub task_id: String,
-    #[prost(message, repeated, tag = "2")]
-    pub volumes: Vec<Fill>,
-}
-
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct Fill {
-    #[prost(string, tag = "1")]
-    pub volume: String,
-    /// The writing task's volumes whose names stand for no other node's data. Another node's backup belongs to the task only if it has
-    /// one of them.
-    #[prost(string, repeated, tag = "4")]
-    pub unique: Vec<String>,
-    /// A task has run with the volume on this node. If the volume exists and is empty, its program has left it so.
-    #[prost(bool, tag = "3")]
-    pub was_used: bool,
 }

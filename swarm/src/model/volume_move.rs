@@ -143,25 +143,6 @@ pub struct MoveStatus {
     pub pass: u32,
 }
 
-/// Where a volume is. This record outlives the volume's tasks and services. So a service finds its data after it was scaled to 0, or
-/// after its stack was removed and deployed again.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct VolumeHome {
-    #[prost(string, tag = "1")]
-    pub volume: String,
-    #[prost(string, tag = "2")]
-    pub node_id: String,
-    /// The ids of the nodes that the volume has left.
-    #[prost(string, repeated, tag = "3")]
-    pub left: Vec<String>,
-    /// Tasks on other nodes use volumes of the same name. The name alone then does not say where a new service belongs.
-    #[prost(bool, tag = "4")]
-    pub has_namesakes: bool,
-    /// The names of the services that have run with the volume. If the volume was never moved, the record applies only to them.
-    #[prost(string, repeated, tag = "5")]
-    pub services: Vec<String>,
-}
-
 /// Stores all of the moves, or none.
 #[derive(Clone, PartialEq, Message)]
 pub struct StartMoves {
@@ -185,13 +166,6 @@ pub struct ReportMove {
     pub node_id: String,
     #[prost(message, required, tag = "3")]
     pub status: MoveStatus,
-}
-
-/// Removes a [`VolumeHome`], because the volume was removed.
-#[derive(Clone, PartialEq, Message)]
-pub struct ForgetVolume {
-    #[prost(string, tag = "1")]
-    pub volume: String,
 }
 
 /// The planner's step that takes a move to its next phase.

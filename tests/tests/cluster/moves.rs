@@ -19,7 +19,7 @@ use self::site::{Move, Step};
 /// The last test leaves a node off.
 pub fn tests() -> [suite::Test<Site>; 5] {
     [
-        ("backups_restore_and_fill_databases", backups::in_a_folder),
+        ("backups_restore_databases", backups::in_a_folder),
         ("copies_go_back_and_take_over", copies::copies),
         ("moves_databases_with_every_commit", plain),
         ("moves_fail_on_a_full_disk_and_the_service_goes_on", full_disk),

@@ -16,8 +16,8 @@ pub struct Backup {
     pub volumes: Vec<String>,
     /// The host name of the node that had the data.
     pub node: String,
-    /// The volumes under whose names other nodes may have had other data.
-    pub per_node: Vec<String>,
+    /// The identities of the volumes. Empty for a snapshot that was made by hand.
+    pub identities: Vec<Identity>,
     /// The id of the swarm that made the backup.
     pub swarm: String,
     /// The size of all files.
@@ -26,14 +26,44 @@ pub struct Backup {
     pub added_bytes: u64,
 }
 
+/// Which volume of a swarm a part of a backup is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    pub name: String,
+    pub id: String,
+    pub generation: u64,
+    /// The backup's number in its swarm.
+    pub backup_number: u64,
+    /// The slots that used the volume, as `SERVICE.SLOT`.
+    pub users: Vec<String>,
+}
+
+impl Identity {
+    /// `ID:GENERATION:NUMBER:USERS:NAME`. Users are joined by `+`, because restic separates tags by commas.
+    pub(super) fn encode(&self) -> String {
+        let users = self.users.join("+");
+        format!(
+            "{}:{}:{}:{users}:{}",
+            self.id, self.generation, self.backup_number, self.name
+        )
+    }
+
+    pub(super) fn decode(text: &str) -> Option<Identity> {
+        let mut fields = text.splitn(5, ':');
+        Some(Identity {
+            id: fields.next()?.to_string(),
+            generation: fields.next()?.parse().ok()?,
+            backup_number: fields.next()?.parse().ok()?,
+            users: fields.next()?.split_terminator('+').map(str::to_string).collect(),
+            name: fields.next()?.to_string(),
+        })
+    }
+}
+
 impl Backup {
-    /// Whether this is a backup of the data that `node` has under the volume's name.
-    ///
-    /// `unique` lists the volumes of the same task whose names stand for no other node's data. One such volume shows that another
-    /// node's backup belongs to the task. The task then gets its other volumes from that backup too, so that all are from one instant.
-    pub fn is_of(&self, volume: &str, node: &str, unique: &[String]) -> bool {
-        let has_alone = |name: &String| self.volumes.contains(name) && !self.per_node.contains(name);
-        self.volumes.iter().any(|name| name == volume) && (self.node == node || unique.iter().any(has_alone))
+    /// Whether the backup has the volume with this id.
+    pub fn has(&self, volume_id: &str) -> bool {
+        self.identities.iter().any(|identity| identity.id == volume_id)
     }
 
     /// The beginning of the id, as restic shows it.
@@ -85,21 +115,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unique_volume_claims_the_backup_of_another_node() {
-        let names = |names: &[&str]| Vec::from_iter(names.iter().map(ToString::to_string));
-        let backup = Backup {
-            volumes: names(&["data", "log"]),
-            per_node: names(&["log"]),
-            node: "node1".to_string(),
-            ..Backup::default()
-        };
-        let found = |node: &str, unique: &[&str]| {
-            ["data", "log", "other"].map(|volume| backup.is_of(volume, node, &names(unique)))
-        };
-        assert_eq!(found("node1", &[]), [true, true, false]);
-        assert_eq!(found("node2", &["data"]), [true, true, false]);
-        // Another task gets nothing, even in a new swarm that knows only one volume `log`.
-        assert_eq!(found("node2", &["other", "log"]), [false; 3]);
-        assert_eq!(found("node2", &[]), [false; 3]);
+    fn an_identity_survives_its_tag() {
+        for users in [vec![], vec!["db.1".to_string(), "dump.1".to_string()]] {
+            let identity = Identity {
+                name: "/srv/a:b".to_string(),
+                id: "id".to_string(),
+                generation: 7,
+                backup_number: 3,
+                users,
+            };
+            assert_eq!(Identity::decode(&identity.encode()), Some(identity));
+        }
+        assert_eq!(Identity::decode("id:7"), None);
     }
 }

@@ -24,7 +24,7 @@ use rustic_core::{
 };
 use serde_json::json;
 
-use super::record::{Activity, Backup, Part, path_of, volume_at};
+use super::record::{Activity, Backup, Identity, Part, path_of, volume_at};
 use super::retention::expired;
 use super::sink::Sink;
 use super::source::{self, Item};
@@ -35,8 +35,8 @@ use crate::error::Error;
 
 /// Snapshots without this tag are not Skep's.
 const SWARM_TAG: &str = "skep-swarm=";
-/// A snapshot has this tag for each volume in [`Backup::per_node`].
-const PER_NODE_TAG: &str = "skep-per-node=";
+/// A snapshot has this tag for each of [`Backup::identities`].
+const VOLUME_TAG: &str = "skep-volume=";
 
 /// restic stores the mode as Go's `fs.FileMode`. These are the bits for setuid, setgid and sticky in Linux and in Go.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
@@ -150,8 +150,8 @@ impl Repository {
             ..SnapshotFile::default()
         };
         snapshot.tags.add(format!("{SWARM_TAG}{}", wanted.swarm));
-        for volume in &wanted.per_node {
-            snapshot.tags.add(format!("{PER_NODE_TAG}{volume}"));
+        for identity in &wanted.identities {
+            snapshot.tags.add(format!("{VOLUME_TAG}{}", identity.encode()));
         }
         let mut options = BackupOptions::default();
         // Size and time stamp do not show every change of a database's file. So all files are read.
@@ -186,8 +186,9 @@ impl Repository {
     }
 
     /// Removes the expired backups of `swarm`, and returns their number. Data that no backup needs is marked, and a call that comes at
-    /// least 23 hours later deletes it. No backup may be made meanwhile. `now` is in nanoseconds since 1970.
-    pub fn prune(self, swarm: &str, now: i64) -> Result<usize, Error> {
+    /// least 23 hours later deletes it. No backup may be made meanwhile. `now` is in nanoseconds since 1970. The backups with
+    /// the ids in `keep` never expire.
+    pub fn prune(self, swarm: &str, now: i64, keep: &[String]) -> Result<usize, Error> {
         // An expired backup may be the last one that can be restored.
         if let Some(pack) = self.hide_damaged_packs()?.first() {
             return Err(Error::Backup(format!(
@@ -198,7 +199,8 @@ impl Repository {
         }
         let snapshots = self.shared.check(self.inner.get_all_snapshots())?;
         let backups: Vec<Backup> = snapshots.iter().filter_map(backup_of).collect();
-        let old = expired(&backups, swarm, now);
+        let mut old = expired(&backups, swarm, now);
+        old.retain(|backup| !keep.contains(&backup.id));
         let is_old = |snapshot: &&SnapshotFile| {
             old.iter()
                 .any(|backup| backup.id == snapshot.id.to_hex().as_str())
@@ -264,17 +266,17 @@ fn backup_of(snapshot: &SnapshotFile) -> Option<Backup> {
         .paths
         .iter()
         .map(|path| volume_at(path).map(str::to_string));
-    let per_node = snapshot
+    let identities = snapshot
         .tags
         .iter()
-        .filter_map(|tag| tag.strip_prefix(PER_NODE_TAG));
+        .filter_map(|tag| Identity::decode(tag.strip_prefix(VOLUME_TAG)?));
     let summary = snapshot.summary.as_ref();
     Some(Backup {
         id: snapshot.id.to_hex().to_string(),
         at: snapshot.time.timestamp().as_nanosecond().try_into().ok()?,
         volumes: volumes.collect::<Option<_>>()?,
         node: snapshot.hostname.clone(),
-        per_node: per_node.map(str::to_string).collect(),
+        identities: identities.collect(),
         swarm: swarm.to_string(),
         bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
         added_bytes: summary.map_or(0, |summary| summary.data_added_packed),

@@ -35,13 +35,10 @@ pub fn expired<'a>(backups: &'a [Backup], swarm: &str, now: i64) -> Vec<&'a Back
     old.sort_by_key(|backup| std::cmp::Reverse(backup.at));
     let mut histories: BTreeMap<(&str, &str), Vec<&Backup>> = BTreeMap::new();
     for backup in &old {
-        for volume in &backup.volumes {
-            let node = if backup.per_node.contains(volume) {
-                &backup.node
-            } else {
-                ""
-            };
-            histories.entry((volume, node)).or_default().push(backup);
+        for name in &backup.volumes {
+            let identity = backup.identities.iter().find(|identity| identity.name == *name);
+            let id = identity.map_or("", |identity| &identity.id);
+            histories.entry((name, id)).or_default().push(backup);
         }
     }
     let mut kept = BTreeSet::new();
@@ -59,6 +56,7 @@ pub fn expired<'a>(backups: &'a [Backup], swarm: &str, now: i64) -> Vec<&'a Back
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backups::record::Identity;
 
     /// Saturday, 26 December 2026, at noon.
     const NOW: i64 = 20_813 * DAY + DAY / 2;
@@ -94,7 +92,11 @@ mod tests {
         let mut all = [0, 1, 72, 73, 74, 75, 76, -9000].map(|hours| backup(hours, &["db"]));
         all[4].swarm = "theirs".to_string();
         all[5].volumes.push("removed".to_string());
-        (all[6].per_node, all[6].node) = (vec!["db".to_string()], "node2".to_string());
+        all[6].identities.push(Identity {
+            name: "db".to_string(),
+            id: "another volume of that name".to_string(),
+            ..Identity::default()
+        });
         assert_eq!(expired(&all, "ours", NOW), [&all[3]]);
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use skep_volume::Error;
-use skep_volume::backups::{Backup, FolderStorage, Part, Repository, Storage};
+use skep_volume::backups::{Backup, FolderStorage, Identity, Part, Repository, Storage};
 
 use crate::disk::{Disk, EXT4, assert_same, list, sh};
 use crate::kinds::EVERYTHING;
@@ -50,7 +50,12 @@ fn at_time(at: i64) -> Backup {
     Backup {
         at,
         node: "node1".to_string(),
-        per_node: vec!["db".to_string()],
+        identities: vec![Identity {
+            name: "db".to_string(),
+            id: "id".to_string(),
+            users: vec!["db.1".to_string()],
+            ..Identity::default()
+        }],
         swarm: "ours".to_string(),
         ..Backup::default()
     }
@@ -88,7 +93,7 @@ fn skep_and_restic_restore_everything(site: &Site) {
         "truncate -s 3M sparse; echo end >> sparse; echo order > dir.txt",
     );
     let backup = site.save(DAY).unwrap();
-    assert_eq!(backup.per_node, ["db"]);
+    assert_eq!(backup.identities, at_time(DAY).identities);
     assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&backup));
     site.open().fetch(&backup.id, &parts(target), 0).unwrap();
     assert_same(source, &site.disk.target_after_power_cut());
@@ -199,8 +204,10 @@ fn pruning_keeps_what_the_other_backups_need(site: &Site) {
         site.save(at).unwrap()
     };
     let [_, _, last] = [DAY, DAY + 1, DAY + 2].map(save);
-    assert_eq!(site.open().prune("theirs", 9 * DAY), Ok(0));
-    assert_eq!(site.open().prune("ours", 9 * DAY), Ok(2));
+    assert_eq!(site.open().prune("theirs", 9 * DAY, &[]), Ok(0));
+    let oldest = site.open().backups().unwrap().remove(0).id;
+    assert_eq!(site.open().prune("ours", 9 * DAY, &[oldest]), Ok(1));
+    assert_eq!(site.open().prune("ours", 9 * DAY, &[]), Ok(1));
     assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&last));
     site.open().fetch(&last.id, &parts(&site.disk.target), 0).unwrap();
     site.disk.assert_copied();
@@ -213,7 +220,7 @@ fn only_an_empty_snapshot_is_ignored(site: &Site) {
     let name = "ab".repeat(32);
     sh(&site.place, &format!("touch snapshots/{name}"));
     assert_eq!(site.open().backups().unwrap(), std::slice::from_ref(&backup));
-    assert_eq!(site.open().prune("ours", 9 * DAY), Ok(0));
+    assert_eq!(site.open().prune("ours", 9 * DAY, &[]), Ok(0));
     site.open()
         .fetch(&backup.id, &parts(&site.disk.target), 0)
         .unwrap();
@@ -226,7 +233,7 @@ fn only_an_empty_snapshot_is_ignored(site: &Site) {
     );
     let error = site.open().backups().unwrap_err().to_string();
     assert!(error.contains(&name[..8]), "{error}");
-    site.open().prune("ours", 9 * DAY).unwrap_err();
+    site.open().prune("ours", 9 * DAY, &[]).unwrap_err();
 }
 
 fn a_backup_does_not_depend_on_damaged_packs(site: &Site, damage: &str) {
@@ -250,11 +257,11 @@ fn a_backup_does_not_depend_on_damaged_packs(site: &Site, damage: &str) {
     fetch(&second).unwrap();
     site.disk.assert_copied();
 
-    let error = site.open().prune("ours", 9 * DAY).unwrap_err().to_string();
+    let error = site.open().prune("ours", 9 * DAY, &[]).unwrap_err().to_string();
     assert!(error.contains("restic rebuild-index"), "{error}");
     assert_eq!(site.open().backups().unwrap().len(), 2);
     sh(source, &format!("{RESTIC} rebuild-index"));
-    assert_eq!(site.open().prune("ours", 9 * DAY), Ok(1));
+    assert_eq!(site.open().prune("ours", 9 * DAY, &[]), Ok(1));
     fetch(&second).unwrap();
     site.disk.assert_copied();
 }

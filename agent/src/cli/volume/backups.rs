@@ -1,6 +1,6 @@
 //! `skep volume backup`, `backups`, `restore` and `test`. Chooses the backup for a time, and says what a restore will do.
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
@@ -14,6 +14,9 @@ use crate::cli::migrate::confirm;
 use crate::cli::show::table;
 use crate::cli::stats::bytes;
 use crate::copies::requests::{Nearest, Request as CopyRequest};
+
+/// A backup may be this far ahead of this host's clock.
+const MAX_CLOCK_SKEW_S: i64 = 300;
 
 #[derive(Debug, clap::Args)]
 pub struct Which {
@@ -90,6 +93,47 @@ pub fn shown(backups: Vec<Backup>) -> String {
     shown.to_string()
 }
 
+/// The backup whose id begins with this text.
+pub fn with_id<'a>(backups: &'a [Backup], id: &str) -> anyhow::Result<Option<&'a Backup>> {
+    let mut found = backups.iter().filter(|backup| backup.id.starts_with(id));
+    let first = found.next();
+    ensure!(
+        found.next().is_none(),
+        "the ids of several backups begin with {id:?}"
+    );
+    Ok(first)
+}
+
+/// The backups of the volume with this id, oldest first. Another swarm's count only from before this swarm saved the volume, so a
+/// restore drill's do not. Backups from the future never count.
+pub fn of_volume<'a>(oldest_first: &'a [Backup], id: &str, swarm: &str) -> Vec<&'a Backup> {
+    let limit = (Timestamp::now().as_second() + MAX_CLOCK_SKEW_S) * SECOND;
+    let mut own: Vec<&Backup> = oldest_first
+        .iter()
+        .filter(|backup| backup.has(id) && backup.at <= limit)
+        .collect();
+    let since = own
+        .iter()
+        .find(|backup| backup.swarm == swarm)
+        .map_or(i64::MAX, |backup| backup.at);
+    own.retain(|backup| backup.swarm == swarm || backup.at < since);
+    own
+}
+
+pub fn show(backup: &Backup, own_swarm: &str) {
+    let (id, when, old) = (backup.short_id(), local(backup.at), copies::since(backup.at));
+    let swarm = if backup.swarm == own_swarm {
+        ""
+    } else {
+        " in another swarm"
+    };
+    say!(
+        "Backup {id} of {when} ({old} old, {}) was made on {}{swarm}.",
+        bytes(backup.bytes),
+        backup.node
+    );
+}
+
 /// Finds and shows the backup. The site keeps only the volumes that the backup has.
 async fn find(which: &Which, choice: &Choice) -> anyhow::Result<(Site, Origin)> {
     let at = choice
@@ -100,41 +144,16 @@ async fn find(which: &Which, choice: &Choice) -> anyhow::Result<(Site, Origin)> 
     let (volume, mut site) = (which.volume(), which.site().await?);
     let backups = all(Some(volume)).await?;
     let found = match &choice.backup {
-        Some(id) => match backups
-            .iter()
-            .filter(|backup| backup.id.starts_with(id))
-            .collect::<Vec<_>>()
-            .as_slice()
-        {
-            [backup] => Some(*backup),
-            [] => None,
-            _ => bail!("the ids of several backups begin with {id:?}"),
-        },
-        None => nearest(
-            backups
-                .iter()
-                .filter(|backup| backup.is_of(volume, &site.node, &site.unique))
-                .collect(),
-            at,
-        ),
+        Some(id) => with_id(&backups, id)?,
+        None => nearest(of_volume(&backups, &site.id, &site.swarm), at),
     };
     let backup = found.with_context(|| {
         format!(
-            "{volume} on {} has no such backup: see 'skep volume backups'",
+            "{volume} on {} has no such backup. 'skep volume backups' also lists those of other volumes of that name: choose one with --backup",
             site.node
         )
     })?;
-    let (id, when, old) = (backup.short_id(), local(backup.at), copies::since(backup.at));
-    let swarm = if backup.swarm == site.swarm {
-        ""
-    } else {
-        " in another swarm"
-    };
-    say!(
-        "Backup {id} of {when} ({old} old, {}) was made on {}{swarm}.",
-        bytes(backup.bytes),
-        backup.node
-    );
+    show(backup, &site.swarm);
     if at.is_some_and(|at| backup.at > at) {
         say!("This is the oldest backup. It is newer than the time that you gave.");
     }
@@ -143,6 +162,7 @@ async fn find(which: &Which, choice: &Choice) -> anyhow::Result<(Site, Origin)> 
         site,
         Origin {
             backup: backup.id.clone(),
+            backup_at: backup.at,
             copy: None,
         },
     ))
@@ -278,6 +298,27 @@ mod tests {
         ];
         assert_eq!(times.map(chosen), [2, 1, 2, 2, 0]);
         assert!(parse_time("yesterday", &zone).is_err());
+    }
+
+    #[test]
+    fn drills_and_planted_backups_are_not_the_volumes() {
+        let backups = [
+            ("lost", "db", 1),
+            ("own", "db", 2),
+            ("own", "other", 3),
+            ("drill", "db", 4),
+            ("own", "db", i64::MAX),
+        ];
+        let backups = backups.map(|(swarm, id, at)| Backup {
+            at,
+            swarm: swarm.to_string(),
+            identities: vec![skep_volume::backups::Identity {
+                id: id.to_string(),
+                ..Default::default()
+            }],
+            ..Backup::default()
+        });
+        assert_eq!(of_volume(&backups, "db", "own"), [&backups[0], &backups[1]]);
     }
 
     #[test]

@@ -32,6 +32,8 @@ pub async fn all() -> anyhow::Result<Vec<JobRow>> {
 #[derive(Clone, Default)]
 pub struct Origin {
     pub backup: String,
+    /// The instant of that backup, in nanoseconds since 1970.
+    pub backup_at: i64,
     pub copy: Option<CopyInstant>,
 }
 
@@ -50,7 +52,15 @@ pub async fn run(
     };
     let mut has_failed = false;
     let id: String = loop {
-        let (node_id, volumes, Origin { backup, copy }) = (
+        let (
+            node_id,
+            volumes,
+            Origin {
+                backup,
+                backup_at,
+                copy,
+            },
+        ) = (
             site.map(|site| site.node_id.clone()),
             volumes.clone(),
             origin.clone(),
@@ -60,6 +70,7 @@ pub async fn run(
             node_id,
             volumes,
             backup,
+            backup_at,
             copy,
         })
         .await

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 
 use super::jobs::request;
+use crate::backups::recovery::NONE;
 use crate::backups::requests::{Found, Place, Request, Target};
 use crate::cli::migrate::hidden_answer;
 
@@ -32,8 +33,11 @@ pub struct TargetOptions {
     /// Make a new repository at the present location, because the old one is gone. The swarm forgets the key to the old one
     #[arg(long, requires = "location")]
     replace_lost: bool,
+    /// Take over the volumes of a lost swarm from its backups: that swarm's id, or none. Needed if the repository has such backups
+    #[arg(long, value_name = "SWARM")]
+    recover: Option<String>,
     /// Make no more backups, and forget the target's keys. The backups stay where they are
-    #[arg(long, conflicts_with_all = ["location", "schedule"])]
+    #[arg(long, conflicts_with_all = ["location", "schedule", "recover"])]
     off: bool,
 }
 
@@ -70,6 +74,7 @@ pub async fn run(options: TargetOptions) -> anyhow::Result<()> {
             password,
             is_password_new,
             schedule,
+            recover: options.recover.clone(),
         })
         .await?
         {
@@ -77,6 +82,13 @@ pub async fn run(options: TargetOptions) -> anyhow::Result<()> {
         }
     } else if let Some(schedule) = options.schedule {
         request::<()>(Request::SetSchedule(schedule)).await?;
+    }
+    if let Some(swarm) = options.recover.filter(|swarm| swarm != NONE) {
+        let lines: Vec<String> = request(Request::Recover(swarm)).await?;
+        say!(
+            "Each volume is restored when its service is deployed, unless a node still has it:\n  {}",
+            lines.join("\n  ")
+        );
     }
     say!("{}", shown(request(Request::Target).await?));
     Ok(())

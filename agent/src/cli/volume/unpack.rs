@@ -44,6 +44,14 @@ pub async fn run(options: UnpackOptions) -> anyhow::Result<()> {
         local(held.oldest_at),
         local(held.at)
     );
+    for marker in greeting.volumes.iter().map(|volume| &volume.marker) {
+        say!(
+            "{} is generation {} of volume {}.",
+            marker.name,
+            marker.generation,
+            marker.id
+        );
+    }
     let Some(target) = options.target else {
         return Ok(());
     };

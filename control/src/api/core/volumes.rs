@@ -10,6 +10,7 @@ use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::core::volume_backups::cover::Cover;
 use skep_swarm::core::volume_backups::due;
 use skep_swarm::core::volume_copies::cover::{self, Unit};
+use skep_swarm::core::volumes;
 use skep_swarm::model::stock::Stock;
 use skep_swarm::model::{MountKind, Node, SECOND, Task, TaskState, Timestamp};
 
@@ -43,15 +44,17 @@ pub fn rows(
                 && of.has_part(&node.id)
                 && of.volumes.iter().any(|volume| volume == name)
         });
-        let record = due::record(state, &node.id, name);
-        let saved = record.filter(|record| record.saved_at != 0 && !is_elsewhere(volume));
+        let record = volumes::record(state, &node.id, name);
+        let saved = record
+            .and_then(|record| record.backup.as_ref())
+            .filter(|_| !is_elsewhere(volume));
         let unit = units
             .iter()
             .find(|unit| unit.volumes.iter().any(|volume| volume == name));
         json!({
             "copy": copy(state, unit.filter(|_| !is_elsewhere(volume))),
-            "backup_at": saved.map(|record| record.saved_at / 1_000_000_000),
-            "backup_error": record.map(|record| &record.error).filter(|error| !error.is_empty()),
+            "backup_at": saved.map(|backup| backup.at / SECOND),
+            "backup_error": record.map(|record| &record.backup_error).filter(|error| !error.is_empty()),
             "not_covered": not_covered(state, &cover, volume),
             "node": node_name(node),
             "name": name,

@@ -101,13 +101,15 @@ impl<'a> Asked<'a> {
 
     /// On the node that `node` names, or on the only one that has it.
     async fn remove(&self, name: &str, query: &Query, uid: Option<u32>) -> Answer {
-        let home = self.state.volume_homes.get(name).map(|home| &home.node_id);
+        let records = || skep_swarm::core::volumes::named(self.state, name);
         let kept = failover::left_behind(self.state)
             .find(|(kept, _)| *kept == name)
             .map(|(_, of)| &of.from);
-        if let Some(node_id) = home.or(kept).filter(|_| query.flag("forget")) {
-            self.forget(name).await?;
-            return ok(&json!({"node": self.state.name_of_node(node_id)}));
+        let mut hosts: Vec<&str> = records().map(|record| record.hostname.as_str()).collect();
+        hosts.extend(kept.map(|node_id| self.state.name_of_node(node_id)));
+        if query.flag("forget") && !hosts.is_empty() {
+            self.forget(name, "").await?;
+            return ok(&json!({"node": hosts.join(", ")}));
         }
         if query.flag("forget") {
             return Err(fail(
@@ -137,8 +139,8 @@ impl<'a> Asked<'a> {
         let (status, body) = self.ask(node, Method::DELETE, &path(name)?).await?;
         if status.is_success() {
             self.api.events.tell(volumes::removal(node, name, uid, now()));
-            if [home, kept].contains(&Some(&node.id)) {
-                self.forget(name).await?;
+            if kept == Some(&node.id) || records().any(|record| record.node_id == node.id) {
+                self.forget(name, &node.id).await?;
             }
             return ok(&json!({"node": node_name(node)}));
         }
@@ -150,10 +152,11 @@ impl<'a> Asked<'a> {
         Err(fail(status, format!("node {}: {reason}", node_name(node))))
     }
 
-    /// Removes the record of where the volume is.
-    async fn forget(&self, name: &str) -> Result<(), ApiError> {
+    /// Removes the volume's record on this node, or on all nodes if `node_id` is empty.
+    async fn forget(&self, name: &str, node_id: &str) -> Result<(), ApiError> {
         let change = Change::ForgetVolume(ForgetVolume {
             volume: name.to_string(),
+            node_id: node_id.to_string(),
         });
         manager(self.api.daemon.membership())?.propose(change).await?;
         Ok(())

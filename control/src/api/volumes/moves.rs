@@ -7,6 +7,7 @@ use hyper::body::Incoming;
 use serde::{Deserialize, Serialize};
 use skep_swarm::core::moves::Users;
 use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::core::volumes;
 use skep_swarm::model::id::object_id;
 use skep_swarm::model::{CancelMove, Change, Node, NodeState, StartMoves, VolumeMove};
 
@@ -123,9 +124,8 @@ async fn source_of<'a>(asked: &Asked<'a>, volume: &str) -> Result<&'a Node, ApiE
     let is_used = |node: &&Node| Users::on(state, &node.id).volumes().contains(volume);
     let mut nodes: Vec<&Node> = nodes.filter(is_used).collect();
     if nodes.is_empty() {
-        let home = state.volume_homes.get(volume).filter(|home| !home.has_namesakes);
-        nodes = match home.and_then(|home| state.nodes.get(&home.node_id)) {
-            Some(node) => vec![&**node],
+        nodes = match volumes::only_node(state, volume) {
+            Some(node) => vec![node],
             None if volume.starts_with('/') => {
                 let text = format!("no task uses {volume} and names it in the label skep.volume.folders");
                 return Err(fail(StatusCode::NOT_FOUND, text));

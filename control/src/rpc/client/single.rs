@@ -154,6 +154,15 @@ impl NodeClient {
         accepted(applied.await?).map(|_| ())
     }
 
+    /// Reports this node's volumes; `node_id` is replaced by the certificate's. The report may be repeated.
+    pub async fn report_volumes(&self, report: ReportVolumes) -> Result<(), ClientError> {
+        let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {
+            let reply = ControlClient::new(channel).report_volumes(request).await?;
+            Ok(reply.into_inner().applied)
+        });
+        accepted(applied.await?).map(|_| ())
+    }
+
     /// Reports this node's part in a copy of volumes; `node_id` is replaced by the certificate's. The report may be repeated.
     pub async fn report_copy(&self, report: ReportCopy) -> Result<(), ClientError> {
         let applied = self.call(CALL_TIMEOUT, report, |channel, request| async {

@@ -2,6 +2,7 @@
 //! standalone containers, and reports about moves and backups. Refuses commands that the leader's version of Skep does not know.
 
 use prost::Message;
+use skep_swarm::core::state::By;
 use skep_swarm::model::*;
 use tonic::{Request, Response, Status};
 
@@ -134,6 +135,36 @@ impl Control for Desk {
             return Err(Status::not_found("this node has no such job"));
         }
         self.propose_for(Change::ReportVolumeJob(report)).await
+    }
+
+    async fn report_volumes(
+        &self,
+        request: Request<ReportVolumes>,
+    ) -> Result<Response<ProposeReply>, Status> {
+        let node_id = caller(&request)?.node_id;
+        let mut report = ReportVolumes {
+            node_id,
+            ..request.into_inner()
+        };
+        // Only what concerns the swarm's volumes may add to the log.
+        let state = self.group.state().borrow().clone();
+        report.markers.retain(|marker| {
+            state
+                .volumes
+                .get(&marker.id)
+                .is_some_and(|known| known.name == marker.name)
+        });
+        report
+            .statuses
+            .retain(|status| state.volumes.contains_key(&status.id));
+        let is_known = state.volumes.count(By::Node, &report.node_id) > 0
+            || state.volume_scans.contains_key(&report.node_id);
+        if !is_known && report.markers.is_empty() {
+            return Ok(Response::new(ProposeReply {
+                applied: Some(Applied::default()),
+            }));
+        }
+        self.propose_for(Change::ReportVolumes(report)).await
     }
 
     async fn report_copy(&self, request: Request<ReportCopy>) -> Result<Response<ProposeReply>, Status> {

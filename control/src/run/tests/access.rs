@@ -46,6 +46,7 @@ const SERVED: &[(&str, &str)] = &[
     ("Control/UpdateAttachment", "---++++--++-"),
     ("Control/ReportMove", "---++++--++-"),
     ("Control/ReportVolumeJob", "---++++--++-"),
+    ("Control/ReportVolumes", "---++++--++-"),
     ("Control/ReportCopy", "---++++--++-"),
     ("Control/ReportLease", "---++++--++-"),
     ("Ca/GetRoot", "+--++++-+++-"),

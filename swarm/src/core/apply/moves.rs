@@ -1,11 +1,13 @@
-//! Stores moves of volumes, their phases and the reports of their nodes. Records where moved volumes are. `core/plan/moves.rs` makes
+//! Stores moves of volumes, their phases and the reports of their nodes. `core/plan/moves.rs` makes
 //! the decisions. This file checks again that no writer is left before the last pass, and that the copy is complete before it counts.
 
 use std::sync::Arc;
 
 use super::entry::{Answer, At};
+use super::volume_records::generation::{ensure, issue, relocate, update};
 use crate::core::refusal::{blocked, invalid, not_found};
 use crate::core::state::*;
+use crate::core::volume_copies::failover::has_source;
 use crate::core::volumes;
 use crate::model::*;
 
@@ -15,8 +17,11 @@ const HISTORY: usize = 32;
 pub fn start(state: &mut ClusterState, at: At, c: &StartMoves) -> Answer {
     let mut moves = state.volume_moves.clone();
     for asked in &c.moves {
-        if let Some(id) = [&asked.from, &asked.to]
+        // A copy outlives its source.
+        let source = Some(&asked.from).filter(|_| asked.copy.is_none());
+        if let Some(id) = source
             .into_iter()
+            .chain([&asked.to])
             .find(|id| !state.nodes.contains_key(*id))
         {
             return Err(not_found("node", id));
@@ -64,14 +69,14 @@ pub fn start(state: &mut ClusterState, at: At, c: &StartMoves) -> Answer {
         moves.remove(&old.id);
     }
     state.volume_moves = moves;
-    for asked in c.moves.iter().filter(|asked| asked.copy.is_some()) {
-        hold(state, asked);
+    for asked in &c.moves {
+        ensure(state, at, &asked.from, &asked.volumes);
     }
     Ok(Applied::default())
 }
 
 fn check_failover(state: &ClusterState, asked: &VolumeMove, instant: &CopyInstant) -> Result<(), Refused> {
-    if state.may_run(&asked.from) {
+    if has_source(state, &asked.from, &asked.volumes) {
         return Err(blocked(format!(
             "{} is not down any more",
             state.name_of_node(&asked.from)
@@ -165,15 +170,12 @@ pub fn advance(state: &mut ClusterState, at: At, step: &AdvanceMove) {
     let mut of = VolumeMove::clone(&known);
     match (known.phase(), step.phase()) {
         (_, MovePhase::Failed) => return fail(state, at, &step.id, &step.error),
-        (MovePhase::Waiting, MovePhase::Copying) | (MovePhase::Copying, MovePhase::Stopping) => {
-            hold(state, &of)
-        }
+        (MovePhase::Waiting, MovePhase::Copying) | (MovePhase::Copying, MovePhase::Stopping) => {}
         (MovePhase::Stopping, MovePhase::Sending) if volumes::writers(state, &known).next().is_none() => {
             of.stopped_at = at.now;
         }
         (MovePhase::Sending, MovePhase::Moved) if known.target.is_complete => {
             of.decided_at = at.now;
-            hold(state, &of);
             switch(state, at, &of);
         }
         _ => return,
@@ -183,51 +185,8 @@ pub fn advance(state: &mut ClusterState, at: At, step: &AdvanceMove) {
     state.volume_moves.insert(step.id.clone(), Arc::new(of));
 }
 
-/// The tasks, including ended ones, whose data is in the source's volumes.
-fn tasks_of(state: &ClusterState, of: &VolumeMove) -> Vec<Arc<Task>> {
-    let tasks = state.tasks.values().filter(|task| !task.preassigned);
-    let here = tasks.filter(|task| *volumes::node_with_data(task) == of.from);
-    here.filter(|task| volumes::uses(state, task, &of.volumes))
-        .cloned()
-        .collect()
-}
-
-/// Records where the volumes are, so that waiting tasks and future services find their data.
-fn hold(state: &mut ClusterState, of: &VolumeMove) {
-    for volume in &of.volumes {
-        let home = VolumeHome {
-            volume: volume.clone(),
-            node_id: of.from.clone(),
-            has_namesakes: has_namesakes(state, of, volume),
-            ..VolumeHome::default()
-        };
-        state.volume_homes.entry(volume.clone()).or_insert(Arc::new(home));
-    }
-    // A task that has waited for a node since before the move learns only now where its data is.
-    let is_adrift = |task: &&Arc<Task>| task.volume_node.is_empty() && task.node_id.is_empty();
-    let adrift = state.tasks.values().filter(is_adrift);
-    let found: Vec<(String, String)> = adrift
-        .filter_map(|task| Some((task.id.clone(), volumes::home_of(state, task)?.clone())))
-        .collect();
-    for (id, home) in found {
-        if let Some(mut task) = state.tasks.edit(&id) {
-            task.volume_node = home;
-        }
-    }
-}
-
-fn has_namesakes(state: &ClusterState, of: &VolumeMove, volume: &str) -> bool {
-    let mut elsewhere = state
-        .tasks
-        .values()
-        .filter(|task| volumes::is_live(task) && task.node_id != of.from);
-    elsewhere.any(|task| volumes::of_task(state, task).contains(volume))
-}
-
 /// From now on, the volumes are on the target.
 fn switch(state: &mut ClusterState, at: At, of: &VolumeMove) {
-    let tasks = tasks_of(state, of);
-    let is_used = !tasks.is_empty();
     state
         .volume_copies
         .retain(|_, copy| !copy.covers(&of.from, &of.volumes));
@@ -238,59 +197,12 @@ fn switch(state: &mut ClusterState, at: At, of: &VolumeMove) {
     {
         Arc::make_mut(lease).is_lost = true;
     }
-    for task in tasks {
-        let mut task = Task::clone(&task);
-        task.volume_node.clone_from(&of.to);
-        // A task that has yet to run will tell by its own node where its data is.
-        task.is_data_moved = task.ran_at != 0;
-        at.touch(&mut task.meta);
-        state.tasks.insert(task.id.clone(), Arc::new(task));
-    }
-    for volume in &of.volumes {
-        let has_namesakes = has_namesakes(state, of, volume);
-        let nodes = &state.nodes;
-        if let Some(home) = state.volume_homes.get_mut(volume).map(Arc::make_mut) {
-            home.left
-                .retain(|id| *id != of.to && *id != of.from && nodes.contains_key(id));
-            home.left.push(of.from.clone());
-            home.node_id.clone_from(&of.to);
-            // Without tasks, nothing shows that this is the volume that counts.
-            home.has_namesakes = has_namesakes || home.has_namesakes && !is_used;
-        }
-    }
-}
-
-/// Records where the volumes of a task are that has begun to run. If a volume of the same name is recorded elsewhere, that name now
-/// stands for several volumes.
-pub fn note_run(state: &mut ClusterState, task: &Task) {
-    let own = volumes::own_of(state, task);
-    for volume in volumes::of_task(state, task) {
-        let is_own = own.contains(&volume) && task.job_iteration.is_none();
-        let known = state.volume_homes.get(&volume);
-        let mut home = match known.filter(|home| state.nodes.contains_key(&home.node_id)) {
-            Some(home) => VolumeHome::clone(home),
-            None if is_own => VolumeHome {
-                volume: volume.clone(),
-                node_id: task.node_id.clone(),
-                ..VolumeHome::default()
-            },
-            None => continue,
+    ensure(state, at, &of.from, &of.volumes);
+    for name in &of.volumes {
+        let Some(id) = volumes::record(state, &of.from, name).map(|record| record.id.clone()) else {
+            continue;
         };
-        if home.node_id != task.node_id {
-            home.has_namesakes = true;
-            home.left.retain(|id| *id != task.node_id);
-        } else if is_own && !home.services.contains(&task.service.name) {
-            home.services.push(task.service.name.clone());
-        }
-        state.volume_homes.insert(volume, Arc::new(home));
+        update(state, &id, |record| issue(record, at, VolumeSource::Existing));
+        relocate(state, at, &id, &of.to);
     }
-}
-
-pub fn forget(state: &mut ClusterState, c: &ForgetVolume) -> Answer {
-    state.volume_homes.remove(&c.volume);
-    let failovers = state.volume_moves.values_mut().filter(|of| of.copy.is_some());
-    for of in failovers.filter(|of| of.source.kept.contains(&c.volume)) {
-        Arc::make_mut(of).source.kept.retain(|name| *name != c.volume);
-    }
-    Ok(Applied::default())
 }

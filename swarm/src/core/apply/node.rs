@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::entry::{Answer, At, in_sequence};
-use super::{join_token, probe_key, retire};
+use super::{join_token, probe_key, retire, volume_records};
 use crate::core::newest::newest;
 use crate::core::refusal::{blocked, duplicate, invalid, not_found};
 use crate::core::state::{By, ClusterState, REST, Rested};
@@ -254,9 +254,10 @@ pub fn remove(state: &mut ClusterState, at: At, c: &RemoveNode) -> Answer {
     if let Some(reason) = failover::obstacle_to_removal(state, &c.id) {
         return Err(blocked(reason));
     }
-    let had_session = node.had_session;
+    let node = node.clone();
     state.nodes.remove(&c.id);
-    if had_session {
+    volume_records::reports::node_removed(state, at, &node);
+    if node.had_session {
         probe_key::expose(state);
     }
     let orphans: Vec<String> = state.tasks.by(By::Node, &c.id).map(|t| t.id.clone()).collect();

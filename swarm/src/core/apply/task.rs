@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::entry::{Answer, At};
+use super::volume_records::tasks as bind;
 use super::{cron, moves, retire, service};
 use crate::core::address::AddressBook;
 use crate::core::gateway::bindings;
 use crate::core::gateway::is_gateway_task;
 use crate::core::placement;
 use crate::core::state::*;
+use crate::core::volume_records::placement::DataPlacement;
 use crate::core::volumes::{self, node_with_data};
 use crate::model::*;
 
@@ -102,6 +104,7 @@ pub fn plan(state: &mut ClusterState, at: At, c: &PlanTasks) -> Answer {
                 // The step may have changed where the slots have their data.
                 round = None;
             }
+            TaskAction::RecoverVolume(id) => bind::recover_volume(state, at, id),
             TaskAction::Connect(step) => {
                 let round = round.get_or_insert_with(|| Round::read(state, at));
                 connect(state, at, step, &mut round.book);
@@ -232,11 +235,7 @@ fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round
         .annotations
         .get_or_insert_with(|| task.service.clone());
     task.service.share_with(first);
-    if !state.nodes.contains_key(&task.volume_node)
-        && let Some(home) = volumes::home_of(state, &task)
-    {
-        task.volume_node.clone_from(home);
-    }
+    bind::created(state, &mut task);
     state.tasks.insert(step.id.clone(), Arc::new(task));
     allocate(state, at, &step.id, &mut round.book);
 }
@@ -340,8 +339,9 @@ fn assign(state: &mut ClusterState, at: At, step: &AssignTask) {
         .nodes
         .get(&step.node_id)
         .is_some_and(|n| n.state() == NodeState::Ready && n.spec.availability() == Availability::Active);
-    let bars = state.tasks.get(&step.id).map(|task| volumes::bars(state, task));
-    let fit = fit && !bars.iter().flatten().any(|bar| bar.node_id == step.node_id);
+    // An earlier step of the same plan may have placed a volume that this task shares.
+    let task = state.tasks.get(&step.id);
+    let fit = fit && task.is_some_and(|task| DataPlacement::of(state, task).allows(&step.node_id));
     let Some(mut task) = state.tasks.edit(&step.id) else {
         return;
     };
@@ -355,6 +355,8 @@ fn assign(state: &mut ClusterState, at: At, step: &AssignTask) {
     let message = if task.preassigned { CONFIRMED } else { ASSIGNED };
     task.status = status(at, TaskState::Assigned, message);
     at.touch(&mut task.meta);
+    drop(task);
+    bind::assigned(state, at, &step.id);
 }
 
 fn explain(state: &mut ClusterState, at: At, step: &ExplainTask) {
@@ -427,9 +429,7 @@ pub fn report(state: &mut ClusterState, at: At, c: &ReportTasks) -> Answer {
         if told.state == TaskState::Running as i32 && task.ran_at == 0 {
             task.ran_at = at.now;
             task.is_data_elsewhere = is_data_elsewhere && volumes::may_be_elsewhere(state, &task);
-            if !task.is_data_elsewhere {
-                moves::note_run(state, &task);
-            }
+            bind::running(state, at, &task);
         }
         // Stopping an unhealthy task may take long, so the task counts as failed from the moment it became unhealthy.
         let has_failed = has_ended(&task) || task.status.unhealthy;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use super::entry::{Answer, At};
+use super::volume_records::generation::{ensure, issue, issue_from_backup, update};
 use crate::core::refusal::{blocked, invalid, not_found};
 use crate::core::state::ClusterState;
-use crate::core::volume_backups::due::busy;
+use crate::core::volume_backups::due::{busy, not_in_place};
 use crate::core::volumes;
 use crate::model::*;
 
@@ -23,15 +24,15 @@ pub fn set_target(state: &mut ClusterState, at: At, c: &SetBackupTarget) -> Answ
     let old = state.backup_target.clone().filter(is_same);
     if old.is_none() {
         fail_all(state, at, VolumeJobPhase::Working, "the target has changed");
-        state.backup_records.clear();
     }
-    // New keys may mend what has failed, so the next backups need not wait.
-    for record in state
-        .backup_records
-        .values_mut()
-        .filter(|record| record.failed_at != 0)
-    {
-        Arc::make_mut(record).failed_at = 0;
+    for id in state.volumes.keys().cloned().collect::<Vec<_>>() {
+        update(state, &id, |record| {
+            // New keys may fix what has failed, so the next backups need not wait.
+            record.backup_failed_at = 0;
+            if old.is_none() {
+                forget_backups(record);
+            }
+        });
     }
     state.backup_target = c.target.clone().map(|new| {
         Arc::new(BackupTarget {
@@ -42,6 +43,16 @@ pub fn set_target(state: &mut ClusterState, at: At, c: &SetBackupTarget) -> Answ
         })
     });
     Ok(Applied::default())
+}
+
+fn forget_backups(record: &mut VolumeRecord) {
+    record.backup = None;
+    record.backup_error.clear();
+    record.has_unrecorded_backups = false;
+    if !record.is_established && record.source() == VolumeSource::Backup {
+        record.set_source(VolumeSource::Adopt);
+        record.restored = None;
+    }
 }
 
 pub fn set_password(state: &mut ClusterState, c: &SetBackupPassword) -> Answer {
@@ -78,6 +89,10 @@ pub fn start(state: &mut ClusterState, at: At, asked: &VolumeJob) -> Answer {
     if let Some(reason) = busy(state, &asked.node_id, &asked.volumes) {
         return Err(blocked(reason));
     }
+    let is_backup = asked.kind() == VolumeJobKind::Backup;
+    if let Some(reason) = not_in_place(state, &asked.node_id, &asked.volumes).filter(|_| is_backup) {
+        return Err(blocked(reason));
+    }
     let last = state.volume_jobs.values().map(|job| job.number).max();
     let mut finished: Vec<_> = state
         .volume_jobs
@@ -89,55 +104,18 @@ pub fn start(state: &mut ClusterState, at: At, asked: &VolumeJob) -> Answer {
     for old in finished.into_iter().skip(HISTORY) {
         state.volume_jobs.remove(&old.id);
     }
-    let nodes = &state.nodes;
-    state
-        .backup_records
-        .retain(|_, record| nodes.contains_key(&record.node_id));
+    if asked.kind() != VolumeJobKind::Test {
+        ensure(state, at, &asked.node_id, &asked.volumes);
+    }
     let job = VolumeJob {
         number: last.unwrap_or(0) + 1,
         created_at: at.now,
         phase: VolumeJobPhase::Working as i32,
         status: VolumeJobStatus::default(),
-        held: Vec::new(),
         ..asked.clone()
     };
     state.volume_jobs.insert(asked.id.clone(), Arc::new(job));
-    follow_restore(state, at, &asked.id);
     Ok(Applied::default())
-}
-
-/// Keeps tasks that have never run on the node of a restore. Called when a job enters a phase.
-///
-/// The slots are tied to the node only when the data is in place. After a failed restore, their empty volumes must still count as new.
-fn follow_restore(state: &mut ClusterState, at: At, id: &str) {
-    let job = state.volume_jobs.get(id);
-    let Some(job) = job.filter(|job| job.kind() == VolumeJobKind::Restore) else {
-        return;
-    };
-    let mut job = VolumeJob::clone(job);
-    let is_loose =
-        |task: &Task| !task.preassigned && task.ran_at == 0 && !state.nodes.contains_key(&task.volume_node);
-    if job.is_open() {
-        let names = job.volumes.clone();
-        let node_id = job.node_id.clone();
-        for task in volumes::live_users(state, &node_id, &names) {
-            if is_loose(task) && !job.holds(&task.service_id, task.slot) {
-                let (service_id, slot) = (task.service_id.clone(), task.slot);
-                job.held.push(HeldSlot { service_id, slot });
-            }
-        }
-        state.volume_jobs.insert(id.to_string(), Arc::new(job));
-    } else if job.phase() == VolumeJobPhase::Done {
-        let held = state
-            .tasks
-            .values()
-            .filter(|task| job.holds(&task.service_id, task.slot) && is_loose(task));
-        for mut task in held.map(|task| Task::clone(task)).collect::<Vec<_>>() {
-            task.volume_node.clone_from(&job.node_id);
-            at.touch(&mut task.meta);
-            state.tasks.insert(task.id.clone(), Arc::new(task));
-        }
-    }
 }
 
 pub fn cancel(state: &mut ClusterState, at: At, c: &CancelVolumeJob) -> Answer {
@@ -195,31 +173,58 @@ fn advance(state: &mut ClusterState, at: At, id: &str, phase: VolumeJobPhase, st
         return;
     };
     let job = Arc::make_mut(job);
-    let is_new_phase = job.phase() != phase;
     (job.phase, job.status) = (phase as i32, status);
-    match (job.kind(), &mut state.backup_target) {
-        _ if job.is_open() => {}
-        (VolumeJobKind::Prune, Some(target)) => {
-            let target = Arc::make_mut(target);
-            (target.pruned_at, target.prune_error) = (at.now, job.status.error.clone());
-        }
-        (VolumeJobKind::Backup, _) => {
-            for volume in &job.volumes {
-                let record = state
-                    .backup_records
-                    .entry(BackupRecord::key(&job.node_id, volume));
-                let record = Arc::make_mut(record.or_default());
-                (record.volume, record.node_id) = (volume.clone(), job.node_id.clone());
-                record.error.clone_from(&job.status.error);
-                match job.status.backup.is_empty() {
-                    true => record.failed_at = at.now,
-                    false => (record.saved_at, record.failed_at) = (job.created_at, 0),
-                }
+    if job.is_open() {
+        return;
+    }
+    let job = job.clone();
+    if let (VolumeJobKind::Prune, Some(target)) = (job.kind(), &mut state.backup_target) {
+        let target = Arc::make_mut(target);
+        (target.pruned_at, target.prune_error) = (at.now, job.status.error.clone());
+    }
+    for name in &job.volumes {
+        let Some(id) = volumes::record(state, &job.node_id, name).map(|record| record.id.clone()) else {
+            continue;
+        };
+        match (job.kind(), phase) {
+            (VolumeJobKind::Backup, _) => update(state, &id, |record| note_backup(record, at, &job)),
+            (VolumeJobKind::Restore, VolumeJobPhase::Done) => {
+                update(state, &id, |record| note_restore(record, at, &job));
             }
+            _ => {}
         }
-        _ => {}
     }
-    if is_new_phase {
-        follow_restore(state, at, id);
+}
+
+fn note_backup(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
+    // The job has saved data that is no longer the volume's.
+    if record.since > job.created_at || record.state() == VolumeState::External {
+        return;
     }
+    record.backup_error.clone_from(&job.status.error);
+    if job.status.backup.is_empty() {
+        record.backup_failed_at = at.now;
+        return;
+    }
+    record.backup = Some(BackupRef {
+        id: job.status.backup.clone(),
+        at: job.created_at,
+        number: job.number,
+        generation: record.generation,
+    });
+    record.backup_failed_at = 0;
+    record.has_unrecorded_backups = false;
+    record.is_established = true;
+}
+
+fn note_restore(record: &mut VolumeRecord, at: At, job: &VolumeJob) {
+    if job.copy.is_some() {
+        return issue(record, at, VolumeSource::Existing);
+    }
+    let backup = BackupRef {
+        id: job.backup.clone(),
+        at: job.backup_at,
+        ..BackupRef::default()
+    };
+    issue_from_backup(record, at, VolumeSource::Existing, &backup);
 }

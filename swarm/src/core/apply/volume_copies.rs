@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use super::entry::{Answer, At};
 use super::moves;
+use super::volume_records::generation::ensure;
 use crate::core::state::ClusterState;
 use crate::core::volume_copies::{cover, failover};
+use crate::core::volumes;
 use crate::model::*;
 
 /// A day of instants, one each minute, and some more.
@@ -94,14 +96,15 @@ fn put(state: &mut ClusterState, at: At, asked: &VolumeCopy) {
         ..VolumeCopy::default()
     };
     // A move may have removed the copy after the leader had looked.
-    let has_left = |volume: &String| {
-        state
-            .volume_homes
-            .get(volume)
-            .is_some_and(|home| home.left.contains(&asked.from))
+    let has_left = |name: &String| {
+        volumes::record(state, &asked.from, name).is_none()
+            && volumes::named(state, name).any(|record| record.left.contains(&asked.from))
     };
-    if known.is_none() && asked.volumes.iter().any(has_left) {
-        return;
+    if known.is_none() {
+        if asked.volumes.iter().any(has_left) {
+            return;
+        }
+        ensure(state, at, &asked.from, &asked.volumes);
     }
     let copy = VolumeCopy {
         every: asked.every,

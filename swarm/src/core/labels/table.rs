@@ -76,8 +76,6 @@ pub const LABELS: &[Label] = &[
         "A shell command that runs in the task before each backup"),
     label("skep.volume.pause", &[Service], Duration("1ms", "10m"), &[], "`10s`, or less with a frequent health check",
         "How long a backup may [freeze the task](backups.md#how-a-backup-is-made)"),
-    label("skep.volume.fill", &[Service], Bool, &[], "`true`",
-        "An empty volume is [filled from its backup](backups.md#an-empty-volume-is-filled-first)"),
     label("skep.volume.copy", &[Service], Duration("1s", "24h"), &["on", "off"], "as set by `skep volume copies`",
         "Whether and how often the volumes are [copied to another node](copies.md#what-is-copied-and-where-to)"),
     label("skep.volume.copy-nodes", &[Service, Swarm], Constraints, &["all"], "the swarm's value, else `all`",

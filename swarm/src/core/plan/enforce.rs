@@ -36,7 +36,8 @@ pub fn enforce<'a>(round: &mut Round<'a, '_>, services: &Services<'a>, may_lack_
             .entry((&task.service_id, version))
             .or_insert_with(|| constraint::parse_all(constraints_of(spec)));
         let met = constraints.as_ref().is_none_or(|all| {
-            constraint::all_met(all, node) || volumes::is_unpinned(round.state, task, all, node)
+            constraint::all_met(all, node)
+                || task.volume_node == node.id && volumes::is_unpinned(round.state, task, all, node)
         });
         let mut fits = || {
             let left = left.entry(&node.id).or_insert_with(|| Left::new(node));

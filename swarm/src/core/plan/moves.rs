@@ -12,12 +12,17 @@
 //!
 //! A fail-over begins in the phase `sending`, in which the target unpacks its copy.
 //!
-//! The planner keeps no memory, so a new leader goes on from the stored phase. This file also stops the tasks for a restore.
+//! The planner keeps no memory, so a new leader goes on from the stored phase. This file also stops the tasks for a restore,
+//! replaces tasks whose data has left their node, and starts the recovery of volumes that have vanished.
 
 use super::round::Round;
 use super::slot;
 use crate::core::moves::Users;
 use crate::core::state::*;
+use crate::core::volume_copies::failover::has_source;
+use crate::core::volume_records::decision::{Decision, decide};
+use crate::core::volume_records::group::Group;
+use crate::core::volume_records::lookup;
 use crate::core::volumes;
 use crate::model::*;
 
@@ -40,6 +45,24 @@ pub fn advance(round: &mut Round) {
     }
     for job in volumes::swaps(state) {
         stop_tasks(round, &job.node_id, &job.volumes);
+    }
+    for record in state.volumes.marked(By::Moved) {
+        for node_id in record
+            .left
+            .iter()
+            .filter(|id| lookup::has_stray_task(state, record, id))
+        {
+            stop_tasks(round, node_id, std::slice::from_ref(&record.name));
+        }
+    }
+    // A volume that no task needs stays away: somebody may have pruned it to free the disk.
+    let is_waiting = |task: &Task| is_wanted(task) && task.status.state() < TaskState::Running;
+    for record in state.volumes.marked(By::Unavailable) {
+        if lookup::live_tasks(state, record).any(is_waiting)
+            && matches!(decide(&Group::of_volume(state, record)), Decision::Recover(_))
+        {
+            round.step(TaskAction::RecoverVolume(record.id.clone()));
+        }
     }
 }
 
@@ -87,7 +110,7 @@ fn failure(state: &ClusterState, of: &VolumeMove) -> Option<String> {
             return Some(format!("{name} is down"));
         }
     }
-    if of.copy.is_some() && state.is_ready(&of.from) {
+    if of.copy.is_some() && state.is_ready(&of.from) && has_source(state, &of.from, &of.volumes) {
         return Some(format!(
             "{} is back, and has newer data than the copy",
             state.name_of_node(&of.from)

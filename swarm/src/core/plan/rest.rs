@@ -179,6 +179,7 @@ fn service_of<'a>(state: &'a ClusterState, action: &'a TaskAction) -> Option<&'a
         | TaskAction::Assign(_)
         | TaskAction::Explain(_)
         | TaskAction::Connect(_)
-        | TaskAction::Move(_) => None,
+        | TaskAction::Move(_)
+        | TaskAction::RecoverVolume(_) => None,
     }
 }

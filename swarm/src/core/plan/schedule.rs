@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use super::round::{MAX_ROUND, Round};
 use crate::core::failures::FailureMemory;
 use crate::core::state::{By, ClusterState, is_wanted};
+use crate::core::volume_records::lookup;
 use crate::core::volumes;
 use crate::model::*;
 use ask::{Ask, Filter};
@@ -44,8 +45,13 @@ pub(super) fn schedule<'a>(
             return;
         }
         let ask = Ask::new(round.state, tasks[0], &failures);
-        let (pinned, free): (Vec<&Task>, Vec<&Task>) =
-            tasks.into_iter().partition(|t| ask.pin(round.state, t).is_some());
+        if let Some(reason) = ask.blocked() {
+            tasks
+                .iter()
+                .for_each(|task| explain(round, task, reason.to_string()));
+            continue;
+        }
+        let (pinned, free): (Vec<&Task>, Vec<&Task>) = tasks.into_iter().partition(|t| ask.pin(t).is_some());
         for task in pinned {
             pinned_task(round, &ask, &mut loads, task);
         }
@@ -56,15 +62,17 @@ pub(super) fn schedule<'a>(
 }
 
 /// Groups tasks by service and spec version, because the tasks of such a group fit the same nodes. The oldest group comes first.
-/// Tasks with data on different nodes, or with different moved volumes, may fit different nodes, and are in different groups.
+/// Tasks with data on different nodes, or with different volumes, may fit different nodes, and are in different groups.
 fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>> {
-    let has_moves = !state.volume_moves.is_empty()
-        || !state.volume_homes.is_empty()
-        || volumes::swaps(state).next().is_some();
     let mut groups: Vec<Vec<&Task>> = Vec::new();
     let mut numbers = BTreeMap::new();
     for task in pending {
-        let data = has_moves.then(|| (&task.volume_node, volumes::of_task(state, task)));
+        let records = lookup::of_task(state, task).into_iter().map(|record| &record.id);
+        let data = (
+            &task.volume_node,
+            volumes::of_task(state, task),
+            Vec::from_iter(records),
+        );
         let number: usize = *numbers
             .entry((&task.service_id, task.spec_version, data))
             .or_insert_with(|| {
@@ -132,7 +140,7 @@ fn free_tasks<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, tasks
 
 /// Schedules a task that can run on only one node.
 fn pinned_task<'a>(round: &mut Round<'a, '_>, ask: &Ask, loads: &mut Loads, task: &'a Task) {
-    let pin = ask.pin(round.state, task).unwrap_or("");
+    let pin = ask.pin(task).unwrap_or("");
     let Some(mut room) = loads.room(round.state, pin) else {
         return;
     };

@@ -12,6 +12,7 @@ use super::world::*;
 use crate::core::placement::UNPIN_LABEL;
 use crate::core::snapshot::{decode, encode};
 use crate::core::state::*;
+use crate::core::volumes;
 use crate::model::*;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -219,8 +220,7 @@ impl Trial {
     }
 
     fn start(&mut self, volume: &str, to: &str) {
-        let home = self.world.state.volume_homes.get(volume);
-        let from = home.map_or("n1", |home| &home.node_id);
+        let from = volumes::only_node(&self.world.state, volume).map_or("n1", |node| &node.id);
         if let Ok(change) = start(&self.world, &format!("m{}", self.started), volume, from, to) {
             self.started += 1;
             self.world.apply(change);

@@ -277,6 +277,7 @@ fn describe(action: &TaskAction) -> String {
         TaskAction::Connect(c) => format!("connect {} to {:?}, off {:?}\n", c.id, c.joined, c.left),
         TaskAction::Orphan(id) => format!("orphan {id}\n"),
         TaskAction::Evict(id) => format!("evict {id}\n"),
+        TaskAction::RecoverVolume(id) => format!("recover volume {id}\n"),
         TaskAction::Move(m) => format!("move {}: {} {}\n", m.id, m.phase().word(), m.error),
         TaskAction::Run(r) => {
             let word = r.state().word();

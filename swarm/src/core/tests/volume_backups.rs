@@ -18,7 +18,7 @@ pub fn accept(world: &mut World, change: Change) {
 }
 
 /// The node `n1`, and a target.
-fn world() -> World {
+pub fn world() -> World {
     let mut world = World::new();
     add_node(&mut world, "n1");
     let target = BackupTarget {
@@ -57,7 +57,7 @@ pub fn create(world: &mut World, name: &str, volumes: &[&str], change: impl FnOn
     accept(world, Change::CreateService(CreateService { id, spec }));
 }
 
-fn with_database() -> World {
+pub fn with_database() -> World {
     let mut world = world();
     create(&mut world, "db", &["data", "log"], |_| ());
     world.settle();
@@ -65,7 +65,7 @@ fn with_database() -> World {
 }
 
 /// Applies what the leader would propose, and returns the kinds and volumes of the new jobs.
-fn tick(world: &mut World) -> Vec<(VolumeJobKind, String)> {
+pub fn tick(world: &mut World) -> Vec<(VolumeJobKind, String)> {
     let (mut started, mut count) = (Vec::new(), world.state.volume_jobs.len());
     let mut new_id = || {
         count += 1;
@@ -80,7 +80,7 @@ fn tick(world: &mut World) -> Vec<(VolumeJobKind, String)> {
     started
 }
 
-fn report(world: &mut World, id: &str, phase: VolumeJobPhase) {
+pub fn report(world: &mut World, id: &str, phase: VolumeJobPhase) {
     let mut report = ReportVolumeJob {
         id: id.to_string(),
         node_id: "n1".to_string(),
@@ -95,7 +95,7 @@ fn report(world: &mut World, id: &str, phase: VolumeJobPhase) {
     accept(world, Change::ReportVolumeJob(report));
 }
 
-fn items(world: &World, node_id: &str) -> Items {
+pub fn items(world: &World, node_id: &str) -> Items {
     world
         .followers
         .borrow_mut()
@@ -118,7 +118,7 @@ fn may_swap(world: &World) -> bool {
     items(world, "n1").volume_jobs["r"].may_swap
 }
 
-fn faults(world: &World) -> Vec<String> {
+pub fn faults(world: &World) -> Vec<String> {
     let facts = Facts {
         now: world.now / SECOND,
         ..Facts::default()
@@ -206,27 +206,6 @@ fn a_removal_of_old_backups_gives_way_to_a_backup_that_has_waited() {
 }
 
 #[test]
-fn a_name_that_another_node_uses_leaves_the_other_volumes_unique() {
-    let mut world = with_database();
-    add_node(&mut world, "n2");
-    create(&mut world, "other", &["log"], |_| ());
-    world.settle();
-    assert_eq!(world.task("other.1").unwrap().node_id, "n2");
-    tick(&mut world);
-    assert_eq!(items(&world, "n1").volume_jobs["j1"].per_node, ["log"]);
-    world.report("db.1", TaskState::Failed);
-    world.plan();
-    let fills = items(&world, "n1")
-        .fills
-        .into_values()
-        .flat_map(|item| item.volumes);
-    assert_eq!(
-        Vec::from_iter(fills.map(|fill| fill.unique)),
-        [["data"], ["data"]]
-    );
-}
-
-#[test]
 fn only_a_node_with_work_gets_the_secrets() {
     let mut world = with_database();
     add_node(&mut world, "n2");
@@ -260,60 +239,6 @@ fn clusters_and_caches_are_left_out_with_a_reason() {
         left_out["cache"].contains("skep.volume.backup=off"),
         "{left_out:?}"
     );
-}
-
-#[test]
-fn a_volume_is_filled_where_it_is_new() {
-    let mut world = world();
-    let fills = |world: &World, node_id: &str| {
-        let fills = items(world, node_id)
-            .fills
-            .into_values()
-            .flat_map(|item| item.volumes);
-        fills
-            .map(|fill| (fill.unique.is_empty(), fill.was_used))
-            .collect::<Vec<_>>()
-    };
-    create(&mut world, "db", &["data"], |_| ());
-    world.plan();
-    assert_eq!(fills(&world, "n1"), [(false, false)]);
-    world.settle();
-    assert_eq!(fills(&world, "n1"), []);
-    world.report("db.1", TaskState::Failed);
-    world.plan();
-    assert_eq!(fills(&world, "n1"), [(false, true)]);
-    world.settle();
-
-    // Another service must not get the data of the first one.
-    add_node(&mut world, "n2");
-    create(&mut world, "other", &["data"], |_| ());
-    world.plan();
-    assert_eq!(fills(&world, "n2"), [(true, false)]);
-}
-
-#[test]
-fn a_reader_fills_only_the_volumes_of_a_new_writer() {
-    let mut world = world();
-    let read_only = |spec: &mut ServiceSpec| spec.task.container.mounts[0].read_only = true;
-    create(&mut world, "reader", &["data"], read_only);
-    world.plan();
-    assert!(items(&world, "n1").fills.is_empty());
-    create(&mut world, "db", &["data"], |_| ());
-    world.plan();
-    assert_eq!(items(&world, "n1").fills.len(), 2);
-}
-
-#[test]
-fn a_single_task_without_affinity_gets_the_backups_of_other_hosts() {
-    let mut world = world();
-    create(&mut world, "db", &["data"], |spec| {
-        let labels = [("skep.volume.affinity", "false"), ("skep.volume.backup", "on")];
-        spec.labels
-            .extend(labels.map(|(key, value)| (key.to_string(), value.to_string())));
-    });
-    world.plan();
-    let fills = items(&world, "n1").fills;
-    assert_eq!(fills.values().next().unwrap().volumes[0].unique, ["data"]);
 }
 
 #[test]
@@ -389,14 +314,6 @@ fn a_task_that_has_never_run_waits_for_its_restore() {
         (task.status.state(), &task.node_id[..]),
         (TaskState::Running, "n1")
     );
-}
-
-#[test]
-fn a_failed_restore_leaves_the_volume_of_a_new_task_to_be_filled() {
-    let mut world = with_restore_for_a_new_task();
-    report(&mut world, "r", Failed);
-    let fills = items(&world, "n1").fills;
-    assert!(!fills.values().next().unwrap().volumes[0].was_used);
 }
 
 #[test]

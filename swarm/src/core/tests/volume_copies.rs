@@ -326,6 +326,7 @@ fn a_fail_over_starts_the_task_on_the_copy_and_names_what_the_source_kept() {
     accept(
         &mut world,
         Change::ForgetVolume(ForgetVolume {
+            node_id: String::new(),
             volume: "data.newer".into(),
         }),
     );

@@ -47,7 +47,7 @@ fn a_service_finds_its_data_after_it_had_no_task() {
         again("db --volume data --constraint node.hostname==n2"),
         "db.1 on n2, data on "
     );
-    assert_eq!(again("other --volume data"), "other.1 on n2, data on ");
+    assert_eq!(again("other --volume data"), "other.1 on n1, data on n1");
 }
 
 #[test]

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::labels;
+use super::labels::{self, exclusion};
 use crate::core::moves::Users;
-use crate::core::placement::AFFINITY_LABEL;
 use crate::core::state::ClusterState;
 use crate::core::volumes;
 use crate::model::*;
@@ -74,50 +73,5 @@ impl<'a> Cover<'a> {
 
     pub fn unit_of(&self, volume: &str) -> Option<&Unit<'a>> {
         self.units.iter().find(|unit| unit.volumes.contains(volume))
-    }
-}
-
-/// Why the task's volumes are neither saved nor filled for its sake.
-pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
-    let (spec, name, label) = (&service.spec, &service.spec.name, labels::BACKUP);
-    let asked = labels::get(spec, label);
-    if asked == labels::OFF {
-        Some(format!("service {name} has the label {label}=off"))
-    } else if labels::copies_itself(spec) {
-        Some(format!(
-            "service {name} is a cluster that copies its own data, and an old copy could break it"
-        ))
-    } else if asked.is_empty() && labels::get(spec, AFFINITY_LABEL) == "false" {
-        Some(format!(
-            "service {name} has the label {AFFINITY_LABEL}=false, so its data counts as a cache"
-        ))
-    } else if task.is_data_elsewhere {
-        Some("its data is not on the node".to_string())
-    } else {
-        let is_of_task = |mount: &Mount| {
-            [".Task.ID", ".Task.Name"]
-                .iter()
-                .any(|part| mount.source.contains(part))
-        };
-        let varies = volumes::mounts_of(task).any(|mount| volumes::varies(mount) && is_of_task(mount));
-        varies.then(|| format!("service {name} names a volume after its task"))
-    }
-}
-
-/// Whether other nodes may have other data under the volume's name. `task` uses the volume on `node_id`.
-pub fn is_per_node(state: &ClusterState, node_id: &str, task: Option<&Task>, volume: &str) -> bool {
-    let is_elsewhere = |home: &VolumeHome| home.node_id != node_id && state.nodes.contains_key(&home.node_id);
-    let home = state.volume_homes.get(volume);
-    task.is_some_and(|task| !volumes::unique_of(state, task).contains(volume))
-        || home.is_some_and(|home| home.has_namesakes || is_elsewhere(home))
-}
-
-impl Unit<'_> {
-    /// Whether other nodes may have other data under the name of this volume of the unit.
-    pub fn is_per_node(&self, state: &ClusterState, node_id: &str, volume: &str) -> bool {
-        self.writers.iter().any(|(_, task)| {
-            volumes::written_by(state, task).contains(volume)
-                && is_per_node(state, node_id, Some(task), volume)
-        })
     }
 }

@@ -5,6 +5,7 @@ use super::labels;
 use crate::core::cron::TIMEZONE;
 use crate::core::cron::schedule::Schedule;
 use crate::core::state::ClusterState;
+use crate::core::volume_records::items::blocked;
 use crate::core::volumes;
 use crate::model::*;
 
@@ -38,12 +39,15 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
     for node in state.ready_nodes() {
         for unit in Cover::of(state, &node.id).units {
             let volumes = Vec::from_iter(unit.volumes.iter().cloned());
-            let mut failures = volumes
+            let mut records = volumes
                 .iter()
-                .filter_map(|volume| record(state, &node.id, volume));
-            let rests = failures.any(|record| record.failed_at != 0 && now < record.failed_at + RETRY);
+                .filter_map(|name| volumes::record(state, &node.id, name));
+            let rests =
+                records.any(|record| record.backup_failed_at != 0 && now < record.backup_failed_at + RETRY);
             let is_due = due_at(state, &node.id, &unit).is_some_and(|due| due <= now);
-            if is_due && !rests && busy(state, &node.id, &volumes).is_none() {
+            let obstacle =
+                || busy(state, &node.id, &volumes).or_else(|| not_in_place(state, &node.id, &volumes));
+            if is_due && !rests && obstacle().is_none() {
                 changes.push(start(VolumeJobKind::Backup, &node.id, volumes));
             }
         }
@@ -52,9 +56,9 @@ pub fn changes(state: &ClusterState, now: Timestamp, new_id: &mut dyn FnMut() ->
     if is_idle && now >= target.pruned_at.max(target.since) + PRUNE_EVERY {
         // The node with the newest backup is known to reach the target.
         let is_ready = |id: &str| state.ready_nodes().any(|node| node.id == id);
-        let records = state.backup_records.values();
-        let usable = records.filter(|record| record.saved_at != 0 && is_ready(&record.node_id));
-        let newest = usable.max_by_key(|record| record.saved_at);
+        let records = state.volumes.values();
+        let usable = records.filter(|record| record.backup.is_some() && is_ready(&record.node_id));
+        let newest = usable.max_by_key(|record| record.saved_at());
         changes.extend(newest.map(|record| start(VolumeJobKind::Prune, &record.node_id, Vec::new())));
     }
     changes
@@ -94,11 +98,22 @@ fn overdue(state: &ClusterState, job: &VolumeJob, now: Timestamp) -> Option<Chan
     })
 }
 
-pub fn record<'a>(state: &'a ClusterState, node_id: &str, volume: &str) -> Option<&'a BackupRecord> {
-    state
-        .backup_records
-        .get(&BackupRecord::key(node_id, volume))
-        .map(|record| &**record)
+/// Why the node's data must not become the newest backup of these volumes.
+pub fn not_in_place(state: &ClusterState, node_id: &str, names: &[String]) -> Option<String> {
+    let mut records = names
+        .iter()
+        .filter_map(|name| volumes::record(state, node_id, name));
+    records.find_map(|record| {
+        let is_pending = !record.has_data() && record.source() != VolumeSource::Adopt;
+        let is_missing = record.state().is_unavailable() && record.backup.is_some();
+        let text = || {
+            format!(
+                "{} does not have the valid data of {}",
+                record.hostname, record.name
+            )
+        };
+        blocked(state, record).or_else(|| (is_pending || is_missing).then(text))
+    })
 }
 
 /// Why no job may begin on these volumes now.
@@ -127,13 +142,19 @@ pub fn schedules(state: &ClusterState, unit: &Unit) -> Vec<Schedule> {
         .collect()
 }
 
-/// When the unit's next backup is due. The first backup is due as soon as a task has run on the data.
+/// When the unit's next backup is due. The first backup of a generation is due as soon as a task has run on the data.
 pub fn due_at(state: &ClusterState, node_id: &str, unit: &Unit) -> Option<Timestamp> {
     let (target, schedules) = (state.backup_target.as_ref()?, schedules(state, unit));
-    let saved = unit
+    let records = unit
         .volumes
         .iter()
-        .map(|volume| record(state, node_id, volume).map_or(0, |known| known.saved_at));
+        .map(|name| volumes::record(state, node_id, name));
+    let local = records.filter(|record| record.is_none_or(|record| record.state() != VolumeState::External));
+    let is_current = |record: &&VolumeRecord| {
+        let backup = record.backup.as_ref();
+        !record.has_unrecorded_backups && backup.is_some_and(|backup| backup.generation == record.generation)
+    };
+    let saved = local.map(|record| record.filter(is_current).map_or(0, VolumeRecord::saved_at));
     match saved.min()? {
         0 => {
             let with_data = unit

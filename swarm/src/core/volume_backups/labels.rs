@@ -1,6 +1,7 @@
 //! Reads the labels that steer backups of volumes. Knows the images of clusters that copy their own data.
 
-use crate::core::labels;
+use crate::core::placement::AFFINITY_LABEL;
+use crate::core::{labels, volumes};
 use crate::model::*;
 
 /// The value is `off`, `on`, or a schedule as in `skep.cron.schedule`.
@@ -9,8 +10,6 @@ pub const BACKUP: &str = "skep.volume.backup";
 pub const BEFORE: &str = "skep.volume.before";
 /// The longest time for which a backup may freeze the task.
 pub const PAUSE: &str = "skep.volume.pause";
-/// If this label is `false`, the task starts on empty volumes although they have a backup.
-pub const FILL: &str = "skep.volume.fill";
 /// The value of a schedule that is never due.
 pub const OFF: &str = "off";
 
@@ -52,6 +51,28 @@ pub fn schedule(spec: &ServiceSpec) -> Option<&str> {
 /// 0 if the service has no such label.
 pub fn pause(spec: &ServiceSpec) -> Nanos {
     labels::duration(&spec.labels, PAUSE).unwrap_or(0)
+}
+
+/// Why the task's volumes are neither saved nor restored for its sake.
+pub fn exclusion(service: &Service, task: &Task) -> Option<String> {
+    let (spec, name, label) = (&service.spec, &service.spec.name, BACKUP);
+    let asked = get(spec, label);
+    if asked == OFF {
+        Some(format!("service {name} has the label {label}=off"))
+    } else if copies_itself(spec) {
+        Some(format!(
+            "service {name} is a cluster that copies its own data, and an old copy could break it"
+        ))
+    } else if asked.is_empty() && get(spec, AFFINITY_LABEL) == "false" {
+        Some(format!(
+            "service {name} has the label {AFFINITY_LABEL}=false, so its data counts as a cache"
+        ))
+    } else if task.is_data_elsewhere {
+        Some("its data is not on the node".to_string())
+    } else {
+        let varies = volumes::mounts_of(task).any(volumes::is_named_after_task);
+        varies.then(|| format!("service {name} names a volume after its task"))
+    }
 }
 
 /// Whether [`is_cluster`] keeps the service from having backups. The label [`BACKUP`] overrules that.

@@ -14,9 +14,10 @@ use super::{
     ZoneItem,
 };
 use crate::model::payload::{PayloadItem, payload_key};
-use crate::model::volume_backup::{FillItem, RepositoryItem, VolumeJobItem};
+use crate::model::volume_backup::{RepositoryItem, VolumeJobItem};
 use crate::model::volume_copy::{CopyItem, LeaseItem};
 use crate::model::volume_move::MoveItem;
+use crate::model::volume_record::{VolumeItem, VolumeScanItem};
 
 /// One message of the assignment stream. If the node's set of items is not at `applies_to`, the node starts a new stream.
 #[derive(Clone, PartialEq, Message)]
@@ -162,14 +163,16 @@ items! {
     moves: MoveItem = "30", |of| of.id.clone();
     /// Backups, restores and the like that this node carries out now.
     volume_jobs: VolumeJobItem = "31", |item| item.job.id.clone();
-    /// For tasks that have no container yet.
-    fills: FillItem = "32", |fill| fill.task_id.clone();
-    /// The target of backups. A node gets this one item only while it has `volume_jobs` or `fills`, and never stores it.
+    /// The target of backups. A node gets this one item only while it has `volume_jobs` or a volume to restore, and never stores it.
     repositories: RepositoryItem = "33", |repository| repository.location.clone();
     /// Copies of volumes from or on this node.
     copies: CopyItem = "34", |copy| copy.id.clone();
     /// The leases that this node has, or is a witness of.
     leases: LeaseItem = "35", |lease| lease.terms.id.clone();
+    /// The volumes on this node, by name.
+    volumes: VolumeItem = "36", |volume| volume.expected.name.clone();
+    /// At most one.
+    volume_scans: VolumeScanItem = "37", |scan| scan.index.to_string();
 }
 
 /// The changes that turn one set into another.

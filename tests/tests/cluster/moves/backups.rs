@@ -1,4 +1,4 @@
-//! Saves, restores and fills the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer. After each restore, every
+//! Saves and restores the volumes of PostgreSQL (under pgbench), SQLite, Redis and a counting writer. After each restore, every
 //! database passes its own check and has each commit that it confirmed before the backup began.
 //!
 //! CI uses a folder as the target. If `SKEP_WEED` names the program `weed` of SeaweedFS, a second test uses its S3 server, kills
@@ -99,11 +99,16 @@ pub fn in_a_folder(site: &Site) -> Result<()> {
                 .map(Some)
         })?;
         other.docker_ok(&["service", "scale", "--detach", "db=1"])?;
-        wait_for_words("cannot fill the empty volume", || {
+        wait_for_words("cannot restore volume", || {
             other.docker_ok(&["service", "ps", "--no-trunc", "db"])
         })?;
         fs::rename(&away, &repository)?;
         site.check_went_back_to(&before, home)?;
+        wait_for_words("volume postgres was restored", || status(other))?;
+        skep(
+            other,
+            &format!("volume choose postgres node:{} --yes", home.name()),
+        )?;
         site.check_leftovers(home)?;
         anonymous_volume_is_reported(other)?;
         replace_lost(site, other, &repository)

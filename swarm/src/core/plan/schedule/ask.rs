@@ -11,7 +11,8 @@ use super::room::{Room, generic, host_ports, reserved};
 use crate::core::constraint::{self, Constraint};
 use crate::core::failures::ByVersion;
 use crate::core::state::*;
-use crate::core::volumes::{self, Bar};
+use crate::core::volume_records::placement::DataPlacement;
+use crate::core::volumes;
 use crate::core::{placement, reach};
 use crate::model::*;
 
@@ -27,7 +28,7 @@ pub enum Filter {
     Platform,
     HostPort,
     MaxReplicas,
-    /// A volume of the task is moving from or to the node, or has left it.
+    /// A volume of the task is moving from or to the node, or the node cannot take one.
     Move,
     /// Another node has the data of the task's local volumes.
     Volume,
@@ -63,7 +64,7 @@ impl Filter {
             Filter::Platform => on("unsupported platform"),
             Filter::HostPort => on("host-mode port already in use"),
             Filter::MaxReplicas => "max replicas per node limit exceed".to_string(),
-            Filter::Move => on("a local volume is moving or has moved away"),
+            Filter::Move => on("a local volume is moving or cannot be placed"),
             Filter::Volume => on("no data of the task's local volumes"),
         }
     }
@@ -103,9 +104,9 @@ pub struct Ask<'a> {
     /// The task's parsed constraints. If parsing failed, this is `None` and no node passes the filter.
     constraints: Option<Vec<Constraint>>,
     stays_with_data: bool,
-    /// The node with the task's data is exempt from constraints that pin the task to another node.
-    is_unpinned: bool,
-    bars: Vec<Bar>,
+    /// The node with the task's data, if it is exempt from constraints that pin the task to another node.
+    unpinned_on: Option<&'a str>,
+    data: DataPlacement<'a>,
     state: &'a ClusterState,
     /// Computed at the first node that is cut off, because the answer depends on all nodes.
     avoids_cut_off: OnceCell<bool>,
@@ -117,10 +118,16 @@ impl<'a> Ask<'a> {
         let service = state.services.get(&task.service_id);
         let texts = task.spec.placement.as_ref().map_or(&[][..], |p| &p.constraints);
         let constraints = constraint::parse_all(texts);
-        let with_data = constraints.as_ref().zip(state.nodes.get(&task.volume_node));
+        let data = DataPlacement::of(state, task);
+        let data_node = state
+            .nodes
+            .get(&task.volume_node)
+            .or_else(|| state.nodes.get(data.node_id?));
+        let with_data = constraints.as_ref().zip(data_node);
+        let unpinned = with_data.filter(|(all, node)| volumes::is_unpinned(state, task, all, node));
         Ask {
-            is_unpinned: with_data.is_some_and(|(all, node)| volumes::is_unpinned(state, task, all, node)),
-            bars: volumes::bars(state, task),
+            unpinned_on: unpinned.map(|(_, node)| node.id.as_str()),
+            data,
             service_id: &task.service_id,
             generic: generic(&task.spec),
             packed: service.is_some_and(|s| placement::is_packed(&s.spec)),
@@ -134,27 +141,27 @@ impl<'a> Ask<'a> {
     }
 
     /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a global service is pinned to
-    /// its node. A task with local data is pinned to the node with that data, while that node is in the swarm, or to the node
-    /// that is restoring that data.
-    pub fn pin<'t>(&self, state: &'t ClusterState, task: &'t Task) -> Option<&'t str> {
+    /// its node. A task with local data is pinned to the node with that data, while that node is in the swarm.
+    pub fn pin(&self, task: &'a Task) -> Option<&'a str> {
         if task.preassigned {
             return Some(&task.node_id);
         }
-        let stays = self.stays_with_data && state.nodes.contains_key(&task.volume_node);
-        stays.then_some(task.volume_node.as_str()).or_else(|| {
-            let mut open = state
-                .volume_jobs
-                .values()
-                .filter(|job| self.stays_with_data && job.is_open());
-            let restore = open.find(|job| job.holds(&task.service_id, task.slot))?;
-            Some(restore.node_id.as_str())
-        })
+        if self.data.is_recorded {
+            return self.data.node_id;
+        }
+        let stays = self.stays_with_data && self.state.nodes.contains_key(&task.volume_node);
+        stays.then_some(task.volume_node.as_str())
     }
 
-    /// Why a move of volumes keeps the task from this node.
+    /// Why the task's volumes keep it from all nodes.
+    pub fn blocked(&self) -> Option<&str> {
+        self.data.blocked.as_deref()
+    }
+
+    /// Why the task's volumes keep it from this node.
     pub fn bar(&self, node_id: &str) -> Option<&str> {
-        let bar = self.bars.iter().find(|bar| bar.node_id == node_id);
-        bar.map(|bar| bar.text.as_str())
+        let bar = self.data.bars.iter().find(|bar| bar.node_id == node_id);
+        self.blocked().or(bar.map(|bar| bar.text.as_str()))
     }
 
     pub fn penalty(&self, node: &Node) -> usize {
@@ -211,7 +218,7 @@ impl<'a> Ask<'a> {
             Filter::Constraint => {
                 let constraints = self.constraints.as_ref();
                 constraints.is_some_and(|all| constraint::all_met(all, node))
-                    || self.is_unpinned && node.id == self.task.volume_node
+                    || self.unpinned_on == Some(&node.id)
             }
             Filter::Platform => fits_platform(node, placement.map_or(&[], |p| &p.platforms)),
             Filter::HostPort => !host_ports(self.task).any(|port| room.host_ports.contains(&port)),

@@ -7,7 +7,7 @@ use crate::core::constraint;
 use crate::core::failures::FailureMemory;
 use crate::core::placement::AFFINITY_LABEL;
 use crate::core::state::*;
-use crate::core::volumes;
+use crate::core::volume_records::placement::DataPlacement;
 use crate::model::*;
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -36,7 +36,7 @@ pub fn answers(state: &ClusterState, task: &Task, now: Timestamp) -> Vec<Answer>
     let memory = FailureMemory::default();
     let failures = memory.by_version(now);
     let ask = Ask::new(state, task, &failures);
-    let pin = ask.pin(state, task);
+    let pin = ask.pin(task);
     let rooms = rooms(state);
     // If the task was made for one node, only that node is checked.
     let asked = rooms.iter().filter(|room| !room.node.has_left);
@@ -125,9 +125,12 @@ pub fn why(state: &ClusterState, task: &Task, room: &Room, filter: Filter) -> Re
             )
         }
         Filter::Move => {
-            let mut bars = volumes::bars(state, task).into_iter();
-            let bar = bars.find(|bar| bar.node_id == node.id);
-            reason(bar.map(|bar| bar.text).unwrap_or_default(), "skep volume moves")
+            let data = DataPlacement::of(state, task);
+            let bar = data.bars.into_iter().find(|bar| bar.node_id == node.id);
+            match data.blocked {
+                Some(text) => reason(text, "skep status"),
+                None => reason(bar.map(|bar| bar.text).unwrap_or_default(), "skep volume ls"),
+            }
         }
         Filter::Volume => reason("it lacks the data of the task's local volumes", ""),
     }
