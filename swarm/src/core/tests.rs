@@ -23,6 +23,7 @@ mod sequence;
 mod updates;
 mod volume_backups;
 mod volume_copies;
+mod volume_model;
 mod volume_records;
 mod volumes;
 mod world;

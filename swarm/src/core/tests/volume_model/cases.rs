@@ -1,0 +1,82 @@
+//! Histories in which a task once started on wrong data. The model must find each of them when the rule is taken out.
+
+use super::Model;
+use super::events::Event::{self, *};
+
+const DB: usize = 0;
+const DUMP: usize = 1;
+
+/// `db` runs on the first host before the history begins.
+fn check(has_backups: bool, has_copies: bool, history: &[Event]) {
+    let mut all = vec![
+        Protect {
+            has_backups,
+            has_copies,
+        },
+        Deploy(DB),
+        Settle,
+    ];
+    all.extend(history.iter().flat_map(|event| [event.clone(), Settle]));
+    assert_eq!(Model::new(true).play(&all), [""; 0]);
+    assert_ne!(Model::new(false).play(&all), [""; 0]);
+}
+
+#[test]
+fn a_replica_that_was_scaled_away_does_not_hide_the_backup() {
+    check(
+        true,
+        false,
+        &[Scale(DB, 2), Scale(DB, 1), Backup(0), PowerOff(0), RemoveNode(0)],
+    );
+}
+
+#[test]
+fn a_removed_host_returns_with_old_data() {
+    let others = [PowerOff(2), RemoveNode(2), PowerOff(3), RemoveNode(3)];
+    let history = [
+        PowerOff(0),
+        RemoveNode(0),
+        Backup(1),
+        PowerOn(0),
+        PowerOff(1),
+        RemoveNode(1),
+    ];
+    check(true, false, &[&others[..], &history].concat());
+}
+
+#[test]
+fn a_host_leaves_and_joins_with_the_newest_data() {
+    check(true, false, &[Rejoin(0), RemoveNode(0)]);
+}
+
+#[test]
+fn services_that_share_a_volume_stay_together() {
+    let alone = [
+        PowerOff(1),
+        PowerOff(2),
+        PowerOff(3),
+        Deploy(DUMP),
+        PowerOn(1),
+        PowerOn(2),
+        PowerOn(3),
+    ];
+    check(true, false, &[&alone[..], &[PowerOff(0), RemoveNode(0)]].concat());
+}
+
+#[test]
+fn a_restored_swarm_finds_the_data_after_a_failover() {
+    check(
+        false,
+        true,
+        &[SaveSwarm, PowerOff(0), Failover(0), PowerOn(0), RestoreSwarm],
+    );
+}
+
+#[test]
+fn a_copy_is_not_given_up_while_its_node_reboots() {
+    check(
+        false,
+        true,
+        &[PowerOff(1), PowerOff(0), RemoveNode(0), PowerOn(1)],
+    );
+}

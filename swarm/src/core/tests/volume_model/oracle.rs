@@ -1,0 +1,168 @@
+//! The model's own record of the newest data. It knows nothing of ids, generations or markers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The content of a volume. Each write makes a new version of the same lineage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Data {
+    pub lineage: u64,
+    version: u64,
+}
+
+#[derive(Debug, Default)]
+struct Lineage {
+    newest: u64,
+    /// The version in the newest backup, or in the backup that was restored since.
+    saved: Option<u64>,
+    all_saved: BTreeSet<u64>,
+    /// Other data that somebody has accepted in place of the newest. `None` is an empty volume.
+    accepted: BTreeSet<Option<Data>>,
+    /// No data is known any more, so any will do.
+    is_given_up: bool,
+}
+
+/// The lineage that each slot has used under a name.
+pub type Users = BTreeMap<(String, String), u64>;
+
+#[derive(Default)]
+pub struct Oracle {
+    users: Users,
+    lineages: BTreeMap<u64, Lineage>,
+    clock: u64,
+    pub violations: Vec<String>,
+}
+
+impl Oracle {
+    /// Checks that the slot may start on this data. Returns the data after the first write.
+    pub fn start(&mut self, user: &str, name: &str, found: Option<Data>) -> Data {
+        let key = (user.to_string(), name.to_string());
+        let known = self.users.get(&key).copied();
+        let is_newest = found.is_some_and(|data| self.is_newest(data));
+        if let Some(id) = known.filter(|id| !(is_newest && found.is_some_and(|data| data.lineage == *id))) {
+            let lineage = &self.lineages[&id];
+            if !lineage.is_given_up && !lineage.accepted.contains(&found) {
+                let text =
+                    format!("{user} starts on {found:?} in {name}, and not on lineage {id}: {lineage:?}");
+                self.violations.push(text);
+            }
+        }
+        self.clock += 1;
+        let id = match found {
+            Some(data)
+                if is_newest
+                    || known == Some(data.lineage)
+                    || self.lineages[&data.lineage].accepted.contains(&found) =>
+            {
+                data.lineage
+            }
+            _ => self.clock,
+        };
+        // Slots of different services that have shared a volume must go on sharing it.
+        let service = |user: &str| user.split('.').next().map(str::to_string);
+        for ((other, _), lineage) in &mut self.users {
+            if Some(*lineage) == known && service(other) != service(user) {
+                *lineage = id;
+            }
+        }
+        self.users.insert(key, id);
+        let lineage = self.lineages.entry(id).or_default();
+        if !is_newest {
+            let version = found.map(|data| data.version);
+            lineage.saved = version
+                .filter(|version| lineage.all_saved.contains(version))
+                .or(lineage.saved);
+            lineage.accepted.clear();
+            lineage.is_given_up = false;
+        }
+        self.write(Data {
+            lineage: id,
+            version: 0,
+        })
+    }
+
+    pub fn write(&mut self, data: Data) -> Data {
+        self.clock += 1;
+        self.lineages.entry(data.lineage).or_default().newest = self.clock;
+        Data {
+            version: self.clock,
+            ..data
+        }
+    }
+
+    pub fn is_newest(&self, data: Data) -> bool {
+        self.lineages[&data.lineage].newest == data.version
+    }
+
+    /// A backup must never put older data in front of newer data.
+    pub fn saved(&mut self, data: Data) {
+        let lineage = self.lineages.entry(data.lineage).or_default();
+        if lineage.newest == data.version || lineage.accepted.contains(&Some(data)) {
+            lineage.saved = Some(data.version);
+            lineage.all_saved.insert(data.version);
+        }
+    }
+
+    /// Notes which data is gone for good. Its newest backup may replace it, or anything if there is neither a backup nor a copy.
+    pub fn note_losses(&mut self, on_nodes: &[Data], in_copies: &[Data]) {
+        for (id, lineage) in &mut self.lineages {
+            let is_valid = |data: &Data| {
+                data.lineage == *id
+                    && (data.version == lineage.newest || lineage.accepted.contains(&Some(*data)))
+            };
+            if on_nodes.iter().any(is_valid) {
+                continue;
+            }
+            match lineage.saved {
+                Some(version) => drop(lineage.accepted.insert(Some(Data {
+                    lineage: *id,
+                    version,
+                }))),
+                None => lineage.is_given_up |= in_copies.iter().all(|data| data.lineage != *id),
+            }
+        }
+    }
+
+    /// A person has chosen this data for the slots' volume of that name.
+    pub fn accept(&mut self, users: &[String], name: &str, data: Option<Data>) {
+        for lineage in self.of_users(users, name) {
+            lineage.accepted.insert(data);
+        }
+    }
+
+    /// A person has chosen to go on without the data of the slots' volume of that name.
+    pub fn give_up(&mut self, users: &[String], name: &str) {
+        for lineage in self.of_users(users, name) {
+            lineage.is_given_up = true;
+            lineage.saved = None;
+        }
+    }
+
+    /// The slots and names whose lineage meets the condition.
+    pub fn users_where(&self, condition: impl Fn(&str, &str, u64) -> bool) -> Users {
+        let mut users = self.users.clone();
+        users.retain(|(user, name), lineage| condition(user, name, *lineage));
+        users
+    }
+
+    /// A further replica that returns may start empty, unless its data was saved.
+    pub fn remove_replicas(&mut self, service: &str) {
+        let (user, lineages) = (format!("{service}.2"), &self.lineages);
+        self.users
+            .retain(|(other, _), id| *other != user || lineages[id].saved.is_some());
+    }
+
+    /// All other slots may start on any data.
+    pub fn keep_users(&mut self, users: Users) {
+        self.users = users;
+    }
+
+    fn of_users(&mut self, users: &[String], name: &str) -> impl Iterator<Item = &mut Lineage> {
+        let ids = users
+            .iter()
+            .filter_map(|user| self.users.get(&(user.clone(), name.to_string())));
+        let ids: BTreeSet<u64> = ids.copied().collect();
+        let all = self.lineages.iter_mut();
+        all.filter(move |(id, _)| ids.contains(id))
+            .map(|(_, lineage)| lineage)
+    }
+}
