@@ -52,9 +52,14 @@ fn main() -> ExitCode {
     ]
     .concat();
     let shared = suite::run(build, &tests);
-    // `lone` and `cloud` mostly wait for time-outs.
+    // `lone`, `identity` and `cloud` mostly wait.
     let [lone, others, moves] = std::thread::scope(|scope| {
-        let lone = scope.spawn(|| suite::all([suite::run(|| Ok(()), lone::TESTS), cloud::run()]));
+        let lone = scope.spawn(|| {
+            suite::all([
+                suite::run(|| Ok(()), &[lone::TESTS, moves::identity::TESTS].concat()),
+                cloud::run(),
+            ])
+        });
         let others = suite::run(
             || Ok(()),
             &[life::TESTS, rescue::TESTS, passing::TESTS, &moves::full::tests()].concat(),

@@ -7,6 +7,7 @@
 mod backups;
 mod copies;
 pub mod full;
+pub mod identity;
 mod site;
 
 use anyhow::{Context, Result, ensure};
