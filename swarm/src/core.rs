@@ -27,6 +27,7 @@ pub mod finding;
 pub mod folders;
 pub mod gateway;
 mod generic;
+pub mod imported;
 mod indexes;
 pub mod ingress;
 pub mod ingress_ipv6;

@@ -306,7 +306,7 @@ pub struct CreateService {
 /// never see the service without its history: they would start a database on an empty volume, or run a finished job again.
 #[derive(Clone, PartialEq, Message)]
 pub struct ImportService {
-    /// `apply` takes the id, both specs, the published ports and the time of creation.
+    /// `apply` takes the id, both specs, the published ports, the time of creation and `import`.
     #[prost(message, required, tag = "1")]
     pub service: Service,
     /// Tasks that have ended, and the successors that wait for the nodes with their data.

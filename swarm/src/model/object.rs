@@ -319,6 +319,9 @@ pub struct Service {
     /// The names in the service's route labels that have resolved inside its stack. See `core/gateway/bindings.rs`.
     #[prost(message, repeated, tag = "15")]
     pub bound_names: Vec<RouteName>,
+    /// Set if the service was imported from Docker Swarm.
+    #[prost(message, optional, tag = "20")]
+    pub import: Option<super::import::ServiceImport>,
 }
 
 /// A name that a route label refers to.
@@ -454,6 +457,9 @@ pub struct Task {
     /// The swarm's default log driver when the task was created. Absent if the service names a driver.
     #[prost(message, optional, tag = "26")]
     pub default_log_driver: Option<Driver>,
+    /// The end of the start-up period of an imported service, as of the task's assignment. 0 for all other tasks.
+    #[prost(int64, tag = "35")]
+    pub startup_until: Timestamp,
     /// The task's data has left the node where the task ran, and is now on `volume_node`.
     #[prost(bool, tag = "40")]
     pub is_data_moved: bool,

@@ -21,6 +21,7 @@ pub fn service(state: &mut ClusterState, at: At, c: &ImportService) -> Answer {
     if let Some(mut made) = state.services.edit(&old.id) {
         made.spec = old.spec.clone();
         made.previous_spec.clone_from(&old.previous_spec);
+        made.import.clone_from(&old.import);
         made.meta.created_at = old.meta.created_at;
     }
     for ended in c.tasks.iter().filter(|task| has_ended(task)) {

@@ -62,6 +62,7 @@ pub fn create(state: &mut ClusterState, at: At, c: &CreateService) -> Answer {
         }),
         cron: None,
         bound_names: Vec::new(),
+        import: None,
     };
     cron::settle(state, at, None, &mut service);
     service.ports = ports(state, &service)?;

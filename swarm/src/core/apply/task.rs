@@ -10,10 +10,10 @@ use super::{cron, moves, retire, service};
 use crate::core::address::AddressBook;
 use crate::core::gateway::bindings;
 use crate::core::gateway::is_gateway_task;
-use crate::core::placement;
 use crate::core::state::*;
 use crate::core::volume_records::placement::DataPlacement;
 use crate::core::volumes::{self, node_with_data};
+use crate::core::{imported, placement};
 use crate::model::*;
 
 /// The status messages that managers set on tasks. The texts are the same as in Swarm.
@@ -235,6 +235,7 @@ fn create(state: &mut ClusterState, at: At, step: &CreateTask, round: &mut Round
         .annotations
         .get_or_insert_with(|| task.service.clone());
     task.service.share_with(first);
+    imported::expire_pin(state, &service, place_of(&task), at.now);
     bind::created(state, &mut task);
     state.tasks.insert(step.id.clone(), Arc::new(task));
     allocate(state, at, &step.id, &mut round.book);
@@ -335,21 +336,27 @@ pub(super) fn disconnect_gateway(state: &mut ClusterState, at: At, network_id: &
 }
 
 fn assign(state: &mut ClusterState, at: At, step: &AssignTask) {
-    let fit = state
-        .nodes
-        .get(&step.node_id)
-        .is_some_and(|n| n.state() == NodeState::Ready && n.spec.availability() == Availability::Active);
+    let found = state.nodes.get(&step.node_id).zip(state.tasks.get(&step.id));
     // An earlier step of the same plan may have placed a volume that this task shares.
-    let task = state.tasks.get(&step.id);
-    let fit = fit && task.is_some_and(|task| DataPlacement::of(state, task).allows(&step.node_id));
-    let Some(mut task) = state.tasks.edit(&step.id) else {
+    let fit = found.is_some_and(|(node, task)| {
+        node.state() == NodeState::Ready
+            && imported::is_available(state, node, task)
+            && DataPlacement::of(state, task).allows(&node.id)
+    });
+    let Some(task) = state.tasks.get(&step.id) else {
         return;
     };
     let asked = task.node_id.is_empty() || task.preassigned && task.node_id == step.node_id;
-    let open = task.status.state == TaskState::Pending as i32 && asked && is_wanted(&task);
+    let open = task.status.state == TaskState::Pending as i32 && asked && is_wanted(task);
     if !fit || !open {
         return;
     }
+    let service_id = task.service_id.clone();
+    let startup_until = imported::begin_startup(state, &service_id, at.now);
+    let Some(mut task) = state.tasks.edit(&step.id) else {
+        return;
+    };
+    task.startup_until = startup_until;
     task.node_id.clone_from(&step.node_id);
     task.generic.clone_from(&step.generic);
     let message = if task.preassigned { CONFIRMED } else { ASSIGNED };

@@ -16,7 +16,7 @@ use super::round::{MAX_ROUND, Round};
 use crate::core::failures::FailureMemory;
 use crate::core::state::{By, ClusterState, is_wanted};
 use crate::core::volume_records::lookup;
-use crate::core::volumes;
+use crate::core::{imported, volumes};
 use crate::model::*;
 use ask::{Ask, Filter};
 use loads::Loads;
@@ -37,7 +37,9 @@ pub(super) fn schedule<'a>(
     if pending.is_empty() {
         return;
     }
-    pending.sort_by_key(|t| (t.meta.created_at, &t.service_id, t.slot, &t.id));
+    // Imported tasks that are pinned go first, so that other tasks do not take the resources of their nodes.
+    let is_free = |task: &Task| imported::pinned_node(round.state, task).is_none();
+    pending.sort_by_cached_key(|t| (is_free(t), t.meta.created_at, &t.service_id, t.slot, &t.id));
     let mut loads = loads.after(round.state);
     let failures = failures.by_version(round.now);
     for tasks in groups(round.state, pending) {
@@ -74,7 +76,12 @@ fn groups<'a>(state: &ClusterState, pending: Vec<&'a Task>) -> Vec<Vec<&'a Task>
             Vec::from_iter(records),
         );
         let number: usize = *numbers
-            .entry((&task.service_id, task.spec_version, data))
+            .entry((
+                &task.service_id,
+                task.spec_version,
+                data,
+                imported::pinned_node(state, task),
+            ))
             .or_insert_with(|| {
                 groups.push(Vec::new());
                 groups.len() - 1

@@ -2,7 +2,7 @@
 
 use crate::core::state::*;
 use crate::core::volume_backups::labels::exclusion;
-use crate::core::{constraint, placement, volumes};
+use crate::core::{constraint, imported, placement, volumes};
 use crate::model::*;
 
 /// A host that joins again may do so this long before the managers count its old node as down.
@@ -69,9 +69,11 @@ pub fn of_task<'a>(state: &'a ClusterState, task: &Task) -> Vec<&'a VolumeRecord
             continue;
         }
         let pinned = records.iter().find(|record| is_pinned(state, record));
-        let node_id = pinned.map_or(&task.volume_node, |record| &record.node_id);
+        let before = imported::pinned_node(state, task).unwrap_or(&task.volume_node);
+        let node_id = pinned.map_or(before, |record| &record.node_id);
         let fits = |record: &&VolumeRecord| {
-            !state.nodes.contains_key(node_id) || record.node_id == *node_id || is_lost(state, record)
+            let was_there = record.node_id == node_id || record.left.iter().any(|id| id == node_id);
+            was_there || !state.nodes.contains_key(node_id) || is_lost(state, record)
         };
         let found = match mount.follows_slot {
             true => shared(state, task, &mount.name).filter(fits),

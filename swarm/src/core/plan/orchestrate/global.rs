@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::core::constraint;
 use crate::core::dirty::is_up_to_date;
 use crate::core::plan::restart::{self, Leaving};
 use crate::core::plan::round::{Round, Slots, tasks_at};
 use crate::core::plan::slot::{self, Fate, fate, remove, replace, shut_down};
 use crate::core::plan::update::Update;
 use crate::core::state::*;
+use crate::core::{constraint, imported};
 use crate::model::*;
 
 pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slots<'a>) {
@@ -38,10 +38,11 @@ pub fn service<'a>(round: &mut Round<'a, '_>, service: &'a Service, slots: &Slot
         if let Fate::Kept(task) | Fate::Replaced(task, _) = fate {
             slot::clear(round, slot, task);
         }
+        let gets_no_task = is_paused(node) && !imported::is_pinned(round.state, service, place, round.now);
         match fate {
             Fate::Finished(task) => round.desire(task, TaskState::Shutdown),
-            Fate::Replaced(task, _) if is_paused(node) => round.desire(task, TaskState::Shutdown),
-            _ if is_paused(node) => {}
+            Fate::Replaced(task, _) if gets_no_task => round.desire(task, TaskState::Shutdown),
+            _ if gets_no_task => {}
             Fate::Kept(task) if missed_update(service, slot, task, node) => {
                 replace(round, service, slot, task, Leaving::Outdated, false)
             }

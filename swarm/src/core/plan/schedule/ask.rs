@@ -12,8 +12,7 @@ use crate::core::constraint::{self, Constraint};
 use crate::core::failures::ByVersion;
 use crate::core::state::*;
 use crate::core::volume_records::placement::DataPlacement;
-use crate::core::volumes;
-use crate::core::{placement, reach};
+use crate::core::{imported, placement, reach, volumes};
 use crate::model::*;
 
 /// Why a node cannot take a task. The filters are checked in this order.
@@ -141,16 +140,18 @@ impl<'a> Ask<'a> {
     }
 
     /// Returns the only node on which the task may run, or `None` if the task is not pinned. A task of a global service is pinned to
-    /// its node. A task with local data is pinned to the node with that data, while that node is in the swarm.
+    /// its node. A task with local data is pinned to the node with that data, while that node is in the swarm. An imported task may
+    /// be pinned to its old node.
     pub fn pin(&self, task: &'a Task) -> Option<&'a str> {
         if task.preassigned {
             return Some(&task.node_id);
         }
-        if self.data.is_recorded {
-            return self.data.node_id;
-        }
         let stays = self.stays_with_data && self.state.nodes.contains_key(&task.volume_node);
-        stays.then_some(task.volume_node.as_str())
+        let with_data = match self.data.is_recorded {
+            true => self.data.node_id,
+            false => stays.then_some(task.volume_node.as_str()),
+        };
+        with_data.or_else(|| imported::pinned_node(self.state, task))
     }
 
     /// Why the task's volumes keep it from all nodes.
@@ -207,7 +208,7 @@ impl<'a> Ask<'a> {
         let placement = self.task.spec.placement.as_ref();
         match filter {
             Filter::Ready => {
-                node.state() == NodeState::Ready && node.spec.availability() == Availability::Active
+                node.state() == NodeState::Ready && imported::is_available(self.state, node, self.task)
             }
             Filter::Reach => {
                 let avoids = || reach::needs_others(self.state, self.task) && !reach::is_split(self.state);
