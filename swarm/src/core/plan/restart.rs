@@ -47,7 +47,7 @@ pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
         _ => {}
     }
     let max_attempts = policy.map_or(0, |p| p.max_attempts);
-    if max_attempts == 0 || task.failed_at == 0 {
+    if max_attempts == 0 || !is_counted(task) {
         return true;
     }
     let since = match policy.and_then(|p| p.window).unwrap_or(0) {
@@ -63,7 +63,12 @@ pub fn is_restarted(task: &Task, slot: &[&Task]) -> bool {
 /// Whether `task` counts as an earlier restart attempt for `other`. For that, `task` must have failed with the same spec and job run.
 pub fn is_attempt(task: &Task, other: &Task) -> bool {
     let is_same = task.spec_version == other.spec_version && task.job_iteration == other.job_iteration;
-    is_same && task.failed_at != 0
+    is_same && is_counted(task)
+}
+
+/// Whether the task has failed in a way that uses up an attempt. Failures in the start-up period of an imported service do not.
+fn is_counted(task: &Task) -> bool {
+    task.failed_at != 0 && task.failed_at >= task.startup_until
 }
 
 /// The earliest time at which the task's replacement may start, or 0 if it may start at once.
