@@ -160,7 +160,7 @@ pub fn of_service(state: &ClusterState, counted: &Counted) -> Vec<Fault> {
 }
 
 fn lacks_tasks(state: &ClusterState, counted: &Counted) -> Option<Fault> {
-    let (running, wanted) = (counted.status.running_tasks, counted.status.desired_tasks);
+    let (running, wanted) = (counted.status.running_tasks, counted.expected_tasks());
     if running >= wanted || !counted.runs_always() {
         return None;
     }

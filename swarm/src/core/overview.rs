@@ -1,12 +1,12 @@
 //! Counts the swarm's nodes, its managers, and the tasks of each service. The API, the rules in `core/faults.rs`, `skep status` and
 //! the metrics all use these numbers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::state::{By, ClusterState, is_completed, is_job, is_wanted, takes_place};
-use crate::model::{Node, NodeState, Service, ServiceMode, Task, TaskState};
+use crate::model::{Node, NodeState, RestartCondition, Service, ServiceMode, Task, TaskState};
 
 /// The task counts that `docker service ls` shows in the column REPLICAS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -76,6 +76,22 @@ impl<'a> Counted<'a> {
         !is_job(&self.service.spec) && self.service.cron.is_none()
     }
 
+    /// The number of tasks that should run now. Leaves out the slots whose task has completed and is not restarted.
+    pub fn expected_tasks(&self) -> u64 {
+        let policy = self.service.spec.task.restart.as_ref();
+        if policy.is_none_or(|policy| policy.condition() == RestartCondition::Any) {
+            return self.status.desired_tasks;
+        }
+        let mut tasks = self.tasks.clone();
+        tasks.retain(|task| !task.preassigned && task.desired_state < TaskState::Remove as i32);
+        tasks.sort_by_key(|task| (task.meta.created_at, &task.id));
+        let newest: BTreeMap<u64, &Task> = tasks.into_iter().map(|task| (task.slot, task)).collect();
+        let completed = newest
+            .values()
+            .filter(|task| task.status.state() == TaskState::Complete);
+        self.status.desired_tasks.saturating_sub(completed.count() as u64)
+    }
+
     /// The number of tasks that the current update has replaced, or `None` if no update is in progress.
     pub fn replaced(&self) -> Option<u64> {
         let update = self.service.update_status.as_ref()?;
@@ -141,14 +157,18 @@ pub struct Overview {
 /// Counts nodes, managers, services and tasks. `answering` holds the Raft ids of the managers that respond.
 pub fn overview(state: &ClusterState, answering: &BTreeSet<u64>) -> Overview {
     let steady = services(state).into_iter().filter(Counted::runs_always);
-    let counts: Vec<ServiceStatus> = steady.map(|counted| counted.status).collect();
+    let count = |counted: Counted| Count {
+        good: counted.status.running_tasks,
+        all: counted.expected_tasks(),
+    };
+    let counts: Vec<Count> = steady.map(count).collect();
     Overview {
         nodes: Count::of(members(state), |node| node.state() == NodeState::Ready),
         managers: quorum(state, answering).0,
-        services: Count::of(&counts, |count| count.running_tasks >= count.desired_tasks),
+        services: Count::of(&counts, |count| count.good >= count.all),
         tasks: Count {
-            good: counts.iter().map(|count| count.running_tasks).sum(),
-            all: counts.iter().map(|count| count.desired_tasks).sum(),
+            good: counts.iter().map(|count| count.good).sum(),
+            all: counts.iter().map(|count| count.all).sum(),
         },
     }
 }

@@ -99,6 +99,32 @@ fn a_service_says_why_its_tasks_do_not_run() {
 }
 
 #[test]
+fn a_completed_one_shot_service_is_healthy_and_a_failed_one_is_not() {
+    let ended = |condition: RestartCondition, state: TaskState| {
+        let mut service = service(1, None);
+        service
+            .spec
+            .task
+            .restart
+            .get_or_insert_default()
+            .set_condition(condition);
+        let task = Task {
+            desired_state: TaskState::Shutdown as i32,
+            ..task("t", state, "")
+        };
+        let state = with(service, [task]);
+        (
+            said(&state).len(),
+            overview(&state, &BTreeSet::new()).services.good,
+        )
+    };
+    assert_eq!(ended(RestartCondition::None, TaskState::Complete), (0, 1));
+    assert_eq!(ended(RestartCondition::OnFailure, TaskState::Complete), (0, 1));
+    assert_eq!(ended(RestartCondition::None, TaskState::Failed), (1, 0));
+    assert_eq!(ended(RestartCondition::Any, TaskState::Complete), (1, 0));
+}
+
+#[test]
 fn an_update_that_did_not_succeed_is_told_though_all_tasks_run() {
     let told = |update: Option<&str>, is_by_hand: bool| {
         let mut service = service(0, update);
