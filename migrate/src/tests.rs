@@ -2,6 +2,7 @@
 
 mod back;
 mod damage;
+mod first_start;
 mod planners;
 mod settings;
 mod steps;

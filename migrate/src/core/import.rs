@@ -109,7 +109,15 @@ pub fn import(
             import.left_out.push(error.to_string());
         }
     }
-    for service in services() {
+    // The scheduler runs between the commands. Pinned tasks go first, so that other tasks do not take the resources of their nodes.
+    let mut services: Vec<_> = services().collect();
+    services.sort_by_key(|service| {
+        service
+            .import
+            .as_ref()
+            .is_none_or(|import| import.pins.is_empty())
+    });
+    for service in services {
         let change = match skep.service_named(&service.spec.name) {
             Some(known) if known.id != service.id => {
                 return Err(ImportError::OnBothSides(service.spec.name.clone()));

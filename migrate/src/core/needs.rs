@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use skep_swarm::core::constraint;
+use skep_swarm::core::folders::is_within;
 use skep_swarm::core::placement::{AFFINITY_LABEL, is_local_volume};
 use skep_swarm::core::state::{ClusterState, is_job, replicas_of};
 use skep_swarm::model::*;
@@ -32,20 +33,61 @@ const OF_THE_HOST: [&str; 7] = [
     "/var/lib/docker",
 ];
 
+/// Every host has these, and services mount them read-only.
+const ON_EVERY_HOST: [&str; 8] = [
+    "/etc/localtime",
+    "/etc/timezone",
+    "/etc/hostname",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/ssl/certs",
+    "/usr/share/zoneinfo",
+    "/lib/modules",
+];
+
+fn is_system_path(path: &str) -> bool {
+    path == "/" || OF_THE_HOST.iter().any(|folder| is_within(path, folder))
+}
+
 /// Whether a task can leave data in this mount.
 fn holds_data(spec: &ServiceSpec, mount: &Mount) -> bool {
-    let is_below = |folder: &&str| {
-        mount
-            .source
-            .strip_prefix(*folder)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    let watches = is_global(spec) && (mount.source == "/" || OF_THE_HOST.iter().any(is_below));
+    let watches = is_global(spec) && is_system_path(&mount.source);
     match mount.kind() {
         MountKind::Volume => !mount.source.is_empty(),
         MountKind::Bind => !mount.read_only && !mount.source.ends_with(".sock") && !watches,
         _ => false,
     }
+}
+
+/// Whether a task may need files in this mount that only its own host has. A global service runs on every host, so what it only reads
+/// does not count.
+fn is_host_data(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let source = mount.source.as_str();
+    match mount.kind() {
+        MountKind::Bind if mount.read_only => {
+            let is_common =
+                is_system_path(source) || ON_EVERY_HOST.iter().any(|path| is_within(source, path));
+            !is_global(spec) && !is_common && !source.ends_with(".sock")
+        }
+        MountKind::Bind => holds_data(spec, mount),
+        MountKind::Volume => {
+            // The option `device` names a folder or a disk of the host, or else a share such as `:/export` or `//server/share`.
+            let device = mount.volume.driver.options.get("device");
+            let is_device = device.is_some_and(|path| path.starts_with('/') && !path.starts_with("//"));
+            is_local_volume(mount) || is_device
+        }
+        MountKind::Tmpfs => false,
+    }
+}
+
+/// The mounts because of which the service's tasks must start on their old hosts.
+pub fn host_data(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
+    let mounts = spec.task.container.mounts.iter();
+    mounts.filter(|mount| !is_off(spec, AFFINITY_LABEL) && is_host_data(spec, mount))
+}
+
+pub fn has_host_data(spec: &ServiceSpec) -> bool {
+    host_data(spec).next().is_some()
 }
 
 fn is_off(spec: &ServiceSpec, label: &str) -> bool {
@@ -78,34 +120,35 @@ pub fn on_both_sides(state: &ClusterState) -> BTreeSet<String> {
 /// The ids of the nodes on which the service has data that it must find again. `state` is the translation of the swarm with `tasks`.
 pub fn data_hosts(service: &Service, state: &ClusterState, tasks: &[OldTask]) -> BTreeSet<String> {
     let spec = &service.spec;
-    let is_local = |mount: &Mount| {
-        // The option `device` names a folder or a disk of the host, or else a share such as `:/export` or `//server/share`.
-        let device = mount.volume.driver.options.get("device");
-        let is_device = device.is_some_and(|path| path.starts_with('/') && !path.starts_with("//"));
-        holds_data(spec, mount) && (mount.kind() == MountKind::Bind || is_local_volume(mount) || is_device)
-    };
-    if is_off(spec, AFFINITY_LABEL) || !spec.task.container.mounts.iter().any(is_local) {
-        return BTreeSet::new();
-    }
+    let has_data = has_host_data(spec);
     let running = tasks
         .iter()
-        .filter(|task| task.service_id == service.id && task.is_wanted() && !is_job(spec));
-    let pinned = state.tasks.values().filter(|task| task.service_id == service.id);
-    let ids = running.map(|task| &task.node_id);
-    let ids = ids.chain(pinned.map(|task| &task.volume_node));
+        .filter(|task| has_data && task.service_id == service.id && task.is_wanted() && !is_job(spec));
+    // Each task of a global service follows its own host, and a service without replicas starts nothing.
+    let starts_pinned = !is_global(spec) && (is_job(spec) || replicas_of(spec) > 0);
+    let pins = service
+        .import
+        .iter()
+        .filter(|_| starts_pinned)
+        .flat_map(|import| &import.pins);
+    let ids = running
+        .map(|task| &task.node_id)
+        .chain(pins.map(|pin| &pin.node_id));
     ids.filter(|id| state.nodes.contains_key(*id)).cloned().collect()
 }
 
 /// Whether the service wants to have running tasks, and the node could get one of them.
 pub fn can_run_on(spec: &ServiceSpec, node: &Node) -> bool {
     let has_tasks = !is_job(spec) && (is_global(spec) || replicas_of(spec) > 0);
+    has_tasks && node.spec.availability() == Availability::Active && meets_constraints(spec, node)
+}
+
+pub fn meets_constraints(spec: &ServiceSpec, node: &Node) -> bool {
     let constraints = spec
         .task
         .placement
         .iter()
         .flat_map(|placement| &placement.constraints);
     let constraints: Vec<String> = constraints.cloned().collect();
-    has_tasks
-        && node.spec.availability() == Availability::Active
-        && constraint::unmet(&constraints, node).is_none()
+    constraint::unmet(&constraints, node).is_none()
 }

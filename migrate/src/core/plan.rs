@@ -1,13 +1,14 @@
 //! Writes the output of `skep migrate plan`. It lists what will move or change, which stacks belong together, and where data is
 //! stored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use skep_swarm::core::placement::{is_local_volume, stays_with_data};
+use skep_swarm::core::placement::is_local_volume;
 use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::model::*;
 
 use super::groups::{Group, groups};
+use super::needs::{host_data, is_global};
 use super::old::OldSwarm;
 use super::translate::Translated;
 
@@ -94,37 +95,31 @@ fn nodes(old: &OldSwarm, own_id: &str) -> Vec<String> {
     lines
 }
 
-/// One line for each service with local volumes, and one for each with folders of the host that it can write to.
+/// One line for each service with local volumes, and one for each with folders or disks of the host.
 fn data(old: &OldSwarm, state: &ClusterState) -> Vec<String> {
     let mut lines = Vec::new();
     for service in state.services.values() {
-        let sources = |is_meant: fn(&Mount) -> bool| {
-            let mounts = service
-                .spec
-                .task
-                .container
-                .mounts
-                .iter()
-                .filter(|mount| is_meant(mount));
-            Vec::from_iter(mounts.map(|mount| mount.source.as_str())).join(", ")
-        };
         let (name, hosts) = (&service.spec.name, hosts(old, state, service));
-        let volumes = sources(is_local_volume);
+        let mounts = service.spec.task.container.mounts.iter();
+        let volumes = sources(mounts.filter(|mount| is_local_volume(mount)));
         if !volumes.is_empty() {
-            lines.push(format!(
-                "{name}: volume {volumes} on {hosts}{}",
-                pins(state, service)
-            ));
+            let pins = pins(state, service, "runs only on");
+            lines.push(format!("{name}: volume {volumes} on {hosts}{pins}"));
         }
-        let folders = sources(|mount| mount.kind() == MountKind::Bind && !mount.read_only);
+        let folders = sources(host_data(&service.spec).filter(|mount| !is_local_volume(mount)));
         if !folders.is_empty() {
+            let pins = pins(state, service, "starts on");
             lines.push(format!(
-                "{name}: {folders} on {hosts}; only constraints keep tasks with such folders"
+                "{name}: {folders} on {hosts}{pins}; after the move, only constraints keep tasks with such folders"
             ));
         }
     }
     lines.sort();
     lines
+}
+
+fn sources<'a>(mounts: impl Iterator<Item = &'a Mount>) -> String {
+    Vec::from_iter(mounts.map(|mount| mount.source.as_str())).join(", ")
 }
 
 /// The hosts where tasks of the service are known to have run.
@@ -142,16 +137,12 @@ fn hosts(old: &OldSwarm, state: &ClusterState, service: &Service) -> String {
 }
 
 /// Which tasks of the service wait for which host.
-fn pins(state: &ClusterState, service: &Service) -> String {
-    let tasks = state.tasks.values().filter(|task| task.service_id == service.id);
-    let pinned = tasks.filter(|task| !task.volume_node.is_empty() && stays_with_data(service));
-    let pins: BTreeMap<u64, &str> = pinned
-        .map(|task| (task.slot, host(state, &task.volume_node)))
-        .collect();
-    let pins = pins
-        .iter()
-        .map(|(slot, host)| format!("; task {slot} runs only on {host}"));
-    pins.collect()
+fn pins(state: &ClusterState, service: &Service, verb: &str) -> String {
+    let imports = service.import.iter().filter(|_| !is_global(&service.spec));
+    let mut pins: Vec<&ImportPin> = imports.flat_map(|import| &import.pins).collect();
+    pins.sort_by_key(|pin| pin.slot);
+    let text = |pin: &ImportPin| format!("; task {} {verb} {}", pin.slot, host(state, &pin.node_id));
+    pins.into_iter().map(text).collect()
 }
 
 fn host<'a>(state: &'a ClusterState, node_id: &'a str) -> &'a str {

@@ -9,8 +9,12 @@ use skep_swarm::model::*;
 use super::*;
 
 pub fn apply(state: &mut ClusterState, change: Change) -> Applied {
+    apply_at(state, NOW + SECOND, change)
+}
+
+pub fn apply_at(state: &mut ClusterState, now: Timestamp, change: Change) -> Applied {
     let command = Command {
-        now: NOW + 1_000_000_000,
+        now,
         change: Some(change),
         ticket: None,
     };
@@ -19,25 +23,23 @@ pub fn apply(state: &mut ClusterState, change: Change) -> Applied {
 
 /// Lets the planners finish. Returns `service@host` for each task that is to run, and `service@` for one that has no node.
 pub fn settle(state: &mut ClusterState) -> Vec<String> {
+    settle_at(state, NOW + SECOND)
+}
+
+pub fn settle_at(state: &mut ClusterState, now: Timestamp) -> Vec<String> {
     for round in 0.. {
         let (index, mut count) = (state.index, 0);
         let mut new_id = || {
             count += 1;
             format!("t{index}-{count}")
         };
-        let planned = plan::plan(
-            state,
-            NOW + 1_000_000_000,
-            &mut new_id,
-            &Default::default(),
-            &Default::default(),
-        );
+        let planned = plan::plan(state, now, &mut new_id, &Default::default(), &Default::default());
         if planned.steps.is_empty() {
             break;
         }
         assert!(round < 20, "{:?}", planned.steps);
         for change in planned.changes() {
-            apply(state, change);
+            apply_at(state, now, change);
         }
     }
     let wanted = state.tasks.values().filter(|task| takes_place(task));
@@ -49,7 +51,7 @@ pub fn settle(state: &mut ClusterState) -> Vec<String> {
     all
 }
 
-fn join(state: &mut ClusterState, id: &str, awaited_as: Option<Role>) -> Option<Refused> {
+pub fn join(state: &mut ClusterState, id: &str, awaited_as: Option<Role>) -> Option<Refused> {
     let node = Node {
         id: id.to_string(),
         awaited_as: awaited_as.map(i32::from),
@@ -60,7 +62,7 @@ fn join(state: &mut ClusterState, id: &str, awaited_as: Option<Role>) -> Option<
     apply(state, Change::CreateNode(CreateNode { node })).refused
 }
 
-fn open_session(state: &mut ClusterState, id: &str) {
+pub fn open_session(state: &mut ClusterState, id: &str) {
     let report = ReportNode {
         id: id.to_string(),
         state: Some(NodeState::Ready.into()),

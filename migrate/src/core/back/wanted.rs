@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use skep_swarm::core::placement::stays_with_data;
 use skep_swarm::core::state::{ClusterState, has_ended, is_job, is_wanted, mode_of, node_name, replicas_of};
-use skep_swarm::core::{constraint, cron, ingress};
+use skep_swarm::core::{constraint, cron, imported, ingress};
 use skep_swarm::model::*;
 
 use super::named::{Named, Part};
 use super::only_skep;
 use super::scope::Scope;
+use crate::core::needs::has_host_data;
 use crate::core::notes::Notes;
 use crate::core::old::OldSwarm;
 use crate::core::translate::node_named;
@@ -164,7 +165,7 @@ fn rename_nodes(skep: &ClusterState, docker: &OldSwarm, spec: &mut ServiceSpec) 
     }
 }
 
-/// Adds constraints that keep the service away from all hosts without data of its local volumes.
+/// Adds constraints that keep the service away from all hosts without its data.
 fn keep_with_data(
     skep: &ClusterState,
     docker: &OldSwarm,
@@ -172,7 +173,8 @@ fn keep_with_data(
     spec: &mut ServiceSpec,
     notes: &mut Notes,
 ) {
-    if !stays_with_data(service) || mode_of(spec).starts_with("global") {
+    let has_data = stays_with_data(service) || has_host_data(spec) && !is_job(spec);
+    if !has_data || mode_of(spec).starts_with("global") {
         return;
     }
     let tasks = || skep.tasks.values().filter(|task| task.service_id == service.id);
@@ -181,8 +183,10 @@ fn keep_with_data(
         .filter(|task| is_wanted(task) || !any_is_wanted)
         .filter_map(|task| {
             let has_run = task.ran_at != 0;
-            skep.nodes
-                .get(if has_run { &task.node_id } else { &task.volume_node })
+            let known = skep
+                .nodes
+                .get(if has_run { &task.node_id } else { &task.volume_node });
+            known.or_else(|| skep.nodes.get(imported::pinned_node(skep, task)?))
         });
     let with_data: BTreeSet<&str> = nodes.map(|node| node_name(node)).collect();
     // The constraints are checked against the labels that the nodes will have.
@@ -206,7 +210,7 @@ fn keep_with_data(
         [only] => vec![format!("node.hostname=={only}")],
         _ => {
             notes.doubts.push(format!(
-                "service {}: its volumes are on several hosts, and Docker may start a task on the host of another task",
+                "service {}: its data is on several hosts, and Docker may start a task on the host of another task",
                 spec.name
             ));
             others
@@ -217,7 +221,7 @@ fn keep_with_data(
     };
     if !added.is_empty() {
         notes.differences.push(format!(
-            "service {}: it gets the constraint {}, which keeps it with its volumes. Put that into your stack file",
+            "service {}: it gets the constraint {}, which keeps it with its data. Put that into your stack file",
             spec.name,
             added.join(" and ")
         ));

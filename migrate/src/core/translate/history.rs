@@ -1,4 +1,4 @@
-//! Migrates the task history that the planners need. The history shows which node has each slot's local volumes, and which tasks have
+//! Migrates the task history that the planners need. The history shows which node has each slot's data, and which tasks have
 //! ended for good. Without it, a database could start on an empty volume, and a finished job would run again.
 
 use std::collections::BTreeMap;
@@ -10,28 +10,35 @@ use skep_swarm::model::id::object_id;
 use skep_swarm::model::*;
 
 use super::builder::Builder;
-use crate::core::needs::is_global;
+use crate::core::needs::{can_run_on, has_host_data, is_global};
 use crate::core::old::{OldService, OldTask};
 
 impl Builder<'_> {
-    pub(super) fn history(&mut self, service: &OldService) -> Result<(), String> {
+    /// Adds the tasks that must start on their old nodes to `pins`, also if it fails.
+    pub(super) fn history(&mut self, service: &OldService, pins: &mut Vec<ImportPin>) -> Result<(), String> {
         let spec = &service.spec;
-        let mut ended = 0;
+        let (mut ended, mut result) = (0, Ok(()));
         for place in places(&self.old.tasks, service) {
-            let Some(newest) = place.last() else { continue };
             if let Some(task) = ended_for_good(spec, &place) {
                 ended += 1;
-                self.record(service, task, task.status.clone())?;
-            } else if is_job(spec) {
+                result = result.and(self.record(service, task, task.status.clone()).map(drop));
+                continue;
+            }
+            if is_job(spec) {
                 let text = format!(
                     "{}: a task of this job has not finished, and starts again",
                     self.title(&service.id)
                 );
                 self.notes.doubts.push(text);
-            } else if let Some(task) =
-                with_data(&place).filter(|_| has_local_data(&spec.task) && newest.slot != 0)
-            {
-                self.record_stopped(service, task)?;
+            }
+            let Some(task) = with_data(&place) else { continue };
+            let is_pinned = self.needs_old_node(spec, &task.node_id);
+            if is_pinned {
+                let (slot, node_id) = (task.slot, task.node_id.clone());
+                pins.push(ImportPin { slot, node_id });
+            }
+            if (is_pinned || has_local_data(&spec.task)) && !is_job(spec) && !is_global(spec) {
+                result = result.and(self.record_stopped(service, task));
             }
         }
         if ended > 0 && !is_job(spec) {
@@ -40,7 +47,15 @@ impl Builder<'_> {
                 self.title(&service.id)
             ));
         }
-        Ok(())
+        result
+    }
+
+    /// Whether a task must start on the node where it ran: it has data there, or that node is paused and no other node would run it.
+    fn needs_old_node(&self, spec: &ServiceSpec, node_id: &str) -> bool {
+        let mut nodes = self.old.nodes.iter();
+        let is_paused = |node: &Node| node.id == node_id && node.spec.availability() == Availability::Pause;
+        has_host_data(spec)
+            || nodes.clone().any(is_paused) && (is_global(spec) || !nodes.any(|node| can_run_on(spec, node)))
     }
 
     /// Records that the task ran and was stopped, and creates its successor. The successor inherits the node with the data. The

@@ -1,5 +1,5 @@
-//! Creates the migrated services. Each service keeps its published ports, and its previous spec for rollbacks. A service with local
-//! volumes stays on the nodes that have its data.
+//! Creates the migrated services. Each service keeps its published ports, and its previous spec for rollbacks. A task with data
+//! starts on the node that has it.
 
 use skep_swarm::core::check;
 use skep_swarm::core::payload::references;
@@ -24,9 +24,14 @@ impl Builder<'_> {
                     "{title}: its update or rollback is not finished. All its tasks start with the newest settings"
                 ));
             }
-            if let Err(reason) = self.history(service) {
+            let mut import = ServiceImport::default();
+            if let Err(reason) = self.history(service, &mut import.pins) {
                 let text = format!("{title}: Skep cannot remember where its tasks ran: {reason}");
                 self.notes.doubts.push(text);
+            }
+            // This comes after the history, because the recorded tasks must not begin the start-up period.
+            if let Some(mut made) = self.state.services.edit(&service.id) {
+                made.import = Some(import);
             }
         }
     }
