@@ -8,11 +8,12 @@ mod builder;
 mod history;
 mod services;
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use skep_swarm::core::backup::Backup;
 use skep_swarm::core::labels;
-use skep_swarm::core::state::{ClusterState, node_name};
+use skep_swarm::core::state::{ClusterState, networks_of, node_name};
 use skep_swarm::core::{awaited, level};
 use skep_swarm::model::*;
 
@@ -150,7 +151,14 @@ impl Builder<'_> {
 
     fn networks(&mut self) {
         let old = self.old;
-        for network in old.networks.iter().filter(|network| builtin(network).is_none()) {
+        let mut networks: Vec<&Network> = old
+            .networks
+            .iter()
+            .filter(|network| builtin(network).is_none())
+            .collect();
+        // Docker accepts two networks with one subnet, and Skep refuses the second. So the networks in use go first.
+        networks.sort_by_cached_key(|network| Reverse(usage(old, network)));
+        for network in networks {
             let (id, spec) = (network.id.clone(), network.spec.clone());
             if let Err(reason) = self.apply(Change::CreateNetwork(CreateNetwork { id, spec })) {
                 self.leave_behind(&network.id, &reason);
@@ -228,6 +236,17 @@ impl Builder<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether this is the ingress network, how many tasks have run on the network, and how many services name it.
+fn usage(old: &OldSwarm, network: &Network) -> (bool, usize, usize) {
+    let tasks = old
+        .tasks
+        .iter()
+        .filter(|task| task.has_run() && task.networks.contains(&network.spec.name));
+    let attachments = old.services.iter().flat_map(|service| networks_of(&service.spec));
+    let services = attachments.filter(|attachment| attachment.target == network.id);
+    (network.spec.ingress, tasks.count(), services.count())
 }
 
 fn ready(old: &Node, role: Role) -> Node {

@@ -299,3 +299,19 @@ fn a_service_with_an_unknown_label_is_migrated_with_a_warning() {
         );
     }
 }
+
+#[test]
+fn of_two_networks_with_one_subnet_the_used_one_is_kept() {
+    let mut old = Recording::of("debian-12", "one").old();
+    let mut unused = old
+        .networks
+        .iter()
+        .find(|network| network.spec.name == "shared")
+        .unwrap()
+        .clone();
+    (unused.id, unused.spec.name) = ("0".to_string(), "unused".to_string());
+    old.networks.insert(0, unused);
+    let state = moved(&old, "host1").backup.state;
+    assert!(state.network_named("shared").is_some() && state.network_named("unused").is_none());
+    assert!(state.service_named("shop_web").is_some());
+}
