@@ -21,6 +21,7 @@ pub use self::builder::Start;
 use self::builder::{Builder, builtin};
 pub(crate) use self::services::with_chosen_ports;
 use super::firewall::{self, Firewall};
+use super::needs::is_global;
 use super::notes::Notes;
 use super::old::OldSwarm;
 
@@ -82,6 +83,7 @@ pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateE
     }
     builder.plain_containers();
     builder.await_nodes()?;
+    builder.remove_superseded_nodes()?;
     builder
         .notes
         .differences
@@ -233,6 +235,29 @@ impl Builder<'_> {
                 };
                 self.require(&old.id, Change::ReportNode(report))?;
             }
+        }
+        Ok(())
+    }
+
+    /// A host that has joined again leaves a dead node of the same name behind. That node stays only if a task has data on it.
+    fn remove_superseded_nodes(&mut self) -> Result<(), TranslateError> {
+        let old = self.old;
+        for node in old.nodes.iter().filter(|node| node.state() == NodeState::Down) {
+            let is_superseded = node_named(old, node_name(node)).is_some_and(|newer| newer.id != node.id);
+            let has_data = self.state.services.values().any(|service| {
+                let mut pins = service.import.iter().flat_map(|import| &import.pins);
+                !is_global(&service.spec) && pins.any(|pin| pin.node_id == node.id)
+            });
+            if !is_superseded || has_data || node.id == self.start.node_id {
+                continue;
+            }
+            let (id, force) = (node.id.clone(), true);
+            self.require(&node.id, Change::RemoveNode(RemoveNode { id, force }))?;
+            self.notes.differences.push(format!(
+                "{} ({}): it is removed, because it is down and a newer node has its name",
+                self.title(&node.id),
+                node.id
+            ));
         }
         Ok(())
     }

@@ -112,3 +112,23 @@ fn an_awaited_node_is_taken_once_and_only_by_its_token() {
     );
     assert!(join(&mut state, &host4.id, Some(Role::Worker)).is_some());
 }
+
+#[test]
+fn a_dead_node_with_the_name_of_a_newer_node_is_not_awaited() {
+    let mut old = Recording::of("debian-12", "three").old();
+    let living = node_named(&old, "host4").unwrap().clone();
+    old.nodes.push(Node {
+        id: "dead".to_string(),
+        state: NodeState::Down.into(),
+        ..living.clone()
+    });
+    let nodes = moved(&old, "host1").backup.state.nodes;
+    assert!(nodes.contains_key(&living.id) && !nodes.contains_key("dead"));
+    for task in old.tasks.iter_mut().filter(|task| task.node_id == living.id) {
+        task.node_id = "dead".to_string();
+    }
+    assert!(
+        moved(&old, "host1").backup.state.nodes.contains_key("dead"),
+        "it has data"
+    );
+}

@@ -177,8 +177,9 @@ fn joins(swarm: &Value, nodes: &Value) -> Vec<String> {
         let role = node["AwaitedAs"].as_str()?;
         let token = awaited::join_token(&text(&swarm["JoinTokens"]["Manager"]), &text(&node["ID"]));
         let name = text(&node["Description"]["Hostname"]);
+        let (id, seen_at) = (text(&node["ID"]), text(&node["Status"]["Addr"]));
         Some(format!(
-            "  {name} ({role}):\n    docker swarm join --token {token} {address}"
+            "  {name} ({role}, node {id}, last address {seen_at}):\n    docker swarm join --token {token} {address}"
         ))
     };
     let mut lines: Vec<String> = list(nodes).iter().filter_map(line).collect();
