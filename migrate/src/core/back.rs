@@ -19,6 +19,7 @@ use self::named::{Named, Part, comparable, held, is_same_network, stopped};
 pub use self::scope::{Scope, Services};
 pub use self::step::{Difference, Step, network_body};
 use self::wanted::{Wanted, docker_node};
+use super::notes::Loss;
 use super::old::OldSwarm;
 use super::translate::{Start, TranslateError, translate};
 
@@ -102,7 +103,7 @@ impl Comparison<'_> {
         if let Some(user) = self.lasting_user(&part) {
             let text =
                 format!("{title}: Docker keeps its own version, because the service {user} uses it there");
-            self.difference.notes.left_behind.push(text);
+            self.difference.notes.leave_behind(Loss::Objects, text);
             return;
         }
         if self.exists(&title) {
@@ -225,7 +226,7 @@ impl Comparison<'_> {
             let name = node_name(node).to_string();
             let Some(own) = docker_node(self.docker, node) else {
                 let text = format!("node {name}: the Docker swarm does not have it");
-                self.difference.notes.left_behind.push(text);
+                self.difference.notes.leave_behind(Loss::Objects, text);
                 continue;
             };
             let spec = NodeSpec {

@@ -1,19 +1,146 @@
 //! Notes that tell users what a migration loses, changes or leaves uncertain. A note names objects, but never contains secret data.
 
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+/// A kind of loss. Users accept each kind separately, so that accepting a harmless loss does not accept a grave one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Loss {
+    /// A whole service.
+    Services,
+    /// A network, secret, config, node or other object.
+    Objects,
+    /// A single setting of an object.
+    Settings,
+    /// The overlay networks of a plain container.
+    Containers,
+    /// The newest changes of the swarm, because files are damaged or a change was not confirmed.
+    Changes,
+    /// The pace of an unfinished update.
+    Updates,
+    /// The progress of an unfinished job.
+    Jobs,
+    /// The knowledge of which host has a task's data.
+    Data,
+    /// An allow list, encryption or autolock.
+    Protection,
+    /// A feature that only Skep has.
+    Features,
+}
+
+impl Loss {
+    const ALL: [Loss; 10] = [
+        Loss::Services,
+        Loss::Objects,
+        Loss::Settings,
+        Loss::Containers,
+        Loss::Changes,
+        Loss::Updates,
+        Loss::Jobs,
+        Loss::Data,
+        Loss::Protection,
+        Loss::Features,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Loss::Services => "services",
+            Loss::Objects => "objects",
+            Loss::Settings => "settings",
+            Loss::Containers => "containers",
+            Loss::Changes => "changes",
+            Loss::Updates => "updates",
+            Loss::Jobs => "jobs",
+            Loss::Data => "data",
+            Loss::Protection => "protection",
+            Loss::Features => "features",
+        }
+    }
+}
+
+impl FromStr for Loss {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Loss, String> {
+        let found = Loss::ALL.into_iter().find(|kind| kind.name() == text);
+        found.ok_or_else(|| format!("the kinds are {}", Loss::ALL.map(Loss::name).join(", ")))
+    }
+}
+
+/// Something that is lost or uncertain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Note {
+    pub kind: Loss,
+    pub text: String,
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "[{}] {}", self.kind.name(), self.text)
+    }
+}
+
+pub fn lines(notes: &[Note]) -> Vec<String> {
+    notes.iter().map(Note::to_string).collect()
+}
+
 /// Each note is a phrase that begins with its subject, such as `service web: ...`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notes {
     /// Objects and settings that do not come along.
-    pub left_behind: Vec<String>,
+    pub left_behind: Vec<Note>,
     /// Reasons why the result may not be what ran: damaged files, changes that were not confirmed, unfinished updates.
-    pub doubts: Vec<String>,
+    pub doubts: Vec<Note>,
     /// What comes along, but behaves in another way.
     pub differences: Vec<String>,
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("something is listed as UNCERTAIN or LEFT BEHIND: fix that, or add --accept-loss {0}")]
+pub struct NotAccepted(String);
+
 impl Notes {
-    /// Whether something is lost or uncertain, so that the user has to agree to it.
-    pub fn has_losses(&self) -> bool {
-        !self.left_behind.is_empty() || !self.doubts.is_empty()
+    pub fn leave_behind(&mut self, kind: Loss, text: impl Into<String>) {
+        let text = text.into();
+        self.left_behind.push(Note { kind, text });
+    }
+
+    pub fn doubt(&mut self, kind: Loss, text: impl Into<String>) {
+        let text = text.into();
+        self.doubts.push(Note { kind, text });
+    }
+
+    /// # Errors
+    /// When something is lost or uncertain, and its kind is not among `accepted`.
+    pub fn check(&self, accepted: &[Loss]) -> Result<(), NotAccepted> {
+        let kinds = self.left_behind.iter().chain(&self.doubts).map(|note| note.kind);
+        let open: BTreeSet<Loss> = kinds.filter(|kind| !accepted.contains(kind)).collect();
+        match open.is_empty() {
+            true => Ok(()),
+            false => Err(NotAccepted(
+                Vec::from_iter(open.into_iter().map(Loss::name)).join(","),
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepting_one_kind_of_loss_accepts_no_other() {
+        let mut notes = Notes::default();
+        notes.leave_behind(Loss::Containers, "container a");
+        notes.leave_behind(Loss::Services, "service b");
+        notes.doubt(Loss::Data, "service c");
+        let containers = "containers".parse().unwrap();
+        assert_eq!(
+            notes.check(&[containers]),
+            Err(NotAccepted("services,data".into()))
+        );
+        assert_eq!(notes.check(&[containers, Loss::Services, Loss::Data]), Ok(()));
+        assert!("all".parse::<Loss>().is_err());
     }
 }

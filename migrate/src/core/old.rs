@@ -17,7 +17,7 @@ use skep_swarm::model::*;
 
 pub use self::service::OldService;
 pub use self::task::OldTask;
-use super::notes::Notes;
+use super::notes::{Loss, Notes};
 use super::store::{Kind, Store, title};
 use super::wire::{self, Message, Remark};
 
@@ -47,7 +47,9 @@ impl OldSwarm {
             read_from: store.node_id.clone(),
             ..OldSwarm::default()
         };
-        old.notes.doubts.clone_from(&store.doubts);
+        for text in &store.doubts {
+            old.notes.doubt(Loss::Changes, text);
+        }
         for ((kind, id), object) in &store.objects {
             old.titles.insert(id.clone(), title(*kind, object));
             let meta = Message::parse(object).map(|mut object| parts::meta(&mut object));
@@ -73,7 +75,7 @@ impl OldSwarm {
             Kind::Task => self.tasks.push(reading.always(task::task)),
             Kind::Volume | Kind::Resource | Kind::Extension => {
                 let text = format!("{}: Skep has no such objects", title(kind, object));
-                self.notes.left_behind.push(text);
+                self.notes.leave_behind(Loss::Objects, text);
             }
         }
     }
@@ -91,7 +93,7 @@ impl<'a> Reading<'a> {
     fn always<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> T {
         let (value, remarks) = wire::read(self.object, reader);
         for remark in &remarks {
-            self.note(remark, "only this setting is left behind");
+            self.note(Loss::Settings, remark, "only this setting is left behind");
         }
         value
     }
@@ -100,17 +102,19 @@ impl<'a> Reading<'a> {
     fn whole<T>(&mut self, reader: impl FnOnce(&mut Message<'a>) -> T) -> Option<T> {
         let (value, remarks) = wire::read(self.object, reader);
         let is_whole = remarks.iter().all(|remark| matches!(remark, Remark::Unknown(_)));
-        let outcome = match is_whole {
-            true => "only this setting is left behind".to_string(),
-            false => format!("the whole {} is left behind", self.kind.word()),
+        let whole = format!("the whole {} is left behind", self.kind.word());
+        let (loss, outcome) = match (is_whole, self.kind) {
+            (true, _) => (Loss::Settings, "only this setting is left behind"),
+            (false, Kind::Service) => (Loss::Services, whole.as_str()),
+            (false, _) => (Loss::Objects, whole.as_str()),
         };
         for remark in &remarks {
-            self.note(remark, &outcome);
+            self.note(loss, remark, outcome);
         }
         is_whole.then_some(value)
     }
 
-    fn note(&mut self, remark: &Remark, outcome: &str) {
+    fn note(&mut self, loss: Loss, remark: &Remark, outcome: &str) {
         let reason = match remark {
             Remark::Unknown(path) => {
                 format!("this version of Skep does not know one of its settings ({path})")
@@ -120,7 +124,6 @@ impl<'a> Reading<'a> {
         };
         let title = title(self.kind, self.object);
         self.notes
-            .left_behind
-            .push(format!("{title}: {reason}; {outcome}"));
+            .leave_behind(loss, format!("{title}: {reason}; {outcome}"));
     }
 }

@@ -9,6 +9,7 @@ use skep_swarm::model::*;
 
 use super::groups::{Group, groups};
 use super::needs::{host_data, is_global};
+use super::notes::lines;
 use super::old::OldSwarm;
 use super::translate::Translated;
 
@@ -40,8 +41,8 @@ pub fn text(old: &OldSwarm, translated: &Translated) -> String {
             "UNANSWERED: the move does not begin without --allow",
             translated.firewall.unanswered.clone(),
         ),
-        ("UNCERTAIN", notes.doubts.clone()),
-        ("LEFT BEHIND", notes.left_behind.clone()),
+        ("UNCERTAIN", lines(&notes.doubts)),
+        ("LEFT BEHIND", lines(&notes.left_behind)),
     ];
     let mut text = format!(
         "The swarm {}, as of its last change at {newest}.\nWhat moves: {}.",

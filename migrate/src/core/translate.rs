@@ -22,7 +22,7 @@ use self::builder::{Builder, builtin};
 pub(crate) use self::services::with_chosen_ports;
 use super::firewall::{self, Firewall};
 use super::needs::is_global;
-use super::notes::Notes;
+use super::notes::{Loss, Notes};
 use super::old::OldSwarm;
 
 /// The drivers that Skep knows. Each node makes its own network with any other driver.
@@ -163,7 +163,7 @@ impl Builder<'_> {
         for network in networks {
             let (id, spec) = (network.id.clone(), network.spec.clone());
             if let Err(reason) = self.apply(Change::CreateNetwork(CreateNetwork { id, spec })) {
-                self.leave_behind(&network.id, &reason);
+                self.leave_behind(Loss::Objects, &network.id, &reason);
                 continue;
             }
             if let Some(mut made) = self.state.networks.edit(&network.id) {
@@ -171,7 +171,7 @@ impl Builder<'_> {
             }
             let driver = &network.spec.driver;
             if !DRIVERS.contains(&driver.as_str()) {
-                self.notes.doubts.push(format!(
+                self.notes.doubt(Loss::Settings, format!(
                     "{}: each node makes its own network with the plugin {driver}, and the managers give out no addresses",
                     self.title(&network.id)
                 ));
@@ -187,7 +187,7 @@ impl Builder<'_> {
                 spec: payload.spec.clone(),
             };
             if let Err(reason) = self.apply(Change::CreatePayload(create)) {
-                self.leave_behind(&payload.id, &reason);
+                self.leave_behind(Loss::Objects, &payload.id, &reason);
             }
             let stored = match kind {
                 PayloadKind::Secret => &mut self.state.secrets,
@@ -202,7 +202,7 @@ impl Builder<'_> {
     fn plain_containers(&mut self) {
         for task in self.old.tasks.iter().filter(|task| task.is_wanted()) {
             if let Some(container) = &task.plain_container {
-                self.notes.left_behind.push(format!(
+                self.notes.leave_behind(Loss::Containers, format!(
                     "container {container:.12} on {}: it belongs to no service and loses the network {}. Create it again after the move",
                     self.title(&task.node_id),
                     task.networks.join(", ")

@@ -227,6 +227,6 @@ fn what_only_skep_has_is_named_and_not_written() {
         difference.text()
     );
     for (note, part) in difference.notes.left_behind.iter().zip(named) {
-        assert!(note.contains(part), "{note}");
+        assert!(note.text.contains(part), "{note}");
     }
 }

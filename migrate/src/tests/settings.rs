@@ -6,6 +6,7 @@ use serde_json::{Value, from_value, json};
 use skep_swarm::model::*;
 
 use super::*;
+use crate::core::notes::lines;
 use crate::core::store::Kind;
 use crate::core::translate::TranslateError;
 use crate::core::wire::Message;
@@ -30,12 +31,12 @@ fn services_are_what_dockers_api_showed() {
             "{recording:?}: {notes:?}"
         );
         assert_eq!(
-            notes.left_behind,
+            lines(&notes.left_behind),
             [
-                "service windows: Skep does not support the isolation of Windows containers; the whole service is left behind"
+                "[services] service windows: Skep does not support the isolation of Windows containers; the whole service is left behind"
             ]
         );
-        assert_eq!(notes.doubts, [""; 0], "{recording:?}");
+        assert_eq!(lines(&notes.doubts), [""; 0], "{recording:?}");
         for shown in list(&shown)
             .iter()
             .filter(|shown| shown["Spec"]["Name"] != "windows")
@@ -180,7 +181,7 @@ fn with_field(kind: Kind, title: &str, path: &[u32], tag: u32, number: u64) -> T
     translated
         .notes
         .left_behind
-        .retain(|note| !note.starts_with("service windows"));
+        .retain(|note| !note.text.starts_with("service windows"));
     translated
 }
 
@@ -188,18 +189,19 @@ fn with_field(kind: Kind, title: &str, path: &[u32], tag: u32, number: u64) -> T
 fn a_setting_of_a_newer_engine_is_named() {
     let newer = with_field(Kind::Service, "service db", &[3, 2, 1], 99, 1);
     assert_eq!(
-        newer.notes.left_behind,
+        lines(&newer.notes.left_behind),
         [
-            "service db: this version of Skep does not know one of its settings (Spec, TaskTemplate, ContainerSpec, field 99); \
+            "[settings] service db: this version of Skep does not know one of its settings (Spec, TaskTemplate, ContainerSpec, field 99); \
           only this setting is left behind"
         ]
     );
     assert!(newer.backup.state.service_named("db").is_some());
     let unset = with_field(Kind::Service, "service db", &[3, 2, 1], 99, 0);
-    assert!(!unset.notes.has_losses());
+    assert_eq!(unset.notes.check(&[]), Ok(()));
     let other_condition = with_field(Kind::Service, "service db", &[3, 2, 4], 1, 7);
     assert!(
         other_condition.notes.left_behind[0]
+            .text
             .ends_with("RestartPolicy, field 1); the whole service is left behind")
     );
     assert!(other_condition.backup.state.service_named("db").is_none());
@@ -208,12 +210,14 @@ fn a_setting_of_a_newer_engine_is_named() {
 #[test]
 fn a_service_is_left_behind_with_its_secret() {
     assert_eq!(
-        with_field(Kind::Secret, "secret bytes", &[3], 4, 1)
-            .notes
-            .left_behind,
+        lines(
+            &with_field(Kind::Secret, "secret bytes", &[3], 4, 1)
+                .notes
+                .left_behind
+        ),
         [
-            "secret bytes: Skep does not support secret drivers; the whole secret is left behind",
-            "service shop_web: it needs secret bytes, which is left behind"
+            "[objects] secret bytes: Skep does not support secret drivers; the whole secret is left behind",
+            "[services] service shop_web: it needs secret bytes, which is left behind"
         ]
     );
 }

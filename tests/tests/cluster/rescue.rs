@@ -108,7 +108,7 @@ fn a_docker_swarm_is_rescued(_: &()) -> Result<()> {
         COPY,
         "--yes",
         "--with-unconfirmed",
-        "--accept-losses",
+        "--accept-loss=changes",
     ])?;
     let status = until("the database waits for its volume", PATIENCE, || {
         let status = one.skep(&["migrate", "status"])?;

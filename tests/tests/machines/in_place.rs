@@ -47,7 +47,7 @@ docker network inspect --format '{{(index .IPAM.Config 0).Subnet}}' jobs
 docker config inspect --format '{{.Spec.Labels}} {{json .Spec.Data}}' mode
 docker node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}}' self
 docker info --format '{{.Swarm.Cluster.Spec.Orchestration.TaskHistoryRetentionLimit}}'";
-const UNDO: &str = "skep migrate undo --yes --accept-losses";
+const UNDO: &str = "skep migrate undo --yes --accept-loss features,protection";
 /// Skep's state while the host goes back, and its key.
 const PARCEL: &str = "/var/lib/docker/swarm.from-skep /etc/skep/migrate-undo.key";
 

@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use skep_control::{AddressOptions, Clock, new_keys};
 use skep_migrate::core::firewall::{Allowed, HostRules, Listings};
+use skep_migrate::core::notes::Loss;
 use skep_migrate::core::old::OldSwarm;
 use skep_migrate::core::plan;
 use skep_migrate::core::seal::KeyError;
@@ -53,9 +54,9 @@ pub struct Consent {
     /// Do not ask
     #[arg(short, long)]
     pub yes: bool,
-    /// Go on although the plan lists something as uncertain or left behind
-    #[arg(long)]
-    pub accept_losses: bool,
+    /// Go on although the plan lists these kinds of loss, such as `containers,jobs`. The plan shows the kinds in brackets
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    pub accept_loss: Vec<Loss>,
 }
 
 /// Where this host's Docker Engine keeps its swarm.
@@ -228,11 +229,7 @@ impl Reader {
             translated.firewall.unanswered.is_empty(),
             "Skep cannot translate all rules in DOCKER-USER (the plan lists them as UNANSWERED): say with --allow who may connect"
         );
-        ensure!(
-            consent.accept_losses || !translated.notes.has_losses(),
-            "the plan lists something as uncertain or left behind: mend that, or use --accept-losses"
-        );
-        Ok(())
+        Ok(translated.notes.check(&consent.accept_loss)?)
     }
 }
 

@@ -120,7 +120,7 @@ fn agree(changes: Option<&Changes>, options: &Options, is_away: bool) -> anyhow:
     match changes {
         Some(changes) => {
             say!("{}\n", changes.difference.text());
-            check(&changes.difference, &options.consent)?;
+            changes.difference.notes.check(&options.consent.accept_loss)?;
         }
         None if is_away => say!("The swarm returns to how it was before the move. Volumes stay as they are."),
         None => say!("What Docker has not taken yet is given up."),
@@ -130,14 +130,6 @@ fn agree(changes: Option<&Changes>, options: &Options, is_away: bool) -> anyhow:
         false => "Go on?",
     };
     confirm(options.consent.yes, question)
-}
-
-fn check(difference: &Difference, consent: &Consent) -> anyhow::Result<()> {
-    ensure!(
-        consent.accept_losses || !difference.notes.has_losses(),
-        "something is uncertain or left behind: mend that, or use --accept-losses"
-    );
-    Ok(())
 }
 
 impl Changes {
@@ -155,7 +147,7 @@ impl Changes {
     async fn refresh(&mut self, consent: &Consent) -> anyhow::Result<()> {
         self.skep = back::skep_state().await?;
         self.difference = difference(&self.skep, &self.docker, true)?;
-        check(&self.difference, consent)
+        Ok(self.difference.notes.check(&consent.accept_loss)?)
     }
 
     /// `has_just_started` says that Docker has not yet replaced the tasks that the move has stopped.

@@ -7,7 +7,7 @@ use skep_swarm::model::*;
 
 use super::named::Named;
 use super::scope::Scope;
-use crate::core::notes::Notes;
+use crate::core::notes::{Loss, Notes};
 use crate::core::old::OldSwarm;
 
 /// Labels of services that get a note of their own.
@@ -37,22 +37,29 @@ pub fn name(skep: &ClusterState, docker: &OldSwarm, wanted: &Named, scope: &Scop
     let limits = allow::Limits::read(skep);
     let oldest = docker.nodes.iter().filter_map(engine_version).min();
     for (name, spec) in &wanted.services {
-        let mut lose = |text: String| notes.left_behind.push(format!("service {name}: {text}"));
+        let mut lose = |kind: Loss, text: String| notes.leave_behind(kind, format!("service {name}: {text}"));
         let has_ports = spec.endpoint.as_ref().is_some_and(|own| !own.ports.is_empty());
         if has_ports && !limits.of(&spec.labels).is_empty() {
-            lose(format!(
-                "Docker ignores {}. Everybody can connect to its published ports, unless rules in DOCKER-USER close them",
-                allow::LABEL
-            ));
+            lose(
+                Loss::Protection,
+                format!(
+                    "Docker ignores {}. Everybody can connect to its published ports, unless rules in DOCKER-USER close them",
+                    allow::LABEL
+                ),
+            );
         }
         if let Some(schedule) = spec.labels.get(cron::SCHEDULE) {
-            lose(format!("it no longer runs by the schedule {schedule}"));
+            lose(
+                Loss::Features,
+                format!("it no longer runs by the schedule {schedule}"),
+            );
         }
         for (option, since) in newer_options(&spec.task) {
             if oldest.is_some_and(|version| version < since) {
-                lose(format!(
-                    "Docker's Swarm mode has {option} only since Engine {since}"
-                ));
+                lose(
+                    Loss::Settings,
+                    format!("Docker's Swarm mode has {option} only since Engine {since}"),
+                );
             }
         }
         let keys = spec.labels.keys().map(String::as_str);
@@ -74,23 +81,25 @@ pub fn name(skep: &ClusterState, docker: &OldSwarm, wanted: &Named, scope: &Scop
 }
 
 fn objects(skep: &ClusterState, wanted: &Named, notes: &mut Notes) {
-    let lost = &mut notes.left_behind;
     if gateway::gateway(skep).is_some() {
-        lost.push(
-            "the gateway: Docker has none, so its routes do not answer until you run a proxy such as Traefik"
-                .to_string(),
+        notes.leave_behind(
+            Loss::Features,
+            "the gateway: Docker has none, so its routes do not answer until you run a proxy such as Traefik",
         );
     }
     for address in skep.ingress_addresses.values() {
-        lost.push(format!(
-            "ingress address {}: no host answers on it",
-            ingress::bare_text(address)
-        ));
+        notes.leave_behind(
+            Loss::Features,
+            format!(
+                "ingress address {}: no host answers on it",
+                ingress::bare_text(address)
+            ),
+        );
     }
     for attachment in skep.attachments.values() {
         let node = skep.nodes.get(&attachment.node_id);
         let network = skep.networks.get(&attachment.network.network_id);
-        lost.push(format!(
+        notes.leave_behind(Loss::Containers, format!(
             "container {} on {}: it belongs to no service and loses the network {}. Create it again afterwards",
             attachment.names.first().unwrap_or(&attachment.container_id),
             node.map_or(attachment.node_id.as_str(), |node| node_name(node)),
@@ -107,28 +116,34 @@ fn objects(skep: &ClusterState, wanted: &Named, notes: &mut Notes) {
     }
     if !own.is_empty() {
         own.sort_unstable();
-        lost.push(format!(
-            "Skep's own secrets and configs, for backups, alerts, certificates or the live page: {}",
-            own.join(", ")
-        ));
+        notes.leave_behind(
+            Loss::Objects,
+            format!(
+                "Skep's own secrets and configs, for backups, alerts, certificates or the live page: {}",
+                own.join(", ")
+            ),
+        );
     }
 }
 
 fn settings(cluster: &Cluster, docker: &Cluster, notes: &mut Notes) {
     for key in cluster.spec.labels.keys().filter(|key| is_label(key)) {
-        let text = match key.as_str() {
+        let (kind, text) = match key.as_str() {
             // Each service with a limit has a note.
             allow::LABEL => continue,
-            encryption::LABEL => "Docker encrypts only networks with the option `encrypted`",
-            _ => "Docker has no such setting",
+            encryption::LABEL => (
+                Loss::Protection,
+                "Docker encrypts only networks with the option `encrypted`",
+            ),
+            _ => (Loss::Features, "Docker has no such setting"),
         };
-        notes.left_behind.push(format!("the swarm's label {key}: {text}"));
+        notes.leave_behind(kind, format!("the swarm's label {key}: {text}"));
     }
     match (cluster.unlock_key.as_str(), docker.unlock_key.as_str()) {
         ("", _) => {}
-        (_, "") => notes.left_behind.push(
-            "autolock: run `docker swarm update --autolock=true` afterwards, and keep the new key"
-                .to_string(),
+        (_, "") => notes.leave_behind(
+            Loss::Protection,
+            "autolock: run `docker swarm update --autolock=true` afterwards, and keep the new key",
         ),
         (own, old) if own != old => notes
             .differences

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Value, json};
 use skep_swarm::model::*;
 
-use crate::core::notes::Notes;
+use crate::core::notes::{Notes, lines};
 
 /// One change of the Docker swarm. The specs of services name their networks, secrets and configs, and have no ids for them.
 /// There is no `Debug`, because the specs contain secrets and registry logins.
@@ -91,9 +91,9 @@ impl Difference {
             ),
         };
         let sections = [
-            ("What differs", &self.notes.differences),
-            ("UNCERTAIN", &self.notes.doubts),
-            ("LEFT BEHIND", &self.notes.left_behind),
+            ("What differs", self.notes.differences.clone()),
+            ("UNCERTAIN", lines(&self.notes.doubts)),
+            ("LEFT BEHIND", lines(&self.notes.left_behind)),
         ];
         for (heading, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
             text += &format!("\n\n{heading}:\n  {}", lines.join("\n  "));

@@ -13,7 +13,7 @@ use super::named::{Named, Part};
 use super::only_skep;
 use super::scope::Scope;
 use crate::core::needs::has_host_data;
-use crate::core::notes::Notes;
+use crate::core::notes::{Loss, Notes};
 use crate::core::old::OldSwarm;
 use crate::core::translate::node_named;
 
@@ -102,10 +102,13 @@ impl Wanted {
                 let owner = owners.entry((port.published_port, port.protocol));
                 let owner = owner.or_insert_with(|| spec.name.clone());
                 if *owner != spec.name {
-                    notes.left_behind.push(format!(
-                        "service {}: it loses the port {}, which in Docker only {owner} can publish",
-                        spec.name, port.published_port
-                    ));
+                    notes.leave_behind(
+                        Loss::Settings,
+                        format!(
+                            "service {}: it loses the port {}, which in Docker only {owner} can publish",
+                            spec.name, port.published_port
+                        ),
+                    );
                 }
                 *owner == spec.name
             });
@@ -209,7 +212,7 @@ fn keep_with_data(
         [_] if others.is_empty() => return,
         [only] => vec![format!("node.hostname=={only}")],
         _ => {
-            notes.doubts.push(format!(
+            notes.doubt(Loss::Data, format!(
                 "service {}: its data is on several hosts, and Docker may start a task on the host of another task",
                 spec.name
             ));

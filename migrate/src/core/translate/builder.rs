@@ -5,7 +5,7 @@ use skep_swarm::core::{allow, check};
 use skep_swarm::model::*;
 
 use crate::core::firewall::{Allowed, HostRules};
-use crate::core::notes::Notes;
+use crate::core::notes::{Loss, Notes};
 use crate::core::old::OldSwarm;
 
 /// What the translation cannot take from the old swarm.
@@ -52,10 +52,9 @@ impl Builder<'_> {
         self.old.titles.get(id).cloned().unwrap_or_else(|| id.to_string())
     }
 
-    pub fn leave_behind(&mut self, id: &str, reason: &str) {
+    pub fn leave_behind(&mut self, kind: Loss, id: &str, reason: &str) {
         self.notes
-            .left_behind
-            .push(format!("{}: {reason}", self.title(id)));
+            .leave_behind(kind, format!("{}: {reason}", self.title(id)));
     }
 
     /// Sets the label that says who may connect to published ports: that of a service, or else the swarm's default.

@@ -11,6 +11,7 @@ use skep_swarm::model::*;
 
 use super::builder::Builder;
 use crate::core::needs::{can_run_on, has_host_data, is_global};
+use crate::core::notes::Loss;
 use crate::core::old::{OldService, OldTask};
 
 impl Builder<'_> {
@@ -29,7 +30,7 @@ impl Builder<'_> {
                     "{}: a task of this job has not finished, and starts again",
                     self.title(&service.id)
                 );
-                self.notes.doubts.push(text);
+                self.notes.doubt(Loss::Jobs, text);
             }
             let Some(task) = with_data(&place) else { continue };
             let is_pinned = self.needs_old_node(spec, &task.node_id);

@@ -7,6 +7,7 @@ use skep_swarm::core::state::networks_of;
 use skep_swarm::model::*;
 
 use super::builder::{Builder, builtin};
+use crate::core::notes::Loss;
 use crate::core::old::OldService;
 
 impl Builder<'_> {
@@ -15,19 +16,19 @@ impl Builder<'_> {
         services.sort_by_key(|service| &service.spec.name);
         for service in services {
             if let Err(reason) = self.service(service) {
-                self.leave_behind(&service.id, &reason);
+                self.leave_behind(Loss::Services, &service.id, &reason);
                 continue;
             }
             let title = self.title(&service.id);
             if service.is_being_updated {
-                self.notes.doubts.push(format!(
+                self.notes.doubt(Loss::Updates, format!(
                     "{title}: its update or rollback is not finished. All its tasks start with the newest settings"
                 ));
             }
             let mut import = ServiceImport::default();
             if let Err(reason) = self.history(service, &mut import.pins) {
                 let text = format!("{title}: Skep cannot remember where its tasks ran: {reason}");
-                self.notes.doubts.push(text);
+                self.notes.doubt(Loss::Data, text);
             }
             // This comes after the history, because the recorded tasks must not begin the start-up period.
             if let Some(mut made) = self.state.services.edit(&service.id) {

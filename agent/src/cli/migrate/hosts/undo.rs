@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use serde_json::json;
 use skep_migrate::core::back::{Difference, Scope, Services, compare};
 use skep_migrate::core::import::copy_services;
@@ -62,13 +62,7 @@ impl Mover {
 
     /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for everything.
     async fn begin_undo(&mut self, consent: &Consent) -> anyhow::Result<Option<Names>> {
-        let check = |difference: &Difference| -> anyhow::Result<()> {
-            ensure!(
-                consent.accept_losses || !difference.notes.has_losses(),
-                "something cannot go back: mend that, or use --accept-losses"
-            );
-            Ok(())
-        };
+        let check = |difference: &Difference| difference.notes.check(&consent.accept_loss);
         let (_, _, shown) = self.collect().await?;
         say!("{}\n", shown.text());
         check(&shown)?;
