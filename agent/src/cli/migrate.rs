@@ -108,6 +108,7 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             addresses,
         } => {
             let (folder, mut reader) = (docker_folder().await, Reader::new(source).await?);
+            reader.trust_working_swarm(&folder).await;
             let addresses = AddressOptions::from(addresses);
             if !hosts::are_several(&folder, &mut reader)? {
                 ensure!(host.is_none(), "this swarm has only one host: leave its name out");
@@ -155,6 +156,9 @@ async fn plan(folder: Option<PathBuf>, source: Source, reach: Reach) -> anyhow::
         None => docker_folder().await,
     };
     let mut reader = Reader::new(source).await?;
+    if is_own {
+        reader.trust_working_swarm(&folder).await;
+    }
     if is_own && hosts::are_several(&folder, &mut reader)? {
         return hosts::plan(folder, reader, reach).await;
     }

@@ -19,6 +19,7 @@ use skep_swarm::core::backup::{Backup, BackupKey};
 use skep_swarm::model::Node;
 use skep_swarm::model::id::object_id;
 
+use super::engine_api::Api;
 use crate::cli::restore;
 use crate::docker_socket::{of_engine, switch};
 use crate::doctor::io::firewall::{run, saved, saved_v6};
@@ -126,6 +127,8 @@ fn dockerd_flags() -> std::io::Result<Vec<String>> {
 pub struct Reader {
     /// Set while a working swarm moves host by host.
     is_following: bool,
+    /// Set if the swarm is known to have a leader.
+    is_working: bool,
     source: Source,
     /// The user is asked only once.
     unlock_key: Option<String>,
@@ -146,6 +149,7 @@ impl Reader {
             unlock_key: source.key_file.as_ref().map(read).transpose()?,
             firewalls: vec![host_rules().await?],
             is_following: false,
+            is_working: false,
             source,
         })
     }
@@ -162,6 +166,11 @@ impl Reader {
         choices
     }
 
+    /// If this host's Docker swarm has a leader, it will confirm its last change. The files alone cannot show that.
+    pub async fn trust_working_swarm(&mut self, folder: &Path) {
+        self.is_working = is_in_docker_swarm(folder) && Api(&of_engine(None)).get("/nodes").await.is_ok();
+    }
+
     pub fn read(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
         eprintln!("reading {}", path.display());
         self.read_quietly(path)
@@ -170,7 +179,7 @@ impl Reader {
     pub fn read_quietly(&mut self, path: &Path) -> anyhow::Result<OldSwarm> {
         let files = folder::read(path)?;
         let unconfirmed = match self.source.with_unconfirmed {
-            _ if self.is_following => Unconfirmed::Trust,
+            _ if self.is_following || self.is_working => Unconfirmed::Trust,
             true => Unconfirmed::Take,
             false => Unconfirmed::Leave,
         };
