@@ -19,7 +19,9 @@ use tokio::time::{Instant, sleep};
 use super::measure;
 use super::parcel::Parcel;
 use super::progress::{self, Counts};
-use super::reading::{Consent, Reader, confirm, docker_folder, hand_over, is_in_docker_swarm};
+use super::reading::{
+    Consent, Reader, confirm, docker_folder, hand_over, is_in_docker_swarm, remember_data_root,
+};
 use crate::core::own_addresses::is_here;
 use crate::docker_socket::{of_engine, switch};
 use crate::io::docker::Engine;
@@ -193,6 +195,7 @@ async fn plain_containers() -> anyhow::Result<(PathBuf, Vec<String>)> {
 pub async fn stop_docker() -> anyhow::Result<()> {
     // An earlier try may have stopped Docker.
     start_docker().await?;
+    remember_data_root().await?;
     let (path, mut names) = plain_containers().await?;
     names.extend(Engine::new(of_engine(None)).running_plain_containers().await?);
     disk::replace(&path, names.join("\n").as_bytes()).with_context(|| format!("write {}", path.display()))?;

@@ -15,6 +15,7 @@ use skep_migrate::core::seal::KeyError;
 use skep_migrate::core::store::{Store, StoreError, Unconfirmed};
 use skep_migrate::core::translate::{Start, Translated, translate};
 use skep_migrate::io::folder;
+use skep_plumbing::disk;
 use skep_swarm::core::backup::{Backup, BackupKey};
 use skep_swarm::model::Node;
 use skep_swarm::model::id::object_id;
@@ -25,6 +26,9 @@ use crate::docker_socket::{of_engine, switch};
 use crate::doctor::io::firewall::{run, saved, saved_v6};
 use crate::io::docker::Engine;
 use crate::io::system::hostname;
+
+/// Docker's data root when `skep migrate` last stopped it. After a reboot, Docker runs again.
+const DATA_ROOT: &str = "/run/skep-migrate.data-root";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct Source {
@@ -64,10 +68,17 @@ pub struct Consent {
 pub async fn docker_folder() -> PathBuf {
     let root = match Engine::new(of_engine(None)).info().await {
         Ok(info) => info.data_root,
-        // An Engine that is stopped has the folder in its settings.
-        Err(_) => switch::data_root(),
+        Err(_) => std::fs::read_to_string(DATA_ROOT).map_or_else(|_| switch::data_root(), PathBuf::from),
     };
     root.join("swarm")
+}
+
+/// Call this before Docker is stopped. A stopped Engine cannot be asked for its data root, and its settings lack one that is set by
+/// `dockerd --data-root`.
+pub async fn remember_data_root() -> anyhow::Result<()> {
+    let root = Engine::new(of_engine(None)).info().await?.data_root;
+    disk::replace_unsynced(Path::new(DATA_ROOT), root.as_os_str().as_encoded_bytes())
+        .with_context(|| format!("write {DATA_ROOT}"))
 }
 
 /// Whether an Engine with this folder starts in Swarm mode.
