@@ -1,5 +1,5 @@
 //! `skep shutdown`: runs when the host shuts down or reboots. Other nodes stop using this node's tasks, then Docker stops each
-//! container with its own stop signal. Docker waits for its default of 10 s, not for the service's grace period. This file sets
+//! container with its own stop signal and grace period. This file sets
 //! how long the node waits for the other nodes.
 //!
 //! With `live-restore`, containers keep running when Docker stops. Without this command, systemd would end the containers only after

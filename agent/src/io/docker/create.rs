@@ -8,8 +8,8 @@ use bollard::models::*;
 use skep_swarm::core::template::TemplateValues;
 use skep_swarm::core::template::spec::expand_spec;
 use skep_swarm::model::{
-    AppArmorMode, ContainerSpec, GenericResource, NetworkAttachment, PortConfig, PublishMode, SeccompMode,
-    TaskItem, Word, v4, v6,
+    AppArmorMode, ContainerSpec, GenericResource, NetworkAttachment, PortConfig, PublishMode, SECOND,
+    SeccompMode, TaskItem, Word, v4, v6,
 };
 
 mod context;
@@ -83,6 +83,11 @@ pub fn creation(task: &TaskItem, context: &NodeContext) -> Result<Creation, Crea
         labels: Some(labels(task, context, &name)),
         exposed_ports: Some(host_ports(task).map(container_port).collect()),
         stop_signal: text(&spec.stop_signal),
+        // Docker uses this when the host shuts down.
+        stop_timeout: spec
+            .stop_grace_period
+            .filter(|grace| *grace >= 0)
+            .map(|grace| grace / SECOND),
         healthcheck: spec.healthcheck.as_ref().map(health),
         networking_config: Some(NetworkingConfig {
             endpoints_config: Some(endpoints.transpose()?.into_iter().collect()),

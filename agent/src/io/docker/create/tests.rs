@@ -318,3 +318,11 @@ fn what_cannot_be_made_is_refused_by_name() {
             .contains(".Nothing")
     );
 }
+
+#[test]
+fn the_grace_period_is_the_containers_stop_timeout() {
+    let mut task = task();
+    assert_eq!(creation(&task, &context()).unwrap().body.stop_timeout, None);
+    task.spec.container.stop_grace_period = Some(45 * SECOND);
+    assert_eq!(creation(&task, &context()).unwrap().body.stop_timeout, Some(45));
+}
