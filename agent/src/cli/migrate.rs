@@ -10,6 +10,7 @@ mod measure;
 mod parcel;
 mod progress;
 mod reading;
+mod retry;
 mod undo;
 
 pub(super) use reading::{confirm, hidden_answer};

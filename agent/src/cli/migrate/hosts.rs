@@ -30,7 +30,7 @@ use skep_migrate::core::steps::Step;
 use skep_swarm::core::state::node_name;
 use skep_swarm::model::{Node, NodeState, TaskState};
 
-use self::mover::{Mover, PATIENCE, TASK_PATIENCE, World, retry};
+use self::mover::{Mover, PATIENCE, TASK_PATIENCE, World};
 use self::orders::{Order, Swarm};
 pub use self::record::Record;
 use self::record::{Host, Ids, Phase};
@@ -39,6 +39,7 @@ use super::engine_api::Api;
 use super::parcel::Parcel;
 use super::progress::{self, Counts};
 use super::reading::{Consent, Reader, Source, confirm, is_in_docker_swarm};
+use super::retry::retry;
 use crate::cli::show::{list, text};
 use crate::docker_socket::of_engine;
 

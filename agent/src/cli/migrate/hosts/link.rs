@@ -14,17 +14,13 @@ use tokio::time::timeout;
 
 use super::orders::{ANSWER, Method, Order, Swarm, VERSION};
 use super::record::Host;
+use crate::cli::migrate::retry::Lost;
 
 /// `ssh` gives up a host that is silent for 20 s.
 pub const SSH: &str =
     "ssh -o ConnectTimeout=20 -o ServerAliveInterval=5 -o ServerAliveCountMax=4 root@{address}";
 /// Docker may take minutes to stop its containers.
 const DEADLINE: Duration = Duration::from_secs(900);
-
-/// The connection has ended, so repeating the order is useless.
-#[derive(Debug, thiserror::Error)]
-#[error("no connection to {0}")]
-pub struct Lost(String);
 
 pub struct Link {
     name: String,

@@ -21,13 +21,14 @@ use skep_migrate::core::translate::{Translated, node_named};
 use skep_swarm::core::snapshot;
 use skep_swarm::core::state::{ClusterState, is_job};
 use skep_swarm::model::{Node, NodeSpec};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::link::{Link, Lost};
+use super::link::Link;
 use super::orders::{Facts, Method, Order, Swarm};
 use super::record::{Host, Ids, Phase, Record};
 use crate::cli::migrate::in_place::saved;
 use crate::cli::migrate::reading::{Reader, is_in_docker_swarm};
+use crate::cli::migrate::retry::retry;
 
 /// How long a swarm may take for an election, a join or a change of roles.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -35,9 +36,6 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 pub const TASK_PATIENCE: Duration = Duration::from_secs(600);
 /// Requests that began just before their port changed sides get this time to end.
 pub const LAST_REQUESTS: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(300);
-/// How often the user is told what the command waits for.
-const REPORT: Duration = Duration::from_secs(5);
 
 pub struct Mover {
     /// Docker's folder `swarm` on this host.
@@ -321,29 +319,5 @@ impl Mover {
             Ok(())
         })
         .await
-    }
-}
-
-/// Repeats `attempt` until it succeeds, a link is lost, or the patience ends. Shows the last error from time to time.
-pub async fn retry<T>(
-    patience: Duration,
-    mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let begin = Instant::now();
-    let mut report = begin + REPORT;
-    loop {
-        match attempt().await {
-            Ok(value) => return Ok(value),
-            Err(error) if error.is::<Lost>() => return Err(error),
-            Err(error) if begin.elapsed() >= patience => {
-                return Err(error.context(format!("waited for {} s", patience.as_secs())));
-            }
-            Err(error) if Instant::now() >= report => {
-                say!("    waiting: {error:#}");
-                report = Instant::now() + REPORT;
-            }
-            Err(_) => {}
-        }
-        sleep(PAUSE).await;
     }
 }

@@ -12,10 +12,11 @@ use serde_json::json;
 use skep_swarm::model::{Role, Word};
 use tokio::time::Instant;
 
-use super::mover::{Mover, PATIENCE, retry};
+use super::mover::{Mover, PATIENCE};
 use super::orders::{Facts, Order, Swarm};
 use super::record::Host;
 use crate::cli::migrate::engine_api::Api;
+use crate::cli::migrate::retry::retry;
 use crate::docker_socket::of_engine;
 
 /// Docker's managers begin an election after 10 to 20 s.

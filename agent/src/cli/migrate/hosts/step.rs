@@ -19,11 +19,12 @@ use skep_swarm::core::{awaited, snapshot};
 use skep_swarm::model::{Availability, Command, NodeState, Role, TaskState};
 use tokio::time::sleep;
 
-use super::mover::{LAST_REQUESTS, Mover, PATIENCE, TASK_PATIENCE, World, retry};
+use super::mover::{LAST_REQUESTS, Mover, PATIENCE, TASK_PATIENCE, World};
 use super::orders::{Facts, Order, Swarm};
 use super::record::{Host, Ids, Phase, Record};
 use crate::cli::migrate::engine_api::Api;
 use crate::cli::migrate::parcel::Parcel;
+use crate::cli::migrate::retry::retry;
 use crate::docker_socket::of_engine;
 
 impl Mover {

@@ -17,13 +17,14 @@ use skep_swarm::core::backup::Backup;
 use skep_swarm::core::state::{ClusterState, node_name};
 use skep_swarm::model::{Availability, NodeSpec, NodeState, Role, TaskState};
 
-use super::mover::{Mover, PATIENCE, TASK_PATIENCE, World, retry};
+use super::mover::{Mover, PATIENCE, TASK_PATIENCE, World};
 use super::orders::{Method, Order, Swarm};
 use super::record::{Host, Ids, Phase, Record};
 use crate::cli::migrate::back;
 use crate::cli::migrate::engine_api::Api;
 use crate::cli::migrate::parcel::Parcel;
 use crate::cli::migrate::reading::{Consent, confirm};
+use crate::cli::migrate::retry::retry;
 use crate::docker_socket::of_engine;
 
 type Names = BTreeSet<String>;
