@@ -76,7 +76,7 @@ pub fn under_way() -> anyhow::Result<Option<String>> {
     Ok(host.map(|host| {
         format!(
             "a move from Docker Swarm to Skep is under way. Run `skep migrate` only on {}. Until the move ends, each side shows the other \
-             side's hosts as down: do not remove them",
+             side's hosts as down: do not remove them. If the move was abandoned, `skep migrate release` ends it on this host",
             host.table.steered_from
         )
     }))

@@ -1,15 +1,19 @@
-//! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommands `plan` and `rescue`. For one host,
+//! `skep migrate`: moves a Docker swarm to Skep. This file implements the subcommand `plan`, and `migrate/rescue.rs` a rescue. For one host,
 //! `migrate/in_place.rs` implements `run`, `migrate/undo.rs` implements `undo`, and `migrate/progress.rs` implements `status`.
 //! `migrate/hosts.rs` does all that for several hosts. The crate `skep-migrate` reads and translates the old swarm.
 
 mod back;
 mod engine_api;
+mod files;
+mod holds;
 mod hosts;
 mod in_place;
+mod inventory;
 mod measure;
 mod parcel;
 mod progress;
 mod reading;
+mod rescue;
 mod retry;
 mod undo;
 
@@ -84,6 +88,18 @@ pub enum MigrateCommand {
         #[command(flatten)]
         addresses: Addresses,
     },
+    /// Before a rescue: protect this host's volumes and images from pruning, and leave its swarm
+    Leave {
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// After a rescue: stop protecting this host's volumes and images from pruning
+    Release {
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 /// # Errors
@@ -91,7 +107,11 @@ pub enum MigrateCommand {
 pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
     if !matches!(
         command,
-        MigrateCommand::Serve | MigrateCommand::Rescue { .. } | MigrateCommand::Plan { folder: Some(_), .. }
+        MigrateCommand::Serve
+            | MigrateCommand::Rescue { .. }
+            | MigrateCommand::Leave { .. }
+            | MigrateCommand::Release { .. }
+            | MigrateCommand::Plan { folder: Some(_), .. }
     ) {
         refuse_other_hosts_move().await?;
     }
@@ -138,7 +158,9 @@ pub async fn run(command: MigrateCommand) -> anyhow::Result<()> {
             source,
             consent,
             addresses,
-        } => rescue(folder, node, source, consent, addresses).await,
+        } => rescue::run(folder, node, source, consent, addresses).await,
+        MigrateCommand::Leave { yes } => rescue::leave(yes).await,
+        MigrateCommand::Release { yes } => rescue::release(yes).await,
     }
 }
 
@@ -173,7 +195,10 @@ async fn plan(folder: Option<PathBuf>, source: Source, reach: Reach) -> anyhow::
     say!("{}\n", reader.plan(&old, &translated));
     if is_own && old.nodes.len() == 1 {
         match measure::in_place(&translated.backup.state).await {
-            Ok(pause) => say!("{}\n", pause.text()),
+            Ok(pause) => {
+                inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
+                say!("{}\n", pause.text());
+            }
             Err(error) => say!("The pause cannot be estimated: {error:#}\n"),
         }
     }
@@ -185,38 +210,6 @@ async fn plan(folder: Option<PathBuf>, source: Source, reach: Reach) -> anyhow::
     };
     say!("Nothing was changed. {next}");
     Ok(())
-}
-
-async fn rescue(
-    folder: PathBuf,
-    node: Option<String>,
-    source: Source,
-    consent: Consent,
-    addresses: Addresses,
-) -> anyhow::Result<()> {
-    ensure!(
-        !reading::is_in_docker_swarm(&docker_folder().await),
-        "this host is still in a Docker swarm. Copy that folder to a safe place, run `docker swarm leave --force` and \
-         `skep docker-socket take`, and then give the copy to `skep migrate rescue`"
-    );
-    let mut reader = Reader::new(source).await?;
-    let old = reader.read(&folder)?;
-    let own = node_named(&old, &node.clone().map_or_else(hostname, Ok)?);
-    if let Some(name) = node {
-        ensure!(
-            own.is_some(),
-            "the old swarm has no node {name}: `skep migrate plan DIR` lists them"
-        );
-    }
-    let translated = reader.translate(&old, own)?;
-    let question =
-        "The services start on this host. If the old swarm still runs somewhere, they then run twice. Go on?";
-    reader.agree(&old, &translated, &consent, question)?;
-    reading::hand_over(&translated.backup, addresses.into()).await?;
-    // The old swarm may have died in the middle of a move.
-    crate::passing::clear().await?;
-    say!("This host is the only manager now.\n");
-    progress::show_after(&progress::Counts::of(&old)).await
 }
 
 async fn status(key_file: Option<PathBuf>, reach: Reach) -> anyhow::Result<()> {

@@ -36,6 +36,7 @@ pub use self::record::Record;
 use self::record::{Host, Ids, Phase};
 use self::step::first_not_running;
 use super::engine_api::Api;
+use super::inventory;
 use super::parcel::Parcel;
 use super::progress::{self, Counts};
 use super::reading::{Consent, Reader, Source, confirm, is_in_docker_swarm};
@@ -176,6 +177,9 @@ async fn show_plan(mover: &mut Mover, until: Option<&str>) -> anyhow::Result<Wor
         "{}\n",
         tell::plan(mover, &world, &ids.zip(measured).collect(), until)
     );
+    let inventories = mover.inventories(|_| Order::Inventory).await?;
+    let hosts = mover.record.hosts.iter();
+    inventory::show_anonymous_volumes(hosts.map(|host| (host.name.as_str(), &inventories[&host.id])));
     Ok(world)
 }
 
@@ -310,6 +314,7 @@ async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -
         }
         refuse_wrong_side(&world)?;
         refuse_other_nodes(&mover.record, &world.old)?;
+        mover.hold(&[&world.docker.backup.state]).await?;
         // An update that somebody has just begun is uncertain only until it ends.
         let world = retry(PATIENCE, async || {
             let world = mover.look().await?;
@@ -376,7 +381,8 @@ async fn finish(mover: &mut Mover) -> anyhow::Result<()> {
     say!("\nAll hosts have moved.");
     progress::show_after(&mover.record.before).await?;
     say!("\n{}", tell::way_back(&mover.folder));
-    all_run.context("not all services run yet: `skep migrate status` shows which")
+    all_run.context("not all services run yet: `skep migrate status` shows which")?;
+    mover.release().await
 }
 
 pub async fn undo(folder: PathBuf, reach: Reach, options: super::undo::Options) -> anyhow::Result<()> {

@@ -16,12 +16,12 @@ use skep_swarm::core::state::node_name;
 use skep_swarm::model::Node;
 use tokio::time::{Instant, sleep};
 
-use super::measure;
 use super::parcel::Parcel;
 use super::progress::{self, Counts};
 use super::reading::{
     Consent, Reader, confirm, docker_folder, hand_over, is_in_docker_swarm, remember_data_root,
 };
+use super::{holds, inventory, measure};
 use crate::core::own_addresses::is_here;
 use crate::docker_socket::{of_engine, switch};
 use crate::io::docker::Engine;
@@ -82,6 +82,7 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
     if is_in_docker {
         // An earlier try may have stopped Docker.
         start_docker().await?;
+        inventory::show_anonymous_volumes([("this host", &inventory::read().await?)]);
         let pause = estimate.insert(measure::in_place(&translated.backup.state).await?);
         say!("{}\n", pause.text());
         question = format!(
@@ -92,6 +93,7 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
     confirm(consent.yes, &question)?;
     let begin = Instant::now();
     if is_in_docker {
+        holds::place(&holds::images_of(&translated.backup.state)).await?;
         stop_docker().await?;
         match set_aside(&mut reader, &folder, &consent) {
             Ok(newest) => translated = newest,
@@ -125,7 +127,7 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
         all_run,
         "not all tasks run yet: `skep migrate status` shows which"
     );
-    Ok(())
+    holds::release().await
 }
 
 fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {

@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use skep_migrate::core::firewall::{self, HostRules};
+use skep_migrate::core::inventory::Inventory;
 use skep_migrate::core::old::OldSwarm;
 use skep_migrate::core::passing::Passing;
 use skep_migrate::core::served::{self, Side};
@@ -26,6 +27,7 @@ use tokio::time::sleep;
 use super::link::Link;
 use super::orders::{Facts, Method, Order, Swarm};
 use super::record::{Host, Ids, Phase, Record};
+use crate::cli::migrate::holds::images_of;
 use crate::cli::migrate::in_place::saved;
 use crate::cli::migrate::reading::{Reader, is_in_docker_swarm};
 use crate::cli::migrate::retry::retry;
@@ -133,6 +135,33 @@ impl Mover {
             .into_iter()
             .map(|host| async move { self.link(&host.id).order(&order(host)).await });
         join_all(given).await.into_iter().collect()
+    }
+
+    /// Sends all hosts a request that each answers with its inventory. Returns the inventories by node id.
+    pub async fn inventories(
+        &self,
+        order: impl Fn(&Host) -> Order,
+    ) -> anyhow::Result<BTreeMap<String, Inventory>> {
+        let all: Vec<Inventory> = self.order_all(&self.record.hosts, order).await?;
+        Ok(self
+            .record
+            .hosts
+            .iter()
+            .map(|host| host.id.clone())
+            .zip(all)
+            .collect())
+    }
+
+    /// Protects the volumes of all hosts, and the images of the services in `states`. A service stops on all hosts at once.
+    pub async fn hold(&self, states: &[&ClusterState]) -> anyhow::Result<BTreeMap<String, Inventory>> {
+        let images: BTreeSet<String> = states.iter().flat_map(|state| images_of(state)).collect();
+        self.inventories(|_| Order::Hold(images.clone())).await
+    }
+
+    pub async fn release(&self) -> anyhow::Result<()> {
+        self.order_all::<()>(&self.record.hosts, |_| Order::Release)
+            .await
+            .map(drop)
     }
 
     pub async fn facts(&self) -> anyhow::Result<BTreeMap<String, Facts>> {

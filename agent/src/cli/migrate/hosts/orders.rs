@@ -27,6 +27,11 @@ pub enum Order {
     Firewall,
     /// Answers what decides the pause of the host's containers.
     Measure,
+    /// Answers the host's task containers and volumes.
+    Inventory,
+    /// Protects the host's volumes, and these images, from pruning. Answers like `Inventory`.
+    Hold(BTreeSet<String>),
+    Release,
     /// Starts Docker and the agent, which an interrupted command may have stopped.
     Wake,
     /// Answers warnings.

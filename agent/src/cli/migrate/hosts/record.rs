@@ -88,6 +88,10 @@ impl Record {
             .with_context(|| format!("write {}", path.display()))
     }
 
+    pub fn is_done(&self) -> bool {
+        self.phase == Phase::Done
+    }
+
     pub fn own_host(&self) -> anyhow::Result<&Host> {
         let own = self.hosts.iter().find(|host| host.id == self.own);
         own.context("this host is no node of its swarm")

@@ -25,7 +25,7 @@ use crate::cli::migrate::in_place::{
 };
 use crate::cli::migrate::reading::{docker_folder, hand_over, host_rules, is_in_docker_swarm};
 use crate::cli::migrate::undo::give_folder_back;
-use crate::cli::migrate::{measure, progress};
+use crate::cli::migrate::{holds, inventory, measure, progress};
 use crate::cli::show::{list, text};
 use crate::core::own_addresses::is_here;
 use crate::docker_socket::{is_taken, of_engine, switch};
@@ -65,6 +65,8 @@ async fn carry_out(order: Order, folder: &Path) -> anyhow::Result<Value> {
         }
         Order::Firewall => return Ok(json!(host_rules().await?)),
         Order::Measure => return Ok(json!(measure::containers(&of_engine(None), &[]).await?)),
+        Order::Inventory => return Ok(json!(inventory::read().await?)),
+        Order::Hold(images) => return Ok(json!(holds::place(&images).await?)),
         Order::Pass { table, own } => return Ok(json!(crate::passing::set(&table, own).await?)),
         Order::Ask {
             to,
@@ -77,6 +79,7 @@ async fn carry_out(order: Order, folder: &Path) -> anyhow::Result<Value> {
                 STANDARD.encode(snapshot::encode(&skep_state().await?.state))
             ));
         }
+        Order::Release => holds::release().await?,
         Order::Wake => wake(folder).await?,
         Order::EndPassing => crate::passing::clear().await?,
         Order::Import(commands) => {

@@ -22,6 +22,7 @@ use super::orders::{Method, Order, Swarm};
 use super::record::{Host, Ids, Phase, Record};
 use crate::cli::migrate::back;
 use crate::cli::migrate::engine_api::Api;
+use crate::cli::migrate::holds::NOT_BACK;
 use crate::cli::migrate::parcel::Parcel;
 use crate::cli::migrate::reading::{Consent, confirm};
 use crate::cli::migrate::retry::retry;
@@ -56,9 +57,12 @@ impl Mover {
         let last = self.go_back(only.as_ref()).await.context(stopped)?;
         let missing = |world: &World, record: &Record| not_back(&world.old, &last, &record.places);
         let all_run = self.watch(TASK_PATIENCE, missing).await.map(drop);
+        if all_run.is_ok() {
+            self.release().await.context(stopped)?;
+        }
         self.clean_up().await.context(stopped)?;
         say!("\nAll hosts are in their Docker swarm again.");
-        all_run.context("not all services run yet: `docker service ls` shows which")
+        all_run.context(NOT_BACK)
     }
 
     /// Asks the user, and saves Skep's state. Returns the names of the services that go back, or `None` for everything.
@@ -148,6 +152,7 @@ impl Mover {
         let backup = Parcel::beside(&self.folder)
             .load()?
             .context("the sealed copy of Skep's state is gone")?;
+        self.hold(&[&backup.state]).await?;
         self.stop_skeps_tasks().await?;
         self.leave_skep().await?;
         self.record.moved.clear();

@@ -1,0 +1,55 @@
+//! The task containers and volumes of one host, as its Docker Engine lists them. `holds.rs` decides what to protect from them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Inventory {
+    /// Includes stopped containers.
+    pub tasks: Vec<TaskContainer>,
+    /// The volumes of the local driver without options. Their data exists only on this host.
+    pub local_volumes: BTreeSet<String>,
+    /// The ids of the images that came from no registry.
+    pub local_images: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct TaskContainer {
+    pub task_id: String,
+    pub service_id: String,
+    pub service_name: String,
+    pub is_running: bool,
+    pub image_id: String,
+    /// The name of the volume or the path on the host, by the path in the container.
+    pub mounts: BTreeMap<String, String>,
+}
+
+impl TaskContainer {
+    /// The path in the container and the name of each volume.
+    pub fn volumes(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.mounts.iter().filter(|(_, source)| !source.starts_with('/'))
+    }
+}
+
+/// Docker names an anonymous volume with 64 hexadecimal digits.
+pub fn is_anonymous(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// The plan's section on the anonymous volumes of running tasks. `hosts` are names with their inventories.
+pub fn anonymous_volumes<'a>(hosts: impl IntoIterator<Item = (&'a str, &'a Inventory)>) -> Option<String> {
+    let mut lines = BTreeSet::new();
+    for (host, inventory) in hosts {
+        for task in inventory.tasks.iter().filter(|task| task.is_running) {
+            for (target, volume) in task.volumes().filter(|(_, volume)| is_anonymous(volume)) {
+                lines.insert(format!(
+                    "\n  {}: {target} on {host}, volume {volume}",
+                    task.service_name
+                ));
+            }
+        }
+    }
+    let heading = "Anonymous volumes. They are kept, but the new tasks start with EMPTY ones:";
+    (!lines.is_empty()).then(|| heading.to_string() + &String::from_iter(lines))
+}
