@@ -2,6 +2,7 @@
 //! stack into a stack file.
 
 pub mod back;
+pub mod baseline;
 pub mod clients;
 mod container_view;
 pub mod export;

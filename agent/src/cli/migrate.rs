@@ -3,6 +3,7 @@
 //! `migrate/hosts.rs` does all that for several hosts. The crate `skep-migrate` reads and translates the old swarm.
 
 mod back;
+mod drain;
 mod engine_api;
 mod files;
 mod holds;
@@ -16,6 +17,7 @@ mod reading;
 mod rescue;
 mod retry;
 mod undo;
+mod verify;
 
 pub(super) use reading::{confirm, hidden_answer};
 
@@ -219,6 +221,10 @@ async fn status(key_file: Option<PathBuf>, reach: Reach) -> anyhow::Result<()> {
     }
     if parcel::Parcel::beside(&folder).exists() {
         say!("{}.", in_place::HALF_BACK);
+        return Ok(());
+    }
+    if reading::is_in_docker_swarm(&folder) && verify::BaselineFile::beside(&folder).exists() {
+        say!("{}.", in_place::HALF_MOVED);
         return Ok(());
     }
     if reading::is_in_docker_swarm(&folder) {

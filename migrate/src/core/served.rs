@@ -189,7 +189,11 @@ pub fn not_back(docker: &OldSwarm, last: &Backup, before: &Places) -> Option<Str
 }
 
 /// Errors of tasks that were created before `since` are no reason any more.
-fn not_running_in_docker(docker: &OldSwarm, service: &OldService, since: Timestamp) -> Option<String> {
+pub(super) fn not_running_in_docker(
+    docker: &OldSwarm,
+    service: &OldService,
+    since: Timestamp,
+) -> Option<String> {
     let tasks = || docker.tasks.iter().filter(|task| task.service_id == service.id);
     let has_started = |task: &OldTask| match task.status.state() {
         TaskState::Running => task.is_wanted(),

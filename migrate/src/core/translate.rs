@@ -8,6 +8,7 @@ mod builder;
 mod history;
 mod services;
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -27,6 +28,9 @@ use super::old::OldSwarm;
 
 /// The drivers that Skep knows. Each node makes its own network with any other driver.
 const DRIVERS: [&str; 6] = [OVERLAY, "bridge", "macvlan", "ipvlan", "host", "null"];
+
+/// `skep migrate run` drains a single host before it stops Docker. This label of the node has the availability from before that.
+pub const AVAILABILITY_LABEL: &str = "skep.migrate.availability";
 
 pub struct Translated {
     pub backup: Backup,
@@ -57,6 +61,7 @@ pub fn node_named<'a>(old: &'a OldSwarm, name: &str) -> Option<&'a Node> {
 /// # Errors
 /// When Skep refuses the swarm's settings or a node, or `start.allowed` is wrong. Other objects that Skep refuses are left behind.
 pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateError> {
+    let old = &*before_drain(old);
     let firewall = firewall::combine(old, &start.firewalls, &start.allowed);
     let mut builder = Builder {
         old,
@@ -102,6 +107,20 @@ pub fn translate(old: &OldSwarm, start: &Start) -> Result<Translated, TranslateE
         notes,
         firewall,
     })
+}
+
+/// The swarm with the availability that its nodes had before the migration drained them.
+fn before_drain(old: &OldSwarm) -> Cow<'_, OldSwarm> {
+    let mut swarm = Cow::Borrowed(old);
+    for (index, node) in old.nodes.iter().enumerate() {
+        let label = node.spec.labels.get(AVAILABILITY_LABEL);
+        if let Some(availability) = label.and_then(|text| Availability::parse(text)) {
+            let spec = &mut swarm.to_mut().nodes[index].spec;
+            spec.set_availability(availability);
+            spec.labels.remove(AVAILABILITY_LABEL);
+        }
+    }
+    swarm
 }
 
 impl Builder<'_> {

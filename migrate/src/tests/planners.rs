@@ -132,3 +132,16 @@ fn a_dead_node_with_the_name_of_a_newer_node_is_not_awaited() {
         "it has data"
     );
 }
+
+#[test]
+fn a_node_that_the_migration_has_drained_gets_its_availability_back() {
+    let mut old = Recording::of("debian-12", "one").old();
+    let before = old.nodes[0].spec.clone();
+    let spec = &mut old.nodes[0].spec;
+    spec.set_availability(Availability::Drain);
+    spec.labels
+        .insert(crate::core::translate::AVAILABILITY_LABEL.into(), "active".into());
+    let mut state = moved(&old, "host1").backup.state;
+    assert_eq!(state.nodes[&old.nodes[0].id].spec, before);
+    assert_eq!(settle(&mut state), ["db@host1"]);
+}

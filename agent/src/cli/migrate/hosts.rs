@@ -5,8 +5,10 @@
 //! - `hosts/record.rs` has what the command remembers between two runs.
 //! - `hosts/link.rs` reaches a host through SSH, and `hosts/serve.rs` carries out `hosts/orders.rs` there.
 //! - `hosts/mover.rs` looks at both swarms, and keeps the hosts passing ports on.
+//! - `hosts/baseline.rs` records the running tasks before each step, and compares them at the end.
 //! - `hosts/step.rs` takes a step, and `hosts/undo.rs` goes back. Both change roles in the old swarm through `hosts/roles.rs`.
 
+mod baseline;
 mod link;
 mod mover;
 mod orders;
@@ -20,6 +22,7 @@ mod undo;
 use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use skep_migrate::core::groups::Group;
@@ -36,11 +39,11 @@ pub use self::record::Record;
 use self::record::{Host, Ids, Phase};
 use self::step::first_not_running;
 use super::engine_api::Api;
-use super::inventory;
 use super::parcel::Parcel;
 use super::progress::{self, Counts};
 use super::reading::{Consent, Reader, Source, confirm, is_in_docker_swarm};
 use super::retry::retry;
+use super::{inventory, verify};
 use crate::cli::show::{list, text};
 use crate::docker_socket::of_engine;
 
@@ -78,6 +81,7 @@ async fn open(folder: PathBuf, mut reader: Reader, reach: Reach) -> anyhow::Resu
         ssh: reach.ssh.unwrap_or_else(|| link::SSH.to_string()),
         choices: Default::default(),
         before: Counts::of(&old),
+        baseline: Default::default(),
         places: Default::default(),
         moved: Ids::new(),
         phase: Phase::BetweenSteps,
@@ -235,7 +239,12 @@ pub async fn run(
     match mover.record.phase {
         Phase::Done => {
             say!("All hosts have moved already.");
-            return progress::show().await;
+            progress::show().await?;
+            if mover.record.baseline.is_empty() {
+                return Ok(());
+            }
+            mover.forget_removed_services().await?;
+            return mover.verify(verify::START_TIMEOUT).await;
         }
         Phase::Undoing { .. } => bail!("the move is being undone: finish that with `skep migrate undo`"),
         _ => {}
@@ -247,10 +256,13 @@ pub async fn run(
             .order_all::<()>(&mover.record.hosts, |_| Order::Wake)
             .await?;
         mover.read_firewalls().await?;
+        mover.forget_removed_services().await?;
     } else {
         let world = show_plan(&mut mover, until.as_deref()).await?;
         mover.reader.check(&world.docker, &consent)?;
         confirm(consent.yes, "Take these steps?")?;
+        let managers = mover.record.hosts.iter().filter(|host| host.is_manager());
+        mover.order_all::<()>(managers, |_| Order::SaveFiles).await?;
         mover.enter(Phase::BetweenSteps)?;
     }
     take_steps(&mut mover, &consent, until.as_deref())
@@ -314,7 +326,7 @@ async fn take_steps(mover: &mut Mover, consent: &Consent, until: Option<&str>) -
         }
         refuse_wrong_side(&world)?;
         refuse_other_nodes(&mover.record, &world.old)?;
-        mover.hold(&[&world.docker.backup.state]).await?;
+        mover.hold_and_record(&world).await?;
         // An update that somebody has just begun is uncertain only until it ends.
         let world = retry(PATIENCE, async || {
             let world = mover.look().await?;
@@ -374,15 +386,21 @@ async fn finish(mover: &mut Mover) -> anyhow::Result<()> {
     let missing = |world: &World, record: &Record| {
         first_not_running(world, record, &world.skep.services.keys().cloned().collect())
     };
-    let all_run = mover.watch(TASK_PATIENCE, missing).await.map(drop);
+    // After a timeout, the comparison names the missing tasks without waiting again.
+    let timeout = match mover.watch(TASK_PATIENCE, missing).await {
+        Ok(_) => verify::START_TIMEOUT,
+        Err(error) => {
+            say!("{error:#}");
+            Duration::ZERO
+        }
+    };
     mover.end_passing().await.context(AGAIN)?;
     Parcel::beside(&mover.folder).delete()?;
     mover.enter(Phase::Done)?;
     say!("\nAll hosts have moved.");
     progress::show_after(&mover.record.before).await?;
     say!("\n{}", tell::way_back(&mover.folder));
-    all_run.context("not all services run yet: `skep migrate status` shows which")?;
-    mover.release().await
+    mover.verify(timeout).await
 }
 
 pub async fn undo(folder: PathBuf, reach: Reach, options: super::undo::Options) -> anyhow::Result<()> {

@@ -1,12 +1,12 @@
 //! `skep migrate run` converts a single-host swarm to Skep in place, and `undo.rs` converts it back.
 //!
-//! The host never leaves the Docker swarm. Docker is stopped, and its folder `swarm` is renamed. That rename alone decides whether
+//! The host never leaves the Docker swarm. Its tasks and Docker are stopped, and the folder `swarm` is renamed. That rename alone decides whether
 //! Docker or Skep runs the swarm, so both commands can be repeated after a crash. Nothing of the old swarm is deleted.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::Value;
 use skep_control::AddressOptions;
 use skep_migrate::core::old::OldSwarm;
@@ -21,7 +21,9 @@ use super::progress::{self, Counts};
 use super::reading::{
     Consent, Reader, confirm, docker_folder, hand_over, is_in_docker_swarm, remember_data_root,
 };
-use super::{holds, inventory, measure};
+use super::retry::retry;
+use super::verify::{self, BaselineFile};
+use super::{back, drain, files, holds, inventory, measure};
 use crate::core::own_addresses::is_here;
 use crate::docker_socket::{of_engine, switch};
 use crate::io::docker::Engine;
@@ -51,9 +53,10 @@ pub fn is_member(info: &Value) -> bool {
 pub fn say_way_back(folder: &Path) {
     if saved(folder).exists() {
         say!(
-            "\n`skep migrate undo` goes back to Docker Swarm, on the host where the move began. When you no longer need that, delete {}: \
-             it may have old secrets.",
-            saved(folder).display()
+            "\n`skep migrate undo` goes back to Docker Swarm, on the host where the move began. When you no longer need that, delete {} and {}: \
+             they may have old secrets.",
+            saved(folder).display(),
+            files::backup_of(folder).display()
         );
     }
 }
@@ -67,11 +70,17 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
         "{} is left from an earlier move: delete it, or move it elsewhere",
         saved.display()
     );
+    ensure!(!Parcel::beside(&folder).exists(), HALF_BACK);
+    let baseline = BaselineFile::beside(&folder);
     if !is_in_docker && !is_half_moved(&folder).await {
         say!("This host has moved already.");
-        return progress::show().await;
+        progress::show().await?;
+        if !baseline.exists() {
+            return Ok(());
+        }
+        baseline.retain(&back::skep_state().await?.state)?;
+        return finish(&baseline, baseline.wait_for_skep().await).await;
     }
-    ensure!(!Parcel::beside(&folder).exists(), HALF_BACK);
     let old = reader.read(if is_in_docker { &folder } else { &saved })?;
     let mut translated = reader.translate(&old, Some(only_node(&old)?))?;
     keep_address(only_node(&old)?, &mut addresses)?;
@@ -91,20 +100,15 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
     }
     reader.check(&translated, &consent)?;
     confirm(consent.yes, &question)?;
+    if is_in_docker {
+        files::save(&folder, &files::backup_of(&folder)).await?;
+        baseline.hold_and_record(&translated.backup).await?;
+    }
     let begin = Instant::now();
     if is_in_docker {
-        holds::place(&holds::images_of(&translated.backup.state)).await?;
-        stop_docker().await?;
-        match set_aside(&mut reader, &folder, &consent) {
-            Ok(newest) => translated = newest,
-            Err(error) => {
-                start_plain_containers()
-                    .await
-                    .with_context(|| format!("{error:#}"))?;
-                return Err(error.context("this host stays in the Docker swarm"));
-            }
-        }
+        translated = leave_docker(&mut reader, &old, &folder, &consent).await?;
     }
+    baseline.retain(&translated.backup.state)?;
     let started = async {
         switch::take().await?;
         start_plain_containers().await?;
@@ -112,22 +116,65 @@ pub async fn run(mut reader: Reader, consent: Consent, mut addresses: AddressOpt
         hand_over(&translated.backup, addresses).await
     };
     started.await.context(HALF_MOVED)?;
-    let all_run = progress::watch().await?;
+    let compared = baseline.wait_for_skep().await;
     say!("\nThis host has moved.");
     if let Some(estimate) = estimate {
         let (seconds, bound) = (
             begin.elapsed().as_secs_f64(),
-            if all_run { "" } else { "more than " },
+            if compared.is_ok() { "" } else { "more than " },
         );
         say!("The pause until all tasks ran was {bound}{seconds:.0} s. The estimate was {estimate}.");
     }
     progress::show_after(&Counts::of(&old)).await?;
     say_way_back(&folder);
-    ensure!(
-        all_run,
-        "not all tasks run yet: `skep migrate status` shows which"
-    );
-    holds::release().await
+    finish(&baseline, compared).await
+}
+
+/// Ends the protection from pruning, unless the comparison has failed.
+async fn finish(baseline: &BaselineFile, compared: anyhow::Result<()>) -> anyhow::Result<()> {
+    compared.context(verify::FAILED)?;
+    say!("\n{}", verify::PASSED);
+    holds::release().await?;
+    baseline.delete()
+}
+
+/// Stops the tasks and Docker, and takes the swarm away from Docker. Returns the swarm as it was last.
+async fn leave_docker(
+    reader: &mut Reader,
+    old: &OldSwarm,
+    folder: &Path,
+    consent: &Consent,
+) -> anyhow::Result<Translated> {
+    drain::docker(old).await.context(HALF_MOVED)?;
+    stop_docker().await.context(HALF_MOVED)?;
+    let error = match set_aside(reader, folder, consent) {
+        Ok(translated) => return Ok(translated),
+        Err(error) => error,
+    };
+    let resumed = async {
+        start_plain_containers().await?;
+        resume_docker_swarm(reader, folder).await
+    };
+    resumed.await.with_context(|| format!("{error:#}"))?;
+    Err(error.context("this host stays in the Docker swarm"))
+}
+
+/// Lets Docker Swarm start its tasks again, waits for those that ran before, and removes what the migration has left.
+pub async fn resume_docker_swarm(reader: &mut Reader, folder: &Path) -> anyhow::Result<()> {
+    drain::undo(&reader.read_quietly(folder)?).await?;
+    let file = BaselineFile::beside(folder);
+    let baseline = file.load()?;
+    let all_run = retry(verify::START_TIMEOUT, async || {
+        let missing = baseline.not_running_in_docker(&reader.read_quietly(folder)?);
+        missing.map_or(Ok(()), |reason| Err(anyhow!(reason)))
+    })
+    .await;
+    if all_run.is_ok() {
+        holds::release().await?;
+        files::remove(&files::backup_of(folder))?;
+    }
+    file.delete()?;
+    all_run.context(holds::NOT_BACK)
 }
 
 fn only_node(old: &OldSwarm) -> anyhow::Result<&Node> {

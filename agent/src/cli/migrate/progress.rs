@@ -4,7 +4,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::Duration;
 
 use anyhow::Context;
 use hyper::Method;
@@ -13,14 +12,9 @@ use serde_json::Value;
 use skep_migrate::core::old::{OldSwarm, OldTask};
 use skep_swarm::core::awaited;
 use skep_swarm::model::TaskState;
-use tokio::time::{Instant, sleep};
 
 use crate::cli::ask::request;
 use crate::cli::show::{list, text};
-
-/// How long `skep migrate run` watches tasks start.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(500);
 
 pub async fn get(path: &str) -> anyhow::Result<Value> {
     let answer = request(Method::GET, path, None).await?;
@@ -107,26 +101,6 @@ async fn report(heading: &str) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-/// Waits until all tasks run. Returns false if the patience ends first.
-pub async fn watch() -> anyhow::Result<bool> {
-    let (end, mut shown) = (Instant::now() + PATIENCE, 0);
-    while Instant::now() < end {
-        // The planners need a moment to create the first tasks.
-        sleep(LOOK).await;
-        let count = list(&get("/tasks").await?)
-            .iter()
-            .filter(|task| is_waiting(task))
-            .count();
-        if count == 0 {
-            return Ok(true);
-        }
-        if std::mem::replace(&mut shown, count) != count {
-            say!("waiting for tasks to start: {count}");
-        }
-    }
-    Ok(false)
 }
 
 fn is_waiting(task: &Value) -> bool {

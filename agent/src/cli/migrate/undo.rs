@@ -7,18 +7,19 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use serde_json::{Value, json};
+use serde_json::Value;
 use skep_migrate::core::back::{Difference, Scope, Step, compare};
 use skep_migrate::core::old::OldSwarm;
 use skep_swarm::core::backup::Backup;
 
-use super::back;
-use super::engine_api::Api;
 use super::in_place::{
-    HALF_BACK, agent_info, is_member, rename, saved, start_docker, start_plain_containers, stop_docker,
+    HALF_BACK, agent_info, is_member, rename, resume_docker_swarm, saved, start_docker,
+    start_plain_containers, stop_docker,
 };
 use super::parcel::Parcel;
 use super::reading::{Consent, Reader, Source, confirm, docker_folder, is_in_docker_swarm};
+use super::verify::BaselineFile;
+use super::{back, drain, holds};
 use crate::cli::ask::post_path_slowly;
 use crate::docker_socket::{of_engine, switch};
 use crate::io::docker::Engine;
@@ -37,7 +38,6 @@ pub struct Options {
 
 /// The changes made in Skep that `undo` writes into the Docker swarm.
 struct Changes {
-    reader: Reader,
     skep: Backup,
     /// The Docker swarm before the first change.
     docker: OldSwarm,
@@ -57,15 +57,28 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         !(is_away && is_in_docker_swarm(&folder)),
         "this host is in another Docker swarm now: leave that swarm first"
     );
-    let reader = Reader::new(Source::newest(options.key_file.clone())).await?;
+    let mut reader = Reader::new(Source::newest(options.key_file.clone())).await?;
+    let baseline = BaselineFile::beside(&folder);
     start_docker().await?;
     if !is_away && !parcel.exists() {
         start_plain_containers().await?;
         say!("This host is in its Docker swarm already.");
-        return parcel.delete();
+        parcel.delete()?;
+        if baseline.exists() {
+            resume_docker_swarm(&mut reader, &folder).await?;
+        }
+        return Ok(());
     }
     let is_in_skep = is_away && is_alone_in_skep(&agent_info().await?)?;
-    let skep = match (options.discard_changes, is_in_skep) {
+    let running = match is_in_skep {
+        true => Some(back::skep_state().await?),
+        false => None,
+    };
+    // An interrupted `undo` may have drained the node. The parcel then has the state from before.
+    let is_current = running
+        .as_ref()
+        .is_some_and(|skep| !(drain::is_drained(skep) && parcel.exists()));
+    let skep = match (options.discard_changes, is_current) {
         (true, _) => None,
         (false, true) => Some(back::skep_state().await?),
         (false, false) => parcel.load()?,
@@ -76,33 +89,54 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         return parcel.delete();
     }
     let source = if is_away { &saved } else { &folder };
-    let mut changes = skep.map(|skep| Changes::find(reader, skep, source)).transpose()?;
+    let mut changes = skep
+        .map(|skep| Changes::find(&mut reader, skep, source))
+        .transpose()?;
     agree(changes.as_ref(), &options, is_away)?;
     match &mut changes {
-        Some(changes) if is_in_skep => {
+        Some(changes) if is_current => {
             changes.refresh(&options.consent).await?;
             parcel.store(&changes.skep)?;
         }
         Some(_) => {}
         None => parcel.delete()?,
     }
-    let finished = async {
-        if is_away {
-            give_folder_back(&folder, is_in_skep).await?;
-        }
-        let written = match &mut changes {
-            Some(changes) => changes.write(&folder, is_away).await,
-            None => Ok(()),
-        };
-        start_plain_containers().await.and(written)
-    };
+    let finished = go_back(&mut reader, &folder, running.as_ref(), changes.as_ref());
     finished.await.context(HALF_BACK)?;
     parcel.delete()?;
-    say!("This host is in its Docker swarm again, and the services are starting.");
-    if changes.is_none() {
-        say!("A swarm with autolock needs `docker swarm unlock`.");
-    }
+    resume_docker_swarm(&mut reader, &folder).await?;
+    say!("This host is in its Docker swarm again.");
     Ok(())
+}
+
+/// `running` is Skep's swarm, if this host is still in it.
+async fn go_back(
+    reader: &mut Reader,
+    folder: &Path,
+    running: Option<&Backup>,
+    changes: Option<&Changes>,
+) -> anyhow::Result<()> {
+    if saved(folder).exists() {
+        // Docker may return to earlier images, and this host may have left Skep's swarm without `undo`.
+        let old = reader.read_quietly(&saved(folder))?;
+        let images = old
+            .services
+            .iter()
+            .map(|service| service.spec.task.container.image.clone());
+        holds::place(&images.collect()).await?;
+        let baseline = BaselineFile::beside(folder);
+        baseline.create()?;
+        if let Some(skep) = running {
+            baseline.hold_and_record(skep).await?;
+            drain::skep(skep).await?;
+        }
+        give_folder_back(folder, running.is_some()).await?;
+    }
+    let written = match changes {
+        Some(changes) => changes.write(reader, folder).await,
+        None => Ok(()),
+    };
+    start_plain_containers().await.and(written)
 }
 
 /// Returns false if the host is in no swarm of Skep.
@@ -133,11 +167,10 @@ fn agree(changes: Option<&Changes>, options: &Options, is_away: bool) -> anyhow:
 }
 
 impl Changes {
-    fn find(mut reader: Reader, skep: Backup, folder: &Path) -> anyhow::Result<Changes> {
+    fn find(reader: &mut Reader, skep: Backup, folder: &Path) -> anyhow::Result<Changes> {
         let docker = reader.read(folder)?;
         Ok(Changes {
             difference: difference(&skep, &docker, true)?,
-            reader,
             skep,
             docker,
         })
@@ -150,25 +183,14 @@ impl Changes {
         Ok(self.difference.notes.check(&consent.accept_loss)?)
     }
 
-    /// `has_just_started` says that Docker has not yet replaced the tasks that the move has stopped.
-    async fn write(&mut self, folder: &Path, has_just_started: bool) -> anyhow::Result<()> {
+    /// `run` has left the node drained, so no old version of a service starts on the data of a new version. The step for the node ends
+    /// the drain.
+    async fn write(&self, reader: &mut Reader, folder: &Path) -> anyhow::Result<()> {
         let socket = of_engine(None);
-        let api = Api(&socket);
-        if api.get("/info").await?["Swarm"]["LocalNodeState"] == "locked" {
-            let key = json!({"UnlockKey": self.docker.cluster.unlock_key});
-            api.post("/swarm/unlock", &key, None)
-                .await
-                .context("unlock the Docker swarm")?;
-        }
-        // An old version of a service must not start on the data of a new version. The step for the node ends the drain.
-        if has_just_started && self.difference.steps.iter().any(Step::changes_service) {
-            let path = format!("/nodes/{}", self.docker.read_from);
-            let drained = back::update(api, &path, None, |spec| spec["Availability"] = json!("drain"));
-            drained.await.context("drain this node")?;
-        }
-        let compare = || difference(&self.skep, &self.reader.read(folder)?, true);
+        drain::unlock(&self.docker).await?;
+        let compare = || difference(&self.skep, &reader.read(folder)?, true);
         back::write_patiently(&socket, compare).await?;
-        let left = difference(&self.skep, &self.reader.read(folder)?, false)?.steps;
+        let left = difference(&self.skep, &reader.read(folder)?, false)?.steps;
         if left.is_empty() {
             say!("compared again: Docker has taken all changes");
         } else {
@@ -193,7 +215,7 @@ fn difference(skep: &Backup, docker: &OldSwarm, after_restart: bool) -> anyhow::
 /// Starts Docker with its old swarm. The caller must start the plain containers.
 pub async fn give_folder_back(folder: &Path, is_in_skep: bool) -> anyhow::Result<()> {
     if is_in_skep {
-        say!("stopping the tasks, and leaving Skep's swarm");
+        say!("leaving Skep's swarm");
         post_path_slowly("/swarm/leave?force=true", bytes::Bytes::new()).await?;
     }
     switch::release().await?;

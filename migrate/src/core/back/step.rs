@@ -47,11 +47,6 @@ impl Step {
             Step::UpdateService { .. } | Step::CreateService(_) => 4,
         }
     }
-
-    /// Whether the step changes or removes a service that Docker has.
-    pub fn changes_service(&self) -> bool {
-        matches!(self, Step::RemoveService(_) | Step::UpdateService { .. })
-    }
 }
 
 impl fmt::Display for Step {

@@ -152,9 +152,9 @@ impl Mover {
             .collect())
     }
 
-    /// Protects the volumes of all hosts, and the images of the services in `states`. A service stops on all hosts at once.
-    pub async fn hold(&self, states: &[&ClusterState]) -> anyhow::Result<BTreeMap<String, Inventory>> {
-        let images: BTreeSet<String> = states.iter().flat_map(|state| images_of(state)).collect();
+    /// Protects the volumes of all hosts, and the images of the services in `state`. A service stops on all hosts at once.
+    pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<String, Inventory>> {
+        let images = images_of(state);
         self.inventories(|_| Order::Hold(images.clone())).await
     }
 

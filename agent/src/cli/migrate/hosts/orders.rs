@@ -32,6 +32,9 @@ pub enum Order {
     /// Protects the host's volumes, and these images, from pruning. Answers like `Inventory`.
     Hold(BTreeSet<String>),
     Release,
+    /// Copies the files of a manager of Docker Swarm.
+    SaveFiles,
+    RemoveSavedFiles,
     /// Starts Docker and the agent, which an interrupted command may have stopped.
     Wake,
     /// Answers warnings.

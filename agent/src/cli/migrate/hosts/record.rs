@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
+use skep_migrate::core::baseline::Baseline;
 use skep_migrate::core::served::Places;
 use skep_plumbing::disk;
 use skep_swarm::model::{NodeSpec, Role};
@@ -27,6 +28,8 @@ pub struct Record {
     pub choices: Choices,
     /// The old swarm when the move began.
     pub before: Counts,
+    /// The tasks that must run at the end. Empty once they do.
+    pub baseline: Baseline,
     /// Where the services have run in Docker Swarm during the move.
     pub places: Places,
     /// The nodes whose steps are done.

@@ -25,7 +25,7 @@ use crate::cli::migrate::in_place::{
 };
 use crate::cli::migrate::reading::{docker_folder, hand_over, host_rules, is_in_docker_swarm};
 use crate::cli::migrate::undo::give_folder_back;
-use crate::cli::migrate::{holds, inventory, measure, progress};
+use crate::cli::migrate::{files, holds, inventory, measure, progress};
 use crate::cli::show::{list, text};
 use crate::core::own_addresses::is_here;
 use crate::docker_socket::{is_taken, of_engine, switch};
@@ -80,6 +80,8 @@ async fn carry_out(order: Order, folder: &Path) -> anyhow::Result<Value> {
             ));
         }
         Order::Release => holds::release().await?,
+        Order::SaveFiles => files::save(folder, &files::backup_of(folder)).await?,
+        Order::RemoveSavedFiles => files::remove(&files::backup_of(folder))?,
         Order::Wake => wake(folder).await?,
         Order::EndPassing => crate::passing::clear().await?,
         Order::Import(commands) => {

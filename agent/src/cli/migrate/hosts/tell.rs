@@ -15,6 +15,7 @@ use skep_swarm::model::ServiceSpec;
 use super::mover::{Mover, World};
 use super::orders::Swarm;
 use super::record::{Host, Ids, Phase, Record};
+use crate::cli::migrate::files::backup_of;
 use crate::cli::migrate::in_place::saved;
 
 /// The containers of each host, by node id.
@@ -211,8 +212,9 @@ pub fn sides(record: &Record, world: &World, sealed: &ClusterState) -> String {
 pub fn way_back(folder: &Path) -> String {
     format!(
         "`skep migrate undo` on this host goes back to Docker Swarm. When you no longer need that, delete {} on every host: on this \
-         host, it has all old secrets. Delete {} too.",
+         host, it has all old secrets. Delete {} too, and {} on the old managers.",
         saved(folder).display(),
-        Record::path(folder).display()
+        Record::path(folder).display(),
+        backup_of(folder).display()
     )
 }

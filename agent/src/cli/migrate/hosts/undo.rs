@@ -59,6 +59,8 @@ impl Mover {
         let all_run = self.watch(TASK_PATIENCE, missing).await.map(drop);
         if all_run.is_ok() {
             self.release().await.context(stopped)?;
+            let removed = self.order_all::<()>(&self.record.hosts, |_| Order::RemoveSavedFiles);
+            removed.await.context(stopped)?;
         }
         self.clean_up().await.context(stopped)?;
         say!("\nAll hosts are in their Docker swarm again.");
@@ -152,7 +154,7 @@ impl Mover {
         let backup = Parcel::beside(&self.folder)
             .load()?
             .context("the sealed copy of Skep's state is gone")?;
-        self.hold(&[&backup.state]).await?;
+        self.hold(&backup.state).await?;
         self.stop_skeps_tasks().await?;
         self.leave_skep().await?;
         self.record.moved.clear();
