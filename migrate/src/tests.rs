@@ -65,6 +65,7 @@ fn start(old: &OldSwarm, host: &str) -> Start {
         node_id: node_named(old, host).map_or("new".to_string(), |node| node.id.clone()),
         allowed: Vec::new(),
         firewalls: Vec::new(),
+        volumes: Default::default(),
         now: NOW,
     }
 }

@@ -11,7 +11,7 @@ use skep_swarm::core::state::{By, ClusterState, is_job, replicas_of};
 use skep_swarm::model::*;
 
 use super::inventory::{Inventory, TaskContainer};
-use super::needs::{has_host_data, is_global};
+use super::needs::{has_host_data, is_global, varies};
 use super::old::{OldService, OldSwarm};
 use super::served::not_running_in_docker;
 
@@ -113,10 +113,7 @@ fn spec_digest(spec: &ServiceSpec) -> String {
 
 /// Whether every task gets the same source for this mount. Skep replaces Docker's socket with its own.
 fn is_stable(mount: &Mount) -> bool {
-    let varies = [".Task.ID", ".Task.Name", ".Node."]
-        .iter()
-        .any(|field| mount.source.contains(field));
-    !mount.source.is_empty() && !mount.source.ends_with(".sock") && !varies
+    !mount.source.is_empty() && !mount.source.ends_with(".sock") && !varies(mount)
 }
 
 /// At most as many tasks as the service asks for. An update can run more for a moment.

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+/// The names of the local volumes of each host, by node id.
+pub type HostVolumes = BTreeMap<String, BTreeSet<String>>;
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Inventory {
     /// Includes stopped containers.

@@ -86,6 +86,12 @@ pub fn host_data(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     mounts.filter(|mount| !is_off(spec, AFFINITY_LABEL) && is_host_data(spec, mount))
 }
 
+/// Whether the mount's source is a template that depends on the node, or differs for each new task.
+pub fn varies(mount: &Mount) -> bool {
+    let mut fields = [".Node.", ".Task.ID", ".Task.Name"].into_iter();
+    mount.source.contains("{{") && fields.any(|field| mount.source.contains(field))
+}
+
 pub fn has_host_data(spec: &ServiceSpec) -> bool {
     host_data(spec).next().is_some()
 }

@@ -6,6 +6,7 @@
 
 mod builder;
 mod history;
+mod idle;
 mod services;
 
 use std::borrow::Cow;

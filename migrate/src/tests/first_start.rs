@@ -188,3 +188,60 @@ fn undo_keeps_a_task_with_its_bind_mount() {
     });
     assert_eq!(constraints.unwrap(), &["node.hostname==host4"]);
 }
+
+/// The service has 0 replicas, and these hosts have these volumes. Returns the doubts, and the tasks after scaling to `replicas`.
+fn scaled_up(source: &str, volumes: &[(&str, &str)], replicas: u64) -> (String, Vec<String>) {
+    let mode = |replicas| {
+        Some(ServiceMode::Replicated(ReplicatedMode {
+            replicas: Some(replicas),
+        }))
+    };
+    let mut old = swarm(|spec| {
+        spec.mode = mode(0);
+        spec.task.container.mounts[0].source = source.into();
+    });
+    old.tasks.clear();
+    let mut start = start(&old, "host1");
+    start.volumes = old
+        .nodes
+        .iter()
+        .map(|node| (node.id.clone(), BTreeSet::new()))
+        .collect();
+    for (host, volume) in volumes {
+        start
+            .volumes
+            .entry(id(&old, host))
+            .or_default()
+            .insert(volume.to_string());
+    }
+    let Translated { backup, notes, .. } = translate(&old, &start).unwrap();
+    let mut state = backup.state;
+    for host in ["host2", "host4"] {
+        admit(&mut state, &old, host);
+    }
+    state.services.edit(&old.services[0].id).unwrap().spec.mode = mode(replicas);
+    (
+        crate::core::notes::lines(&notes.doubts).concat(),
+        settle(&mut state),
+    )
+}
+
+#[test]
+fn a_service_without_replicas_later_finds_its_volume() {
+    let (doubts, tasks) = scaled_up("far", &[("host4", "far"), ("host1", "other")], 1);
+    assert_eq!((doubts.as_str(), tasks.join(" ").as_str()), ("", "far@host4"));
+    let (doubts, tasks) = scaled_up("far{{.Task.Slot}}", &[("host4", "far1"), ("host4", "far2")], 2);
+    assert_eq!(
+        (doubts.as_str(), tasks.join(" ").as_str()),
+        ("", "far@host4 far@host4")
+    );
+}
+
+#[test]
+fn a_stale_volume_of_a_service_without_replicas_needs_a_decision() {
+    let (doubts, _) = scaled_up("far", &[("host1", "far"), ("host2", "far")], 1);
+    assert!(
+        doubts.starts_with("[data] service far: no task shows which of host1, host2"),
+        "{doubts}"
+    );
+}

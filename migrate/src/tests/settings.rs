@@ -36,7 +36,9 @@ fn services_are_what_dockers_api_showed() {
                 "[services] service windows: Skep does not support the isolation of Windows containers; the whole service is left behind"
             ]
         );
-        assert_eq!(lines(&notes.doubts), [""; 0], "{recording:?}");
+        // No host was asked for the volume of this service, which has no tasks.
+        let is_expected = |note: &String| note.starts_with("[data] service newer:");
+        assert!(lines(&notes.doubts).iter().all(is_expected), "{notes:?}");
         for shown in list(&shown)
             .iter()
             .filter(|shown| shown["Spec"]["Name"] != "windows")

@@ -105,7 +105,8 @@ async fn open(folder: PathBuf, mut reader: Reader, reach: Reach) -> anyhow::Resu
         address: host.address,
     };
     mover.record.choices.firewalls = mover.order_all(&mover.record.hosts, check).await?;
-    mover.record.choices = mover.reader.follow(mover.record.choices.clone());
+    let inventories = mover.inventories(|_| Order::Inventory).await?;
+    mover.set_volumes(inventories);
     Ok(mover)
 }
 

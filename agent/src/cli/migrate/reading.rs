@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use skep_control::{AddressOptions, Clock, new_keys};
 use skep_migrate::core::firewall::{Allowed, HostRules, Listings};
+use skep_migrate::core::inventory::HostVolumes;
 use skep_migrate::core::notes::Loss;
 use skep_migrate::core::old::OldSwarm;
 use skep_migrate::core::plan;
@@ -86,12 +87,13 @@ pub fn is_in_docker_swarm(folder: &Path) -> bool {
     folder.join("docker-state.json").exists()
 }
 
-/// Who may connect to published ports. A move of several hosts remembers this, because a host can lose its rules with a restart.
+/// Who may connect to published ports, and which host has which volumes. A move of several hosts remembers this, because a host can lose its rules with a restart.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 pub struct Choices {
     pub allow: Vec<Allowed>,
     /// The result of [`host_rules`] on each host.
     pub firewalls: Vec<HostRules>,
+    pub volumes: HostVolumes,
 }
 
 /// Reads this host's firewall and routes.
@@ -145,6 +147,7 @@ pub struct Reader {
     unlock_key: Option<String>,
     /// The firewalls whose rules in `DOCKER-USER` become allow lists. At first, this is only that of this host.
     firewalls: Vec<HostRules>,
+    volumes: HostVolumes,
 }
 
 impl Reader {
@@ -159,6 +162,7 @@ impl Reader {
         Ok(Reader {
             unlock_key: source.key_file.as_ref().map(read).transpose()?,
             firewalls: vec![host_rules().await?],
+            volumes: HostVolumes::new(),
             is_following: false,
             is_working: false,
             source,
@@ -173,6 +177,7 @@ impl Reader {
         choices.allow.append(&mut self.source.allow);
         self.source.allow.clone_from(&choices.allow);
         self.firewalls.clone_from(&choices.firewalls);
+        self.volumes.clone_from(&choices.volumes);
         self.is_following = true;
         choices
     }
@@ -221,6 +226,7 @@ impl Reader {
             node_id: own.map_or_else(|| object_id(rand::random()), |node| node.id.clone()),
             allowed,
             firewalls: self.firewalls.clone(),
+            volumes: self.volumes.clone(),
             now: Clock::default().now(),
         };
         Ok(translate(old, &start)?)

@@ -5,6 +5,7 @@ use skep_swarm::core::{allow, check};
 use skep_swarm::model::*;
 
 use crate::core::firewall::{Allowed, HostRules};
+use crate::core::inventory::HostVolumes;
 use crate::core::notes::{Loss, Notes};
 use crate::core::old::OldSwarm;
 
@@ -19,6 +20,8 @@ pub struct Start {
     pub allowed: Vec<Allowed>,
     /// The firewalls of the old swarm's hosts.
     pub firewalls: Vec<HostRules>,
+    /// The local volumes of each node, by node id. A node without an entry may have any volume.
+    pub volumes: HostVolumes,
     pub now: Timestamp,
 }
 

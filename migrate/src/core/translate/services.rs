@@ -30,6 +30,7 @@ impl Builder<'_> {
                 let text = format!("{title}: Skep cannot remember where its tasks ran: {reason}");
                 self.notes.doubt(Loss::Data, text);
             }
+            self.pin_idle_slots(service, &mut import.pins);
             // This comes after the history, because the recorded tasks must not begin the start-up period.
             if let Some(mut made) = self.state.services.edit(&service.id) {
                 made.import = Some(import);

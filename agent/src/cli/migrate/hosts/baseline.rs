@@ -16,6 +16,7 @@ impl Mover {
         let docker = &world.docker.backup.state;
         let inventories = self.hold(docker).await?;
         self.record.baseline.update(docker, &inventories);
+        self.set_volumes(inventories);
         self.record.store(&self.folder)
     }
 

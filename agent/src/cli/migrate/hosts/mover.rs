@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use skep_migrate::core::firewall::{self, HostRules};
-use skep_migrate::core::inventory::Inventory;
+use skep_migrate::core::inventory::{Inventory, is_anonymous};
 use skep_migrate::core::old::OldSwarm;
 use skep_migrate::core::passing::Passing;
 use skep_migrate::core::served::{self, Side};
@@ -156,6 +156,16 @@ impl Mover {
     pub async fn hold(&self, state: &ClusterState) -> anyhow::Result<BTreeMap<String, Inventory>> {
         let images = images_of(state);
         self.inventories(|_| Order::Hold(images.clone())).await
+    }
+
+    /// Lets later translations know which host has which named volumes.
+    pub fn set_volumes(&mut self, inventories: BTreeMap<String, Inventory>) {
+        let mut choices = self.record.choices.clone();
+        for (id, mut inventory) in inventories {
+            inventory.local_volumes.retain(|volume| !is_anonymous(volume));
+            choices.volumes.insert(id, inventory.local_volumes);
+        }
+        self.record.choices = self.reader.follow(choices);
     }
 
     pub async fn release(&self) -> anyhow::Result<()> {
