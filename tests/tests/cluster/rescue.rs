@@ -1,7 +1,9 @@
-//! Tests `skep migrate plan`, `rescue` and `status` against a real Docker swarm with two managers. Uses a separate cluster.
+//! Tests `skep migrate plan`, `leave`, `rescue`, `status` and `release` against a real Docker swarm with two managers. Uses a separate cluster.
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
+use serde_json::json;
+use skep_tests::cluster::agent_binary;
 use skep_tests::suite::Test;
 use skep_tests::{Cluster, Node, swarm, until};
 
@@ -48,21 +50,27 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
             one.address()
         ),
     )?;
-    let token = sh(one, "docker swarm join-token --quiet manager")?;
-    sh(
-        two,
-        &format!("docker swarm join --token {token} {}", one.address()),
-    )?;
+    let join = |role: &str, availability: &str| {
+        let (token, address) = (
+            sh(one, &format!("docker swarm join-token --quiet {role}"))?,
+            one.address(),
+        );
+        sh(
+            two,
+            &format!("docker swarm join --availability {availability} --token {token} {address}"),
+        )?;
+        sh(two, "docker info --format '{{.Swarm.NodeID}}'")
+    };
+    let dead = join("worker", "drain")?;
+    sh(two, "docker swarm leave")?;
+    let second = join("manager", "active")?;
     sh(
         one,
         "printf swordfish | docker secret create password -; docker network create -d overlay back",
     )?;
     sh(one, DATABASE)?;
     has_seen(two, "swordfish")?;
-    sh(
-        one,
-        &format!("docker node update --label-add disk=big {}", two.name()),
-    )?;
+    sh(one, &format!("docker node update --label-add disk=big {second}"))?;
     until("Docker's managers know that the task runs", PATIENCE, || {
         let state = sh(one, "docker service ps --format '{{.CurrentState}}' db")?;
         Ok(state.starts_with("Running").then_some(()))
@@ -71,15 +79,21 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
         one,
         &format!("docker node update --availability active {}", one.name()),
     )?;
+    // The files do not show yet that this last change was confirmed.
+    sh(one, &format!("docker node rm --force {dead}"))?;
     let nodes = one
         .engine(&["node", "inspect", "--format", NODES, one.name(), two.name()])?
         .ok()?;
     // These nodes cannot reach each other by SSH. `plan` shows the plan all the same, and `run` changes nothing.
     let no_ssh = ["--ssh", "false {address}"];
-    let plan = one.skep_output(&[&["migrate", "plan", "--with-unconfirmed"], &no_ssh[..]].concat())?;
+    let plan = one.skep_output(&[&["migrate", "plan"], &no_ssh[..]].concat())?;
     ensure!(
         plan.stdout
             .contains(&format!("task 1 runs only on {}", two.name())),
+        "{plan}"
+    );
+    ensure!(
+        !plan.stdout.contains("drain") && !plan.stdout.contains("UNCERTAIN"),
         "{plan}"
     );
     let run = one.skep_output(&[&["migrate", "run", "--yes"], &no_ssh[..]].concat())?;
@@ -91,16 +105,33 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
         &format!("cp -a --sparse=always /var/lib/docker/swarm {COPY}"),
     )?;
     for node in [two, one] {
-        sh(node, "docker swarm leave --force")?;
+        node.skep(&["migrate", "leave", "--yes"])?;
         node.start_agent()?;
     }
+    sh(two, "docker system prune --all --volumes --force")?;
     Ok(nodes)
+}
+
+/// The node gets the forwarding rules of a migration that is then abandoned. `command` must remove them.
+fn ends_forwarding(node: &Node, command: &str) -> Result<()> {
+    let table = json!({"hosts": [node.address()], "ports": [], "steered_from": "lost", "in_skep": {}});
+    let request = json!({"Pass": {"table": table, "own": node.address()}});
+    sh(
+        node,
+        &format!("echo '{request}' | {} migrate serve", agent_binary()?.display()),
+    )?;
+    let has_rules = || sh(node, "nft list tables").map(|tables| tables.contains("skep_passing"));
+    ensure!(has_rules()?, "the rules were not made");
+    node.skep(&["migrate", command, "--yes"])?;
+    ensure!(!has_rules()?, "`{command}` has left the rules");
+    Ok(())
 }
 
 fn a_docker_swarm_is_rescued(_: &()) -> Result<()> {
     let cluster = Cluster::builder("rescue").nodes(2).build()?;
     let (one, two) = (cluster.node(1), cluster.node(2));
     let nodes = old_swarm(&cluster)?;
+    ends_forwarding(two, "leave")?;
     // Whether the last change counts as confirmed depends on when etcd wrote to its disk.
     one.skep(&[
         "migrate",
@@ -128,5 +159,8 @@ fn a_docker_swarm_is_rescued(_: &()) -> Result<()> {
     ensure!(now == nodes, "before:\n{nodes}\nnow:\n{now}");
     let status = one.skep(&["migrate", "status"])?;
     ensure!(!status.contains("docker swarm join"), "{status}");
+    ends_forwarding(two, "release")?;
+    let holds = sh(two, "docker ps --all --quiet --filter name=skep-hold")?;
+    ensure!(holds.is_empty(), "holds are left");
     Ok(())
 }

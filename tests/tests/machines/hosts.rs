@@ -18,7 +18,7 @@ use skep_tests::until;
 
 use self::swarm::Side;
 pub use self::swarm::{Swarm, allow_ssh, with_evidence};
-use crate::PATIENCE;
+use crate::{PATIENCE, PRUNE};
 
 const TESTS: &[Test<Swarm>] = &[
     ("three_hosts_move_under_requests", |swarm| {
@@ -130,7 +130,12 @@ fn under_requests(swarm: &Swarm) -> Result<()> {
     // Docker would lose its majority on the way back if a demoted manager still had a manager's certificate.
     let role = swarm.machines.machine(2).sh(SAVED_CERTIFICATE)?;
     ensure!(role.contains("swarm-worker"), "{role}");
-    ensure!(said.contains("Services: 12. Secrets: 20. Configs: 20. Tasks that run: 13."));
+    ensure!(said.contains("Services: 13. Secrets: 20. Configs: 20. Tasks that run: 14."));
+    ensure!(said.contains("All tasks that ran before run again"), "{said}");
+    let saved = swarm
+        .machines
+        .on_all(|machine| machine.sh("ls /var/lib/docker | grep swarm.backup || true"))?;
+    ensure!(saved == ["swarm.backup", "swarm.backup", ""], "{saved:?}");
     swarm.is_whole(Side::Skep)?;
     ensure!(first.sh(SERVICE_IDS)? == ids, "a service has another id");
     ensure!(
@@ -232,13 +237,14 @@ fn undo(swarm: &Swarm) -> Result<()> {
 }
 
 fn with_power_cuts(swarm: &Swarm) -> Result<()> {
+    cut(swarm, RUN, &[EVERY_ACTION[1]])?;
+    // The database of this host is in neither swarm now.
+    swarm.machines.machine(3).sh(PRUNE)?;
+    swarm.check_data()?;
     cut(
         swarm,
         RUN,
-        &[
-            EVERY_ACTION[1],
-            (&["making machine2 a worker", "leaving Docker Swarm"], 1),
-        ],
+        &[(&["making machine2 a worker", "leaving Docker Swarm"], 1)],
     )?;
     undo(swarm)
 }

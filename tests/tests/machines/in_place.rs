@@ -1,5 +1,6 @@
 //! Tests `skep migrate run`, `status` and `undo` on a machine that is a one-node Docker swarm: rules in `DOCKER-USER` block the move,
 //! leftovers of Docker's Swarm mode and a power cut in the middle do no harm, and the way back takes later changes along.
+//! Tasks stop gracefully, and pruning deletes nothing that they need.
 //! This machine installs Skep from an apt repository (`repository.rs`).
 
 use anyhow::{Context, Result, ensure};
@@ -7,26 +8,40 @@ use skep_tests::machines::Machines;
 use skep_tests::suite::Test;
 use skep_tests::{Machine, until};
 
-use super::{PATIENCE, repository};
+use super::{PATIENCE, PRUNE, repository};
 
 pub const TESTS: &[Test<Machines>] = &[(
     "one_host_moves_in_place_and_back",
     one_host_moves_in_place_and_back,
 )];
 
-const OLD_SWARM: &str = "docker swarm init
+/// Only dockerd's command line names its data root. `slow` needs 11 s for its first stop, and has an anonymous volume. `cleaner` prunes
+/// at each start.
+const OLD_SWARM: &str = r#"echo 'DOCKER_OPTS="--data-root /var/lib/docker/root"' >>/etc/default/docker
+systemctl restart docker; docker load --quiet --input /root/images.tar
+printf 'FROM busybox\nENV BUILT=here' | docker build --quiet --tag built -
+docker swarm init
 printf swordfish | docker secret create key -
 docker network create --driver overlay shop
-docker run --detach --init --name plain busybox sleep 100000
+docker run --detach --init --name plain --label plain busybox sleep 100000
 printf old | docker secret create token -
 docker network create --driver overlay jobs
 docker service create --quiet --detach --name gone --replicas 0 busybox
 docker service create --quiet --detach --name worker --init --secret token --network jobs busybox sleep 100000
 docker service create --quiet --name shop --init --secret key --network shop --restart-delay 1s \
     --mount type=volume,source=shop,target=/data --publish published=8090,target=80,mode=host --publish 8080:80 \
-    busybox httpd -f -h /run/secrets
+    --no-resolve-image built httpd -f -h /run/secrets
 docker exec $(docker ps --quiet --filter name=shop.1) sh -c 'echo kept >/data/file'
-iptables -I DOCKER-USER -p tcp --sport 999 -j DROP";
+docker service create --quiet --detach --no-resolve-image --name slow --stop-grace-period 1m --restart-delay 1s \
+    --mount type=volume,source=slow,target=/data --mount type=volume,target=/anonymous busybox sh -c \
+    'trap "[ -e /data/stops ] || sleep 11; echo clean >>/data/stops; exit" TERM; echo precious >/anonymous/file; sleep 100000 & wait'
+until grep --quiet precious /var/lib/docker/root/volumes/*/_data/file; do sleep 0.1; done
+docker service create --quiet --detach --no-resolve-image --name cleaner --mode global --init --restart-delay 1s \
+    --mount type=bind,source=/,target=/host,readonly busybox sh -c \
+    'chroot /host sh -c "docker volume prune --force; docker image prune --all --force"; exec sleep 100000'
+until [ "$(docker service ps --format '{{.CurrentState}}' worker slow cleaner | grep --count ^Running)" = 3 ]; do sleep 0.1; done
+iptables -I DOCKER-USER -p tcp --sport 999 -j DROP"#;
+const ROOT: &str = "/var/lib/docker/root";
 
 /// Deployments on Skep. A secret and a network return with their old names and other contents.
 const CHANGES: &str = r#"docker service rm gone worker
@@ -49,7 +64,7 @@ docker node inspect --format '{{.Spec.Labels}} {{.Spec.Availability}}' self
 docker info --format '{{.Swarm.Cluster.Spec.Orchestration.TaskHistoryRetentionLimit}}'";
 const UNDO: &str = "skep migrate undo --yes --accept-loss features,protection";
 /// Skep's state while the host goes back, and its key.
-const PARCEL: &str = "/var/lib/docker/swarm.from-skep /etc/skep/migrate-undo.key";
+const PARCEL: &str = "/var/lib/docker/root/swarm.from-skep /etc/skep/migrate-undo.key";
 
 /// What dockerd leaves behind when it exits too early, which happens only on some runs.
 const LEFT_NAMESPACE: &str = "left=/run/docker/netns/1-leftbehind
@@ -64,7 +79,7 @@ iptables -t nat -I DOCKER-INGRESS -p tcp --dport 8080 -j DNAT --to-destination 1
 const IDS: &str = "docker info --format '{{.Swarm.Cluster.ID}} {{.Swarm.NodeID}}'";
 const RUN: &str = "skep migrate run --yes --allow all";
 const EVIDENCE: &str = "exec 2>&1; set +e
-docker service ps --no-trunc shop worker; docker ps --all; ls /run/docker/netns
+docker service ps --no-trunc shop worker slow cleaner; docker ps --all; ls /run/docker/netns
 for unit in skep docker; do journalctl --unit $unit --lines 30 --no-pager | cut -c 1-300; done";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -104,7 +119,7 @@ fn steps(machines: &Machines) -> Result<()> {
         .lines()
         .find(|line| line.starts_with("The pause until all tasks ran was"));
     println!("    {}", pause.with_context(|| said.clone())?);
-    let counts = "Services: 3. Secrets: 2. Configs: 0. Tasks that run: 2.";
+    let counts = "Services: 5. Secrets: 2. Configs: 0. Tasks that run: 4.";
     ensure!(
         said.matches(counts).count() == 2 && said.contains("1-leftbehind"),
         "{said}"
@@ -115,8 +130,10 @@ fn steps(machines: &Machines) -> Result<()> {
         "{said}"
     );
     works(machines, &ids, Swarm::Skep).context("after the move")?;
+    nothing_was_lost(machine, &said).with_context(|| said.clone())?;
 
     go_back_with_changes(machine)?;
+    stopped_cleanly(machine, 2).context("in undo")?;
     works(machines, &ids, Swarm::Docker).context("after undo")?;
 
     cut_power_in_the_middle(machine)?;
@@ -124,6 +141,29 @@ fn steps(machines: &Machines) -> Result<()> {
     let rules = machine.sh("iptables -t nat -S DOCKER-INGRESS")?;
     ensure!(!rules.contains("DNAT"), "a stale rule is left: {rules}");
     works(machines, &ids, Swarm::Skep).context("after the power cut")
+}
+
+/// `said` is the output of the first move.
+fn nothing_was_lost(machine: &Machine, said: &str) -> Result<()> {
+    ensure!(said.contains("All tasks that ran before run again"));
+    stopped_cleanly(machine, 1)?;
+    let kept = said
+        .lines()
+        .find_map(|line| line.strip_suffix(" (/anonymous of slow)"));
+    let volume = kept
+        .and_then(|line| line.split(' ').next_back())
+        .context("no anonymous volume is listed")?;
+    machine.sh(&format!(
+        "docker volume prune --force; grep precious {ROOT}/volumes/{volume}/_data/file
+        skep migrate plan {ROOT}/swarm.backup | grep 'service slow'"
+    ))?;
+    Ok(())
+}
+
+fn stopped_cleanly(machine: &Machine, times: usize) -> Result<()> {
+    let stops = machine.sh(&format!("cat {ROOT}/volumes/slow/_data/stops"))?;
+    ensure!(stops.lines().count() == times, "clean stops: {stops:?}");
+    Ok(())
 }
 
 /// The first `undo` is killed while it writes into the Docker swarm.
@@ -160,13 +200,20 @@ fn go_back_with_changes(machine: &Machine) -> Result<()> {
 fn cut_power_in_the_middle(machine: &Machine) -> Result<()> {
     machine.sh(&format!(
         "{RUN} >/root/said 2>&1 &
-        until [ -e /var/lib/docker/swarm.before-skep ]; do kill -0 $!; sleep 0.02; done; kill -9 $!"
+        until [ -e {ROOT}/swarm.before-skep ]; do kill -0 $!; sleep 0.02; done; kill -9 $!"
     ))?;
+    let is_half_moved = || {
+        let status = machine.sh("skep migrate status")?;
+        ensure!(status.contains("between Docker Swarm and Skep"), "{status}");
+        Ok(())
+    };
+    // This may collide with a job that the killed command has left to systemd.
+    machine.sh("until systemctl stop docker.socket docker.service; do sleep 0.1; done")?;
+    is_half_moved().context("while Docker is stopped")?;
     machine.cut_power()?;
     machine.start()?;
-    let status = machine.sh("skep migrate status")?;
-    ensure!(status.contains("between Docker Swarm and Skep"), "{status}");
-    Ok(())
+    is_half_moved()?;
+    machine.sh(PRUNE).map(drop)
 }
 
 /// The service answers with its secret. Docker's routing mesh is not asked, because it needs IPVS, which some kernels lack.
@@ -203,5 +250,7 @@ fn works(machines: &Machines, ids: &str, swarm: Swarm) -> Result<()> {
     let version = machine.sh("docker version --format '{{json .Server}}'")?;
     ensure!(version.contains("Skep") == (swarm == Swarm::Skep), "{version}");
     ensure!(machine.sh(IDS)? == ids, "the swarm or the node has another id");
+    let holds = machine.sh("docker ps --all --quiet --filter name=skep-hold")?;
+    ensure!(holds.is_empty(), "holds are left");
     machine.sh("docker exec plain true").map(drop)
 }

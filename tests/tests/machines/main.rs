@@ -32,6 +32,9 @@ use inventory::Inventory;
 const PATIENCE: Duration = Duration::from_secs(90);
 /// By which `vagrant up` makes its machines.
 const PROVISION: &str = include_str!("../../../vagrant/provision.sh");
+/// Deletes all that no running container uses, except containers with the label `plain`. Works in the middle of a migration.
+const PRUNE: &str = "[ ! -e /etc/systemd/system/docker.socket.d/skep.conf ] || export DOCKER_HOST=unix:///run/docker-engine/docker.sock
+docker container prune --force --filter label!=plain; docker volume prune --force; docker image prune --all --force";
 /// The third machine is small.
 const SMALL: u64 = 1 << 30;
 

@@ -1,4 +1,4 @@
-# Deploys ten stacks in a Docker swarm of machine1, machine2 (managers) and machine3 (a worker). Runs on machine1, with $registry set.
+# Deploys eleven stacks in a Docker swarm of machine1, machine2 (managers) and machine3 (a worker). Runs on machine1, with $registry set.
 # Docker's routing mesh needs IPVS, which some kernels lack. So the ports that must answer on both sides are in host mode.
 mkdir -p /root/payloads && cd /root/payloads
 
@@ -37,6 +37,11 @@ services: {db: {$database}}
 volumes: {data: {}}
 END
 is_placed wiki_db
+# All hosts have this folder.
+deploy files <<END
+services: {app: {image: busybox, init: true, command: sh -c "touch /files/used; exec sleep 100000", volumes: ["/root/files:/files"]}}
+END
+is_placed files_app
 
 # The other hosts have never pulled this image.
 only_on machine1

@@ -1,4 +1,4 @@
-//! A Docker swarm of three machines with ten stacks (`old_swarm.sh`), and the checks that it is whole in Docker Swarm or in Skep.
+//! A Docker swarm of three machines with eleven stacks (`old_swarm.sh`), and the checks that it is whole in Docker Swarm or in Skep.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ docker node inspect --format '{{.ID}} {{.Description.Hostname}} {{.Spec.Role}} {
 {{index .Spec.Labels \"disk\"}}' machine1 machine2 machine3
 for kind in secret config; do docker $kind ls --format '{{.ID}} {{.Name}}' | sort; done
 docker network inspect --format '{{.Id}} {{(index .IPAM.Config 0).Subnet}}' shared web_default";
-const RUNNING: &str = "admin_app monitor_agent monitor_agent monitor_agent pinned_app private_app shop_db vault_app web_app \
+const RUNNING: &str = "admin_app files_app monitor_agent monitor_agent monitor_agent pinned_app private_app shop_db vault_app web_app \
                        web_proxy web_proxy web_proxy wiki_db";
 const DIGESTS: &str =
     "for n in $(seq 20); do cat SECRETS/secret$n; [ $n = 20 ] || cat CONFIGS/config$n; done | sha256sum";
@@ -71,7 +71,7 @@ impl Swarm {
         allow_ssh(&machines)?;
         machines.on_all(|machine| {
             machine.sh(&format!(
-                r#"mkdir -p /etc/docker /root/jobs; echo '{{"insecure-registries": ["{name}"]}}' >/etc/docker/daemon.json; systemctl reload docker"#
+                r#"mkdir -p /etc/docker /root/jobs /root/files; echo '{{"insecure-registries": ["{name}"]}}' >/etc/docker/daemon.json; systemctl reload docker"#
             ))
         })?;
         first.sh(&format!(
@@ -170,18 +170,22 @@ impl Swarm {
         }
         let left = machine.sh(
             "for file in /var/lib/docker/swarm.from-skep /etc/skep/migrate-undo.key /var/lib/skep/network/passing.json; do
-                [ ! -e $file ] || echo $file; done",
+                [ ! -e $file ] || echo $file; done
+            docker ps --all --format '{{.Names}}' --filter name=skep-hold",
         )?;
         ensure!(left.is_empty(), "left behind: {left}");
         Ok(())
     }
 
-    /// No database has ever started on another host, which would have made a volume there. The job has run once.
+    /// No database has ever started on another host, which would have made a volume there. Nor has the task with a bind mount. The job
+    /// has run once.
     pub fn check_data(&self) -> Result<()> {
         let volumes = self
             .machines
             .on_all(|machine| machine.sh("ls /var/lib/docker/volumes | grep _data || true"))?;
         ensure!(volumes == ["", "wiki_data", "shop_data"], "volumes: {volumes:?}");
+        let folders = self.machines.on_all(|machine| machine.sh("ls /root/files"))?;
+        ensure!(folders == ["", "used", ""], "bind mounts: {folders:?}");
         let jobs = self
             .machines
             .on_all(|machine| machine.sh("cat /root/jobs/log 2>/dev/null || true"))?;
