@@ -109,6 +109,11 @@ fn old_swarm(cluster: &Cluster) -> Result<String> {
         node.start_agent()?;
     }
     sh(two, "docker system prune --all --volumes --force")?;
+    // The first node had no task. Its images came from no registry.
+    sh(
+        one,
+        "docker system prune --all --force; docker image inspect busybox",
+    )?;
     Ok(nodes)
 }
 

@@ -21,14 +21,21 @@ pub async fn read() -> anyhow::Result<Inventory> {
                 .is_none_or(|options| options.is_empty())
     };
     let volumes = list(&volumes["Volumes"]).iter().filter(is_local);
-    let images = list(&images)
-        .iter()
-        .filter(|image| list(&image["RepoDigests"]).is_empty());
+    let images = list(&images).iter().filter(|image| !is_pulled(image));
     Ok(Inventory {
         tasks: containers().await?.iter().filter_map(task).collect(),
         local_volumes: volumes.map(|volume| text(&volume["Name"])).collect(),
         local_images: images.map(|image| text(&image["Id"])).collect(),
     })
+}
+
+/// Whether the image is known to come from a registry. The containerd image store cannot tell: it lists the id of every image as its
+/// digest.
+fn is_pulled(image: &Value) -> bool {
+    let id = text(&image["Id"]);
+    list(&image["RepoDigests"])
+        .iter()
+        .any(|digest| !text(digest).ends_with(&id))
 }
 
 /// `hosts` are names with their inventories.

@@ -13,7 +13,7 @@ use super::hosts::Record;
 use super::in_place::is_member;
 use super::parcel::Parcel;
 use super::reading::{Consent, Reader, Source, confirm, docker_folder, hand_over, is_in_docker_swarm};
-use super::{files, holds, progress};
+use super::{files, holds, inventory, progress};
 use crate::cli::ask::post_path_slowly;
 use crate::cli::restore::Addresses;
 use crate::docker_socket::of_engine;
@@ -31,7 +31,13 @@ pub async fn leave(yes: bool) -> anyhow::Result<()> {
         "This host leaves its swarm, and its tasks are killed. Go on?",
     )?;
     let folder = docker_folder().await;
-    holds::place(&BTreeSet::new()).await?;
+    // On a host that has left already, no container shows which images the services need.
+    let inventory = inventory::read().await?;
+    let images = match inventory.tasks.is_empty() {
+        true => inventory.local_images,
+        false => BTreeSet::new(),
+    };
+    holds::place(&images).await?;
     abandon_migration(&folder).await?;
     if is_in_docker_swarm(&folder) {
         files::save(&folder, &folder.with_file_name("swarm.before-leave")).await?;
