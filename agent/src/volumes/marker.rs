@@ -94,10 +94,10 @@ pub fn all(data_root: &Path) -> Result<Vec<VolumeMarker>, FileError> {
         volumes.extend(folder.map(|folder| (folder.clone(), PathBuf::from(folder))));
     }
     volumes.sort();
-    volumes.retain(|(_, live)| live.is_dir());
     let readable = volumes.iter().filter_map(|(name, live)| {
         let log = |error: &FileError| tracing::debug!(volume = name, error = %chain(error), "cannot read a volume's marker");
-        read(name, live).inspect_err(log).ok()?
+        // The marker is read first, because the folder of an external volume may hang on a dead NFS server.
+        read(name, live).inspect_err(log).ok()?.filter(|_| live.is_dir())
     });
     Ok(readable.collect())
 }
