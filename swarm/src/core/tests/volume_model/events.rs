@@ -97,6 +97,18 @@ impl Model {
         if let Event::Scale(service, ..) | Event::Deploy(service) = *event {
             self.oracle.remove_replicas(SERVICES[service].0);
         }
+        let is_unscanned = |host: usize| {
+            self.world
+                .state
+                .volume_scans
+                .contains_key(&self.hosts[host].node_id)
+        };
+        if let Event::PowerOff(host) | Event::Rejoin(host) = *event
+            && is_unscanned(host)
+        {
+            self.hosts[host].is_off = true;
+            self.forget_unknown_data();
+        }
         match *event {
             Event::Protect {
                 has_backups,
@@ -353,7 +365,12 @@ impl Model {
             scan,
             ..ReportVolumes::default()
         }));
-        // The rule covers only data that is known: the volume has a record, and a member that is on has its newest data.
+        self.forget_unknown_data();
+    }
+
+    /// After a restore of the swarm, the rule covers only data that is known: the volume has a record, and a member that is on
+    /// has its newest data.
+    fn forget_unknown_data(&mut self) {
         let is_known = |user: &str, name: &str, lineage: u64| {
             let record = volumes::used_by(&self.world.state, user).find(|record| record.name == name);
             let members = (0..HOSTS).filter(|host| !self.hosts[*host].is_off && self.is_member(*host));
