@@ -54,7 +54,7 @@ pub async fn run(common: Common, view: View) {
     report_loop(&node, desired, statuses).await;
 }
 
-/// What makes a scan due before its time: the node's volumes, and the progress of the tasks that have mounts.
+/// A change of these values starts a scan early: the node's volumes, and the progress of the tasks that have mounts.
 #[derive(PartialEq)]
 struct Trigger {
     is_complete: bool,

@@ -93,7 +93,7 @@ fn describe(id: &str, volumes: &[VolumeRecord], backups: &[Backup], now: Timesta
     )
 }
 
-/// One line for each volume, for users. `state` is the state after the import.
+/// Describes the result of the import for users, with one line for each volume. `state` is the state after the import.
 pub fn summary(state: &ClusterState, volumes: &[VolumeRecord], now: Timestamp) -> Vec<String> {
     let line = |volume: &VolumeRecord| {
         let (name, backup) = (&volume.name, volume.backup.as_ref()?);

@@ -1,4 +1,4 @@
-//! What people and hosts do in the model, and which losses the oracle accepts because of it.
+//! The model's events: actions of users and hosts. Each event also tells the oracle which losses it permits.
 
 use proptest::prelude::*;
 
@@ -26,7 +26,7 @@ pub enum Event {
         has_copies: bool,
     },
     Settle,
-    /// One round, so that the next event meets work that is under way.
+    /// Runs a single round, so that the next event happens while work is in progress.
     Round,
     WaitMinutes(i64),
     Deploy(usize),
