@@ -1,14 +1,14 @@
-//! The logic of the probes, as pure functions that take the time as an argument. `core/judge.rs` decides which nodes are dead.
-//! `core/lease.rs` decides which node holds an ingress address. `core/withdrawn.rs` tracks ended tasks, and `core/message.rs` defines
-//! the packets.
+//! The logic of the probes, as pure functions that take the time as an argument. `core/detector.rs` decides
+//! which nodes are dead. `core/lease.rs` decides which node holds an ingress address. `core/withdrawn.rs`
+//! tracks ended tasks, and `core/message.rs` defines the packets.
 
+pub mod detector;
 pub mod held;
 pub mod hosts;
-pub mod judge;
 pub mod keys;
 pub mod lease;
 pub mod message;
 pub mod node;
-pub mod trouble;
+pub mod path_fault;
 pub mod watched;
 pub mod withdrawn;

@@ -1,5 +1,6 @@
-//! Fuzzes the probes. Three nodes share one ingress address, and exchange their packets. An input is the parts of a packet that node 3
-//! sends in addition. The packet is signed, because any node of the swarm has the key and may be hostile or of another version.
+//! Fuzzes the probes. Three nodes share one ingress address, and exchange their packets. An input is the
+//! parts of a packet that node 3 sends in addition. The packet is signed, because any node of the swarm has
+//! the key and may be hostile or of another version.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,8 +9,8 @@ use ring::hmac;
 use skep_fuzz::{Format, Target, reach};
 
 use crate::core::held::Reason;
-use crate::core::lease::World;
-use crate::core::message::{Answer, Claim, MAX_LEN, Message, Part, Tenure, Verdict};
+use crate::core::lease::Environment;
+use crate::core::message::{Claim, ClaimResponse, MAX_LEN, Message, Part, Tenure, Verdict};
 use crate::core::node::Node;
 use crate::core::watched::{Lease, Peer, Watched};
 
@@ -53,7 +54,9 @@ fn lease() -> Lease {
 }
 
 fn samples() -> Vec<Vec<u8>> {
-    let (index, number, epoch) = (7, 1, 1);
+    let index = 7;
+    let number = 1;
+    let epoch = 1;
     let tenure = Tenure {
         term: 1,
         since_unix_ms: 1,
@@ -61,8 +64,9 @@ fn samples() -> Vec<Vec<u8>> {
         reason: Reason::HandedOver(1),
     };
     let answer = |verdict| {
-        let (term, holder) = (1, Some(1));
-        Part::Answer(Answer {
+        let term = 1;
+        let holder = Some(1);
+        Part::ClaimResponse(ClaimResponse {
             index,
             number,
             epoch,
@@ -72,11 +76,11 @@ fn samples() -> Vec<Vec<u8>> {
         })
     };
     let parts = [
-        Part::Missed(vec![1, 2]),
+        Part::Suspected(vec![1, 2]),
         Part::Withdrawn {
             generation: 1,
-            piece: 0,
-            pieces: 1,
+            chunk: 0,
+            chunks: 1,
             hashes: vec![5, 6],
         },
         Part::Claim(Claim {
@@ -105,7 +109,7 @@ fn samples() -> Vec<Vec<u8>> {
 
 struct Host;
 
-impl World for Host {
+impl Environment for Host {
     fn may_hold(&mut self, _: u32, _: bool) -> bool {
         true
     }
@@ -140,7 +144,7 @@ fn run(parts: &[u8]) {
             node.poll(now, &mut Host);
             assert!(node.next_due() <= now + STEP, "a node stops probing");
             node.take_events();
-            messages.extend(node.take_out(now));
+            messages.extend(node.take_outbox(now));
         }
         for mut message in messages {
             assert!(message.seal(&key).len() <= MAX_LEN);
@@ -156,7 +160,8 @@ fn run(parts: &[u8]) {
 
 /// Signs and opens a packet with the envelope of `honest`.
 fn with_parts(key: &hmac::Key, honest: &Message, parts: &[u8]) -> Option<Message> {
-    let (envelope, none) = (honest.envelope, Vec::new());
+    let envelope = honest.envelope;
+    let none = Vec::new();
     let head = Message {
         envelope,
         parts: none,

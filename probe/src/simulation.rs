@@ -1,4 +1,5 @@
-//! Tests whole nodes in a simulated network. Covers leases under faults, the detection of dead nodes, and key rotation.
+//! Tests whole nodes in a simulated network. Covers leases under faults, the detection of dead nodes, and key
+//! rotation.
 
 mod chaos;
 mod keys;

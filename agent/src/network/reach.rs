@@ -15,7 +15,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_probe::Trouble;
+use skep_probe::PathFault;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -62,7 +62,7 @@ pub struct Setup {
     pub address: IpAddr,
     pub data_path_port: u16,
     pub desired: watch::Receiver<Feed>,
-    pub troubles: watch::Receiver<Arc<BTreeMap<u32, Trouble>>>,
+    pub troubles: watch::Receiver<Arc<BTreeMap<u32, PathFault>>>,
     pub tunnel: watch::Receiver<tunnel::State>,
     pub mtu: watch::Receiver<u32>,
     pub namespace: Arc<Namespace>,

@@ -1,9 +1,10 @@
-//! Records which node holds an ingress address, since when, and why. Users see the reason as text, such as "first holder", "lease of
-//! ... ended" or "handed over by ...". `lease/owner.rs` decides which node gets an address.
+//! Records which node holds an ingress address, since when, and why. Users see the reason as text, such as
+//! "first holder", "lease of ... ended" or "handed over by ...". `lease/owner.rs` decides which node gets an
+//! address.
 
 use std::fmt::{self, Display, Formatter};
 
-/// The reason of a holder's last change. Numbers are node indexes.
+/// Why the holder last changed. The numbers are node indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// Nobody has held it yet, as far as this node knows.
@@ -15,7 +16,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// In words, with nodes named by `name`.
+    /// The text for users. `name` returns a node's name.
     pub fn text(&self, name: impl Fn(u32) -> String) -> String {
         match *self {
             Self::Nobody => "nobody has held it yet".to_string(),

@@ -1,91 +1,93 @@
-//! Distinguishes a dead host from a host whose agent is down. If only the agent is down, the host's tasks keep running.
+//! Distinguishes a dead host from a host whose agent is down. If only the agent is down, the host's tasks
+//! keep running.
 //!
-//! A host that answers a knock (`io/knock.rs`) is up. But a host that is shutting down also answers for a moment. The first answers
-//! are therefore trusted only briefly. Several answers in a row are trusted for longer.
+//! A host that replies to an echo packet (`io/echo.rs`) is up. But a host that is shutting down also replies
+//! for a moment. The first replies are therefore trusted only briefly. Several replies in a row are trusted
+//! for longer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// From this many answers on, the longer trust applies. Where answers are the answers, Linux sends six at once and then one a second
-/// (`icmp_ratelimit`).
-const FIRST: u32 = 4;
-const BELIEVED_FIRST: Duration = Duration::from_millis(250);
-const BELIEVED: Duration = Duration::from_millis(1500);
-/// Answers further apart belong to different silences.
-const BREAK: Duration = Duration::from_secs(3);
+/// The number of replies from which `CONFIRMED_TTL` applies. If the replies are ICMP errors, Linux sends a
+/// burst of six and then one per second (`icmp_ratelimit`).
+const MIN_REPLIES: u32 = 4;
+const INITIAL_TTL: Duration = Duration::from_millis(250);
+const CONFIRMED_TTL: Duration = Duration::from_millis(1500);
+/// A longer gap between replies resets the count.
+const MAX_GAP: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub struct Hosts {
-    answers: BTreeMap<u32, Answers>,
-    /// Marked peers that were told to be up.
-    told: BTreeSet<u32>,
+    replies: BTreeMap<u32, Replies>,
+    /// The marked peers whose host was last reported as up.
+    reported_up: BTreeSet<u32>,
 }
 
 #[derive(Debug, Default)]
-struct Answers {
+struct Replies {
     count: u32,
     last: Duration,
     up_until: Duration,
 }
 
 impl Hosts {
-    /// The host of a peer answered a knock.
-    pub fn answered(&mut self, peer: u32, now: Duration) {
-        let answers = self.answers.entry(peer).or_default();
-        if now.saturating_sub(answers.last) > BREAK {
-            answers.count = 0;
+    /// Records an echo reply from a peer's host.
+    pub fn handle_reply(&mut self, peer: u32, now: Duration) {
+        let replies = self.replies.entry(peer).or_default();
+        if now.saturating_sub(replies.last) > MAX_GAP {
+            replies.count = 0;
         }
-        answers.count = answers.count.saturating_add(1);
-        answers.last = now;
-        let believed = if answers.count < FIRST {
-            BELIEVED_FIRST
+        replies.count = replies.count.saturating_add(1);
+        replies.last = now;
+        let ttl = if replies.count < MIN_REPLIES {
+            INITIAL_TTL
         } else {
-            BELIEVED
+            CONFIRMED_TTL
         };
-        answers.up_until = now + believed;
+        replies.up_until = now + ttl;
     }
 
-    /// Trusts a peer's host until a first knock can have been answered. This is for peers that this node does not probe: it learns
-    /// of their silence only with the mark, and has not knocked before.
+    /// Assumes that a peer's host is up until the first echo reply can arrive. This is for peers that this
+    /// node does not probe, because it sends them no echo packets before they are marked.
     pub fn expect(&mut self, peer: u32, now: Duration) {
-        let answers = self.answers.entry(peer).or_default();
-        answers.up_until = answers.up_until.max(now + BELIEVED_FIRST);
+        let replies = self.replies.entry(peer).or_default();
+        replies.up_until = replies.up_until.max(now + INITIAL_TTL);
     }
 
     fn is_up(&self, peer: u32, now: Duration) -> bool {
-        self.answers
+        self.replies
             .get(&peer)
-            .is_some_and(|answers| now < answers.up_until)
+            .is_some_and(|replies| now < replies.up_until)
     }
 
-    /// A peer is marked: whether its host is up.
+    /// Records that a peer was marked. Returns whether its host is up.
     pub fn mark(&mut self, peer: u32, now: Duration) -> bool {
         let up = self.is_up(peer, now);
         if up {
-            self.told.insert(peer);
+            self.reported_up.insert(peer);
         }
         up
     }
 
     /// The marked peers whose host is up.
     pub fn up(&self) -> &BTreeSet<u32> {
-        &self.told
+        &self.reported_up
     }
 
-    /// Of the peers that are marked: whether their host is up, where that has changed.
+    /// Returns the marked peers whose host state has changed, each with whether the host is up.
     pub fn changes(&mut self, alive: &BTreeMap<u32, bool>, now: Duration) -> Vec<(u32, bool)> {
-        self.answers.retain(|peer, _| alive.contains_key(peer));
-        self.told.retain(|peer| alive.get(peer) == Some(&false));
+        self.replies.retain(|peer, _| alive.contains_key(peer));
+        self.reported_up.retain(|peer| alive.get(peer) == Some(&false));
         let mut changes = Vec::new();
         for (&peer, _) in alive.iter().filter(|(_, alive)| !**alive) {
             let up = self.is_up(peer, now);
-            if up == self.told.contains(&peer) {
+            if up == self.reported_up.contains(&peer) {
                 continue;
             }
             if up {
-                self.told.insert(peer);
+                self.reported_up.insert(peer);
             } else {
-                self.told.remove(&peer);
+                self.reported_up.remove(&peer);
             }
             changes.push((peer, up));
         }
@@ -108,12 +110,12 @@ mod tests {
         let marked = BTreeMap::from(MARKED);
         let mut hosts = Hosts::default();
         for at in [0, 100, 200, 300] {
-            hosts.answered(2, ms(at));
+            hosts.handle_reply(2, ms(at));
         }
         assert_eq!(hosts.changes(&marked, ms(400)), [(2, true)]);
         assert_eq!(hosts.changes(&marked, ms(500)), [], "once");
         for at in [1300, 2300, 3300] {
-            hosts.answered(2, ms(at));
+            hosts.handle_reply(2, ms(at));
             assert_eq!(hosts.changes(&marked, ms(at + 999)), []);
         }
         assert_eq!(hosts.changes(&marked, ms(4801)), [(2, false)]);
@@ -124,7 +126,7 @@ mod tests {
         let marked = BTreeMap::from(MARKED);
         let mut hosts = Hosts::default();
         for at in [0, 100] {
-            hosts.answered(2, ms(at));
+            hosts.handle_reply(2, ms(at));
         }
         assert_eq!(hosts.changes(&marked, ms(351)), []);
     }
@@ -137,7 +139,7 @@ mod tests {
             hosts.expect(2, ms(0));
             assert!(hosts.mark(2, ms(0)));
             if let Some(at) = answer_at {
-                hosts.answered(2, ms(at));
+                hosts.handle_reply(2, ms(at));
             }
             assert_eq!(hosts.changes(&marked, ms(300)), later);
         }
@@ -148,7 +150,7 @@ mod tests {
         let marked = BTreeMap::from(MARKED);
         let mut hosts = Hosts::default();
         for at in [0, 100, 200, 300] {
-            hosts.answered(2, ms(at));
+            hosts.handle_reply(2, ms(at));
         }
         assert!(hosts.mark(2, ms(400)));
         assert_eq!(hosts.changes(&marked, ms(400)), [], "the mark has told");

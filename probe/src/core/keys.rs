@@ -1,5 +1,5 @@
-//! The keys that sign probe packets. A node signs with the first key, but accepts all keys, so that a new key can be introduced.
-//! `control/src/leader/probe_key.rs` decides when the key is replaced.
+//! The keys that sign probe packets. A node signs with the first key, but accepts all keys, so that a new key
+//! can be introduced. `control/src/leader/probe_key.rs` decides when the key is replaced.
 
 use std::fmt::{self, Debug, Formatter};
 
@@ -20,12 +20,12 @@ impl Keys {
         Self { bytes, keys }
     }
 
-    /// What to sign with; None before any key is known.
+    /// The signing key, if any key is known.
     pub fn own(&self) -> Option<&hmac::Key> {
         self.keys.first()
     }
 
-    /// What `open` reads with the first key that fits.
+    /// Tries `open` with each key, and returns the first success.
     pub fn open<T>(&self, open: impl FnMut(&hmac::Key) -> Option<T>) -> Option<T> {
         self.keys.iter().find_map(open)
     }
@@ -39,7 +39,7 @@ impl PartialEq for Keys {
 
 impl Eq for Keys {}
 
-/// Their number: the keys are secret.
+/// Prints only the number of keys, because they are secret.
 impl Debug for Keys {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(f, "Keys({})", self.bytes.len())

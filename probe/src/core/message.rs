@@ -1,16 +1,17 @@
 //! Defines the format and the maximum size of a probe packet. See `message/part.rs` for the optional parts.
 //!
-//! A packet consists of a header, the parts, and an HMAC-SHA256 (32 bytes) over both. Numbers are in network byte order.
+//! A packet consists of a header, the parts, and an HMAC-SHA256 (32 bytes) over both. Numbers are in network
+//! byte order.
 //!
-//! The header has these fields: magic and version (4 bytes), sender u32, receiver u32, boot u64, sequence u64, acknowledged boot u64,
-//! acknowledged sequence u64, hold time in microseconds u32. Each part has a kind (u8), a body length (u16) and a body. Every packet
-//! counts as a probe, whatever its parts.
+//! The header has these fields: magic and version (4 bytes), sender u32, receiver u32, boot u64, sequence
+//! u64, acknowledged boot u64, acknowledged sequence u64, hold time in microseconds u32. Each part has a kind
+//! (u8), a body length (u16) and a body. Every packet counts as a probe, whatever its parts.
 
 pub mod part;
 
 use ring::hmac;
 
-pub use part::{Answer, Claim, Part, Tenure, Verdict};
+pub use part::{Claim, ClaimResponse, Part, Tenure, Verdict};
 
 use part::{Reader, Writer};
 
@@ -18,27 +19,28 @@ use part::{Reader, Writer};
 const MAGIC: [u8; 4] = *b"SKP\x02";
 const HEAD_LEN: usize = 48;
 const TAG_LEN: usize = 32;
-/// Keeps a datagram within 1232 bytes, which every underlay carries whole.
+/// The max length of a datagram. Every underlay carries this size without fragmentation.
 pub const MAX_LEN: usize = 1232;
-/// What all parts of one datagram may take.
+/// The max total length of a datagram's parts.
 pub const MAX_PARTS_LEN: usize = MAX_LEN - HEAD_LEN - TAG_LEN;
 
-/// Who sends to whom, and what it has heard: each datagram is also the answer to the receiver's latest one.
+/// The header of a datagram. It also acknowledges the receiver's latest datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// Node index of the sender.
     pub sender: u32,
-    /// Node index of the receiver: a datagram recorded on one path is of no use on another.
+    /// Node index of the receiver. It prevents replays to other nodes.
     pub receiver: u32,
-    /// Drawn when the sender's agent started; never 0.
+    /// A random, nonzero ID for this run of the sender's agent.
     pub boot: u64,
     /// Rises with each of the sender's datagrams.
     pub sequence: u64,
-    /// Boot of the receiver's latest datagram; 0 when none was heard.
+    /// The boot ID in the receiver's latest datagram; 0 if none has arrived.
     pub ack_boot: u64,
     /// Sequence of the receiver's latest datagram.
     pub ack_sequence: u64,
-    /// Microseconds from that one's arrival to the sending of this one.
+    /// The delay between the arrival of the acknowledged datagram and the sending of this one, in
+    /// microseconds.
     pub hold_us: u32,
 }
 
@@ -50,7 +52,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// The bytes to send. Parts beyond [`MAX_PARTS_LEN`] are left out: whoever packs them looks at their length.
+    /// Encodes and signs the message. Parts beyond [`MAX_PARTS_LEN`] are omitted, so the caller must check
+    /// their length.
     pub fn seal(&self, key: &hmac::Key) -> Vec<u8> {
         let envelope = &self.envelope;
         let mut writer = Writer::default();
@@ -73,7 +76,8 @@ impl Message {
         writer.0
     }
 
-    /// Reads a datagram; None for anything that is not one sealed with this key. Parts of unknown kinds are left out.
+    /// Verifies and decodes a datagram. Returns `None` if it is malformed or not signed with `key`. Skips
+    /// parts of unknown kinds.
     pub fn open(key: &hmac::Key, bytes: &[u8]) -> Option<Self> {
         if bytes.len() > MAX_LEN {
             return None;

@@ -1,33 +1,34 @@
-//! Decides what a node sends to the others, and builds the packets. Changes are sent at once and repeated; everything else is sent at
-//! regular intervals. `judge.rs` decides who is dead, and `lease.rs` decides who holds an ingress address.
+//! Decides what a node sends to the others, and builds the packets. Changes are sent at once and repeated;
+//! everything else is sent at regular intervals. `detector.rs` decides who is dead, and `lease.rs` decides
+//! who holds an ingress address.
 //!
 //! This file combines all of a node's probe logic, with one clock and one outbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::detector::{FailureDetector, INTERVAL};
 use super::held::Held;
-use super::judge::{INTERVAL, Judge};
-use super::lease::{Around, Leases, World};
+use super::lease::{Context, Environment, Leases};
 use super::message::part::MAX_NODES;
 use super::message::{MAX_PARTS_LEN, Message, Part};
-use super::trouble::Silence;
+use super::path_fault::Silence;
 use super::watched::Watched;
 use super::withdrawn::Withdrawn;
 
-/// How often everything is told to everybody, though nothing has changed.
-const STATEMENT_EVERY: Duration = Duration::from_secs(1);
-/// What has changed is told at once, and with so many rounds more.
+/// How often the full state is sent to all peers, even without changes.
+const BROADCAST_INTERVAL: Duration = Duration::from_secs(1);
+/// A change is sent at once, and repeated in this many rounds.
 const REPEATS: u8 = 3;
 
-/// What others should hear of at once.
+/// A change that the caller must handle at once.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     Mark {
         node: u32,
         alive: bool,
     },
-    /// `own_until`: until when this node holds it itself.
+    /// `own_until` is the end of this node's lease, if it is the holder.
     Lease {
         index: u32,
         held: Held,
@@ -38,14 +39,14 @@ pub enum Event {
 
 #[derive(Debug)]
 pub struct Node {
-    judge: Judge,
+    detector: FailureDetector,
     leases: Leases,
     withdrawn: Withdrawn,
     marks: BTreeMap<u32, bool>,
-    /// What this node held at the last statement, by term.
+    /// The last announced term of each address that this node holds.
     announced: BTreeMap<u32, u64>,
     next_round: Duration,
-    next_statement: Duration,
+    next_broadcast: Duration,
     repeats: u8,
     /// Parts to send, by receiver; a datagram without parts is a probe as well.
     out: BTreeMap<u32, Vec<Part>>,
@@ -53,69 +54,77 @@ pub struct Node {
 }
 
 impl Node {
-    /// `boot` is a number drawn at start, not 0.
+    /// `boot` is a random, nonzero ID for this run of the agent.
     pub fn new(index: u32, boot: u64, now: Duration) -> Self {
         Self {
-            judge: Judge::new(index, boot, now),
+            detector: FailureDetector::new(index, boot, now),
             leases: Leases::new(index, now),
             withdrawn: Withdrawn::default(),
             marks: BTreeMap::new(),
             announced: BTreeMap::new(),
             next_round: now,
-            next_statement: now,
+            next_broadcast: now,
             repeats: 0,
             out: BTreeMap::new(),
             events: Vec::new(),
         }
     }
 
-    /// Takes over what it is asked to watch.
+    /// Applies a new configuration.
     pub fn watch(&mut self, watched: &Watched, now: Duration) {
         let peers: BTreeSet<u32> = watched.peers.iter().map(|peer| peer.index).collect();
-        self.judge.set_peers(&peers, now);
+        self.detector.set_peers(&peers, now);
         self.leases.set(&watched.leases, now);
         self.repeats = REPEATS;
         self.next_round = now;
         if self.withdrawn.set(&watched.withdrawn) {
-            self.next_statement = now;
+            self.next_broadcast = now;
         }
         if self.withdrawn.retain(&peers) {
             self.events.push(Event::Withdrawn);
         }
     }
 
-    /// Takes in a datagram that was sealed with the swarm's key.
-    pub fn receive(&mut self, message: &Message, now: Duration, world: &mut dyn World) {
+    /// Handles an authenticated datagram.
+    pub fn receive(&mut self, message: &Message, now: Duration, environment: &mut dyn Environment) {
         let envelope = &message.envelope;
-        let is_believed = self.judge.receive(envelope, now);
-        if self.judge.is_stranger(envelope, now) {
+        let is_fresh = self.detector.receive(envelope, now);
+        if self.detector.needs_immediate_reply(envelope, now) {
             self.out.entry(envelope.sender).or_default();
         }
-        if !is_believed {
+        if !is_fresh {
             return;
         }
         for part in &message.parts {
             match part {
-                Part::Missed(missed) => self.judge.report(envelope.sender, missed, now),
+                Part::Suspected(suspected) => self.detector.report(envelope.sender, suspected, now),
                 Part::Withdrawn { .. } => {
                     if self.withdrawn.receive(envelope.sender, envelope.boot, part) {
                         self.events.push(Event::Withdrawn);
                     }
                 }
                 _ => {
-                    let judge = &self.judge;
-                    let mut around = Around { now, judge, world };
-                    self.leases.receive(envelope.sender, part, &mut around);
+                    let detector = &self.detector;
+                    let mut context = Context {
+                        now,
+                        detector,
+                        environment,
+                    };
+                    self.leases.receive(envelope.sender, part, &mut context);
                 }
             }
         }
     }
 
-    /// Does whatever is due. Call it after what was received meanwhile has been taken in.
-    pub fn poll(&mut self, now: Duration, world: &mut dyn World) {
-        let misses_others = self.judge.judge(now);
-        let judge = &self.judge;
-        self.leases.poll(&mut Around { now, judge, world });
+    /// Runs the actions that are due. Pass all pending datagrams to [`Node::receive`] first.
+    pub fn poll(&mut self, now: Duration, environment: &mut dyn Environment) {
+        let suspects_changed = self.detector.poll(now);
+        let detector = &self.detector;
+        self.leases.poll(&mut Context {
+            now,
+            detector,
+            environment,
+        });
         for (index, held, own_until) in self.leases.take_changed() {
             self.events.push(Event::Lease {
                 index,
@@ -123,17 +132,17 @@ impl Node {
                 own_until,
             });
         }
-        self.note_marks();
-        for (to, part) in self.leases.take_out() {
+        self.update_marks();
+        for (to, part) in self.leases.take_outbox() {
             self.out.entry(to).or_default().push(part);
         }
-        self.tell(misses_others, now);
+        self.send_due(suspects_changed, now);
     }
 
-    fn note_marks(&mut self) {
-        let marks = self.judge.alive();
+    fn update_marks(&mut self) {
+        let marks = self.detector.alive();
         for (&node, &alive) in &marks {
-            // A new peer is alive, which is no news.
+            // A new peer starts as alive, which needs no event.
             if self.marks.get(&node).copied().unwrap_or(true) != alive {
                 self.events.push(Event::Mark { node, alive });
             }
@@ -148,64 +157,64 @@ impl Node {
         self.marks = marks;
     }
 
-    /// The rounds of probes, and statements to everybody.
-    fn tell(&mut self, misses_others: bool, now: Duration) {
+    /// Queues the probes and broadcasts that are due.
+    fn send_due(&mut self, suspects_changed: bool, now: Duration) {
         let terms: BTreeMap<u32, u64> = self
             .leases
             .own()
             .into_iter()
             .map(|(index, tenure)| (index, tenure.term))
             .collect();
-        let has_news = misses_others
+        let has_changes = suspects_changed
             || terms
                 .iter()
                 .any(|(index, term)| self.announced.get(index) != Some(term));
         self.announced = terms;
-        if has_news {
+        if has_changes {
             self.repeats = REPEATS + 1;
         }
-        if !has_news && now < self.next_round.min(self.next_statement) {
+        if !has_changes && now < self.next_round.min(self.next_broadcast) {
             return;
         }
-        let missed = Part::Missed(self.judge.missed().into_iter().take(MAX_NODES).collect());
-        if now >= self.next_round || has_news {
+        let suspected = Part::Suspected(self.detector.suspected().into_iter().take(MAX_NODES).collect());
+        if now >= self.next_round || has_changes {
             self.next_round = now + INTERVAL;
-            for node in self.judge.near() {
-                self.out.entry(node).or_default().push(missed.clone());
+            for node in self.detector.monitored() {
+                self.out.entry(node).or_default().push(suspected.clone());
             }
         }
-        if self.repeats > 0 || now >= self.next_statement {
-            self.next_statement = now + STATEMENT_EVERY;
+        if self.repeats > 0 || now >= self.next_broadcast {
+            self.next_broadcast = now + BROADCAST_INTERVAL;
             self.leases.repeat();
             self.repeats = self.repeats.saturating_sub(1);
-            self.state(&missed);
+            self.broadcast_state(&suspected);
         }
     }
 
-    fn state(&mut self, missed: &Part) {
-        let mut statement = self.withdrawn.parts();
+    fn broadcast_state(&mut self, suspected: &Part) {
+        let mut broadcast = self.withdrawn.parts();
         for (index, tenure) in self.leases.own() {
-            statement.push(Part::Holder { index, tenure });
+            broadcast.push(Part::Holder { index, tenure });
         }
-        let near: BTreeSet<u32> = self.judge.near().collect();
-        for node in self.judge.peers() {
+        let monitored: BTreeSet<u32> = self.detector.monitored().collect();
+        for node in self.detector.peers() {
             let parts = self.out.entry(node).or_default();
-            if !near.contains(&node) {
-                parts.push(missed.clone());
+            if !monitored.contains(&node) {
+                parts.push(suspected.clone());
             }
-            parts.extend(statement.iter().cloned());
+            parts.extend(broadcast.iter().cloned());
         }
     }
 
     /// When [`Node::poll`] has something to do next.
     pub fn next_due(&self) -> Duration {
-        let due = self.next_round.min(self.next_statement);
-        let others = [self.judge.next_change(), self.leases.next_due(&self.judge)];
+        let due = self.next_round.min(self.next_broadcast);
+        let others = [self.detector.next_change(), self.leases.next_due(&self.detector)];
         others.into_iter().flatten().fold(due, Duration::min)
     }
 
-    /// The datagrams to send now, each with what fits.
-    pub fn take_out(&mut self, now: Duration) -> Vec<Message> {
+    /// Packs the queued parts into datagrams.
+    pub fn take_outbox(&mut self, now: Duration) -> Vec<Message> {
         let mut messages = Vec::new();
         for (to, parts) in std::mem::take(&mut self.out) {
             let mut load: Vec<Part> = Vec::new();
@@ -215,7 +224,7 @@ impl Node {
                 if length + size > MAX_PARTS_LEN && !load.is_empty() {
                     let parts = std::mem::take(&mut load);
                     messages.extend(
-                        self.judge
+                        self.detector
                             .envelope(to, now)
                             .map(|envelope| Message { envelope, parts }),
                     );
@@ -226,7 +235,7 @@ impl Node {
             }
             let parts = load;
             messages.extend(
-                self.judge
+                self.detector
                     .envelope(to, now)
                     .map(|envelope| Message { envelope, parts }),
             );
@@ -238,27 +247,27 @@ impl Node {
         std::mem::take(&mut self.events)
     }
 
-    /// From now on this node hands over what it holds, and takes nothing.
+    /// Starts to hand over all addresses, and stops claiming new ones.
     pub fn stop(&mut self) {
         self.leases.stop();
     }
 
     /// Whether this node probes the peer itself.
     pub fn probes(&self, peer: u32) -> bool {
-        self.judge.near().any(|near| near == peer)
+        self.detector.monitored().any(|monitored| monitored == peer)
     }
 
     /// Peers that may be gone.
     pub fn quiet(&self, now: Duration) -> Vec<u32> {
-        self.judge
+        self.detector
             .peers()
-            .filter(|peer| self.judge.is_quiet(*peer, now))
+            .filter(|peer| self.detector.is_quiet(*peer, now))
             .collect()
     }
 
-    /// In which direction packets do not pass, by node index.
+    /// The direction in which packets are lost, by node index.
     pub fn silences(&self, now: Duration) -> BTreeMap<u32, Silence> {
-        self.judge.silences(now)
+        self.detector.silences(now)
     }
 
     /// The marks, by node index.
@@ -268,7 +277,7 @@ impl Node {
 
     /// The latest round-trip times of the peers that have answered.
     pub fn rtt(&self) -> BTreeMap<u32, Duration> {
-        self.judge.rtt()
+        self.detector.rtt()
     }
 
     /// Who holds which address.
@@ -276,7 +285,7 @@ impl Node {
         self.leases.held()
     }
 
-    /// By node: hashes of its tasks that it says have ended.
+    /// The hashes of the tasks that each node reports as ended.
     pub fn withdrawn(&self) -> BTreeMap<u32, BTreeSet<u64>> {
         self.withdrawn.others()
     }

@@ -1,12 +1,12 @@
-//! The data that the agent gives to the probes. It lists the other nodes and their addresses, the nodes that may hold each ingress
-//! address, and this node's ended tasks.
+//! The data that the agent gives to the probes. It lists the other nodes and their addresses, the nodes that
+//! may hold each ingress address, and this node's ended tasks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::keys::Keys;
 
-/// Another node (this one may be in the list; it is left out).
+/// A node to probe. An entry for this node itself is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub index: u32,
@@ -20,18 +20,18 @@ pub struct Lease {
     pub index: u32,
     /// Rises with every change of owners or observers.
     pub epoch: u64,
-    /// Who may hold it, best first.
+    /// The nodes that may hold the address, highest rank first.
     pub owners: Vec<u32>,
-    /// Whose majority grants it.
+    /// The nodes that vote on the lease.
     pub observers: Vec<u32>,
 }
 
-/// All that a node's probes follow.
+/// The configuration of a node's probes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watched {
     pub keys: Keys,
     pub peers: Vec<Peer>,
     pub leases: Vec<Lease>,
-    /// Hashes of this node's tasks that have ended though they should run; its peers are told.
+    /// The hashes of this node's tasks that have ended unexpectedly. They are sent to all peers.
     pub withdrawn: BTreeSet<u64>,
 }

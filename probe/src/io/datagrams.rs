@@ -1,14 +1,14 @@
-//! Sends and receives the probes' UDP packets. Reads queued packets from the kernel even before the async runtime has noticed them.
-//! Otherwise, a process would overlook these packets after a short pause, and would consider other nodes dead. See `socket.rs` for the
-//! port.
+//! Sends and receives the probes' UDP packets. Reads queued packets from the kernel even before the async
+//! runtime has noticed them. Otherwise, a process would overlook these packets after a short pause, and would
+//! consider other nodes dead. See `socket.rs` for the port.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use tokio::net::UdpSocket;
 
-/// A process that was stopped for a moment finds its timers due before its runtime has asked the kernel for events:
-/// tokio's socket alone would say then that nothing has come.
+/// A UDP socket that bypasses tokio's readiness cache. After a stall, timers fire before tokio has polled the
+/// kernel, so its socket would appear empty.
 pub struct Datagrams {
     kernel: std::net::UdpSocket,
     runtime: UdpSocket,
@@ -23,15 +23,15 @@ impl Datagrams {
         })
     }
 
-    /// Waits until something has come, or may have.
+    /// Waits until the socket is readable. Wakeups may be spurious.
     pub async fn readable(&self) -> io::Result<()> {
         self.runtime.readable().await
     }
 
-    /// The next one, with its length and sender; `WouldBlock` when there is none.
+    /// Receives a datagram, and returns its length and sender. Fails with `WouldBlock` if there is none.
     pub fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         match self.kernel.recv_from(buffer) {
-            // The runtime has to see it, too, or it would go on calling the socket readable.
+            // Tokio must also see `WouldBlock` to clear its readiness flag.
             Err(error) if error.kind() == ErrorKind::WouldBlock => self.runtime.try_recv_from(buffer),
             received => received,
         }

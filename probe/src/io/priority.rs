@@ -1,4 +1,5 @@
-//! Gives the probes' thread the highest scheduling priority, if permitted. Otherwise, a busy node could be mistaken for a dead one.
+//! Gives the probes' thread the highest scheduling priority, if permitted. Otherwise, a busy node could be
+//! mistaken for a dead one.
 
 use std::io;
 
@@ -11,11 +12,12 @@ const NICEST: libc::c_int = -20;
 pub enum Class {
     RealTime,
     Nice,
-    /// Neither was allowed; the error of the second.
+    /// Neither priority was permitted. The error is that of `setpriority`.
     Ordinary(io::Error),
 }
 
-/// Puts the calling thread ahead of others, as far as this process may. What it starts does not inherit that.
+/// Raises the calling thread's priority as far as permitted. Its children do not inherit a real-time
+/// priority.
 #[expect(unsafe_code, reason = "no crate offers these calls for one thread")]
 pub fn raise() -> Class {
     // SAFETY: plain integers; 0 is the calling thread, and the parameter lives through the call.

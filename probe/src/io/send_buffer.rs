@@ -1,7 +1,8 @@
 //! Enlarges the send buffer of the probes' sockets, so that datagrams to dead nodes cannot fill it.
 //!
-//! If a neighbour does not answer ARP, the kernel keeps datagrams to it for 3 s and counts them against the socket's send buffer. The
-//! probes for nine dead nodes fill the default buffer, which then blocks the probes for live nodes too.
+//! If a neighbour does not answer ARP, the kernel keeps datagrams to it for 3 s and counts them against the
+//! socket's send buffer. The probes for nine dead nodes fill the default buffer, which then blocks the probes
+//! for live nodes too.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -9,7 +10,8 @@ use std::os::fd::AsFd;
 use nix::errno::Errno;
 use nix::sys::socket::{setsockopt, sockopt};
 
-/// In bytes; the kernel doubles the value. That is enough for more than 1,000 dead nodes. Memory is used only while datagrams wait.
+/// In bytes; the kernel doubles the value. That is enough for more than 1,000 dead nodes. Memory is used only
+/// while datagrams wait.
 const SIZE: usize = 8 << 20;
 
 /// A process without `CAP_NET_ADMIN` gets at most `net.core.wmem_max`.

@@ -1,5 +1,6 @@
-//! Starts the probes, and gives their results to the agent. Before a planned stop, hands this node's ingress addresses over to other
-//! nodes. Also defines the default UDP port, the size of the receive buffer, and the start-up errors.
+//! Starts the probes, and gives their results to the agent. Before a planned stop, hands this node's ingress
+//! addresses over to other nodes. Also defines the default UDP port, the size of the receive buffer, and the
+//! start-up errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,17 +14,17 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::core::held::Held;
-use crate::core::trouble::Trouble;
+use crate::core::path_fault::PathFault;
 use crate::core::watched::Watched;
 use crate::io::clock;
-use crate::io::knock::Knocker;
+use crate::io::echo::EchoSocket;
 use crate::io::send_buffer;
 use crate::io::sink::Sink;
-use crate::io::thread::{Findings, Prober};
+use crate::io::thread::{Outputs, Prober};
 
-/// The UDP port of the probes unless told otherwise (the one of Swarm's gossip, which firewalls know).
+/// The default UDP port. It is Swarm's gossip port, which firewalls already allow.
 pub const DEFAULT_PORT: u16 = 7946;
-/// What others send while this thread waits for a CPU must find room.
+/// Holds the datagrams that arrive while the thread waits for a CPU.
 const RECEIVE_BUFFER: usize = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -37,16 +38,16 @@ pub enum ProbeError {
 }
 
 pub struct ProbeConfig {
-    /// The node's data-path address, and [`DEFAULT_PORT`] unless told otherwise.
+    /// The node's data-path address, usually with [`DEFAULT_PORT`].
     pub bind: SocketAddr,
     /// This node's index.
     pub self_index: u32,
 }
 
-/// Running probes; they stop when this is dropped, without a word to the others.
+/// A handle to the running probes. Dropping it stops them without notifying the peers.
 #[derive(Debug)]
 pub struct Probe {
-    /// By node index of every peer: false while it is marked as gone. Changes only with the marks.
+    /// Whether each peer is alive, by node index. A marked peer has `false`.
     pub alive: watch::Receiver<Arc<BTreeMap<u32, bool>>>,
     /// The marked peers whose kernel still answers: only their agent is away.
     pub silent: watch::Receiver<Arc<BTreeSet<u32>>>,
@@ -54,25 +55,25 @@ pub struct Probe {
     pub rtt: watch::Receiver<Arc<BTreeMap<u32, Duration>>>,
     /// By index of the lease: who holds the address.
     pub held: watch::Receiver<Arc<BTreeMap<u32, Held>>>,
-    /// By node index: hashes of its tasks that it says have ended.
+    /// The hashes of the tasks that each node reports as ended.
     pub withdrawn: watch::Receiver<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
-    /// By node index: what is wrong with the way between that node and this one. Looked at each second.
-    pub troubles: watch::Receiver<Arc<BTreeMap<u32, Trouble>>>,
+    /// The faults on the path to each peer, by node index. Updated every second.
+    pub troubles: watch::Receiver<Arc<BTreeMap<u32, PathFault>>>,
     self_index: u32,
     local_addr: SocketAddr,
-    /// True: hand over everything. Its end ends the thread.
+    /// Sending `true` hands over all addresses. Dropping the sender stops the thread.
     stopping: Option<watch::Sender<bool>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Probe {
-    /// The address it is bound to, with the port the system chose if it was asked to.
+    /// The socket's local address.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
 
-    /// Before a planned stop: hands every address that this node holds to the next owner, and takes none any more.
-    /// Returns when it holds none, or at the deadline.
+    /// Hands all addresses to their next owners before a planned stop, and stops claiming new ones. Returns
+    /// when this node holds none, or at the deadline.
     pub async fn hand_over_all(&self, deadline: Duration) {
         if let Some(stopping) = &self.stopping {
             stopping.send_replace(true);
@@ -97,10 +98,11 @@ impl Drop for Probe {
     }
 }
 
-/// Starts to watch whatever is in the channel. When its sender is gone the last value stays in force.
+/// Starts the probe thread with the configuration in `watched`. If the channel closes, its last value stays
+/// in effect.
 ///
 /// # Errors
-/// When the address is not on this node, the port is taken, or there is no thread to be had.
+/// When the address cannot be bound, or the thread cannot be started.
 pub fn start(
     config: ProbeConfig,
     watched: watch::Receiver<Arc<Watched>>,
@@ -110,7 +112,7 @@ pub fn start(
     let socket = bind(address).map_err(|source| ProbeError::Bind { address, source })?;
     let local_addr = socket.local_addr().unwrap_or(address);
     let now = clock::monotonic().map_err(ProbeError::Clock)?;
-    // Zero is no boot number; 63 bits of chance are enough.
+    // The boot ID must not be 0, and 63 random bits are enough.
     let boot = rand::random::<u64>() | 1;
     let (alive_sender, alive) = watch::channel(Arc::default());
     let (silent_sender, silent) = watch::channel(Arc::default());
@@ -119,7 +121,7 @@ pub fn start(
     let (withdrawn_sender, withdrawn) = watch::channel(Arc::default());
     let (troubles_sender, troubles) = watch::channel(Arc::default());
     let (stopping, stop) = watch::channel(false);
-    let told = Findings {
+    let outputs = Outputs {
         alive: alive_sender,
         silent: silent_sender,
         rtt: rtt_sender,
@@ -127,8 +129,9 @@ pub fn start(
         withdrawn: withdrawn_sender,
         troubles: troubles_sender,
     };
-    let knocker = Knocker::bind(address.ip()).map_err(|source| ProbeError::Bind { address, source })?;
-    let prober = Prober::new(config.self_index, boot, knocker, now, told, sink);
+    let echo_socket =
+        EchoSocket::bind(address.ip()).map_err(|source| ProbeError::Bind { address, source })?;
+    let prober = Prober::new(config.self_index, boot, echo_socket, now, outputs, sink);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -153,7 +156,7 @@ pub fn start(
 
 fn bind(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-    // As much as the system allows; it says nothing when that is less.
+    // The kernel silently caps the size at `net.core.rmem_max`.
     socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
     send_buffer::enlarge(&socket)?;
     socket.set_nonblocking(true)?;

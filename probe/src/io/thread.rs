@@ -1,5 +1,6 @@
-//! The main loop of the probes. It processes incoming packets, sends the packets that are due, and publishes the results. It also logs
-//! the warning "this node stood still". `core/judge.rs` decides how often nodes are probed, and when a node is dead.
+//! The main loop of the probes. It processes incoming packets, sends the packets that are due, and publishes
+//! the results. It also logs the warning "this node stood still". `core/detector.rs` decides how often nodes
+//! are probed, and when a node is dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -11,65 +12,65 @@ use skep_plumbing::chain;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use crate::core::detector::{INTERVAL, STARVED_AFTER};
 use crate::core::held::Held;
 use crate::core::hosts::Hosts;
-use crate::core::judge::{INTERVAL, STARVED_AFTER};
 use crate::core::keys::Keys;
-use crate::core::lease::World;
+use crate::core::lease::Environment;
 use crate::core::message::{MAX_LEN, Message};
 use crate::core::node::{Event, Node};
-use crate::core::trouble::{Sources, Trouble};
+use crate::core::path_fault::{PathFault, Sources};
 use crate::core::watched::Watched;
 use crate::io::datagrams::Datagrams;
-use crate::io::knock::Knocker;
+use crate::io::echo::EchoSocket;
 use crate::io::sink::Sink;
 use crate::io::{clock, priority};
 
-/// Before the socket is read again after an error, so that a lasting one does not spin.
-const ERROR_PAUSE: Duration = Duration::from_millis(20);
-/// So many datagrams are taken in before what is due is done.
+/// The delay after a receive error, so that a persistent error does not cause a busy loop.
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
+/// The max number of datagrams to receive before the timers run.
 const BATCH: usize = 512;
-/// How often it is told which ways between nodes do not work.
-const LOOK: Duration = Duration::from_secs(1);
+/// How often path faults are published.
+const FAULT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where the findings can be read.
-pub struct Findings {
+/// The channels on which the results are published.
+pub struct Outputs {
     pub alive: watch::Sender<Arc<BTreeMap<u32, bool>>>,
     pub silent: watch::Sender<Arc<BTreeSet<u32>>>,
     pub rtt: watch::Sender<Arc<BTreeMap<u32, Duration>>>,
     pub held: watch::Sender<Arc<BTreeMap<u32, Held>>>,
     pub withdrawn: watch::Sender<Arc<BTreeMap<u32, BTreeSet<u64>>>>,
-    pub troubles: watch::Sender<Arc<BTreeMap<u32, Trouble>>>,
+    pub troubles: watch::Sender<Arc<BTreeMap<u32, PathFault>>>,
 }
 
 pub struct Prober {
     keys: Keys,
     node: Node,
     addresses: BTreeMap<u32, SocketAddr>,
-    knocker: Knocker,
+    echo_socket: EchoSocket,
     hosts: Hosts,
-    next_knock: Duration,
-    outside: Outside,
-    told: Findings,
+    next_echo: Duration,
+    environment: SinkEnvironment,
+    outputs: Outputs,
     now: Duration,
     next_rtt: Duration,
     sources: Sources,
-    next_look: Duration,
-    /// What is told may differ from what was told last.
-    has_news: bool,
+    next_fault_check: Duration,
+    /// Whether the results may have changed since they were last published.
+    has_changes: bool,
 }
 
-/// The outside of the pure machine.
-struct Outside(Box<dyn Sink>);
+/// Adapts the [`Sink`] and the wall clock to the pure logic.
+struct SinkEnvironment(Box<dyn Sink>);
 
-impl World for Outside {
+impl Environment for SinkEnvironment {
     fn may_hold(&mut self, index: u32, alone: bool) -> bool {
         self.0.may_hold(index, alone)
     }
 
     fn unix_ms(&self) -> u64 {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        // A clock before 1970 tells nothing.
+        // A time before 1970 counts as 0.
         u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
     }
 }
@@ -78,25 +79,25 @@ impl Prober {
     pub fn new(
         self_index: u32,
         boot: u64,
-        knocker: Knocker,
+        echo_socket: EchoSocket,
         now: Duration,
-        told: Findings,
+        outputs: Outputs,
         sink: Box<dyn Sink>,
     ) -> Self {
         Self {
             keys: Keys::default(),
             node: Node::new(self_index, boot, now),
             addresses: BTreeMap::new(),
-            knocker,
+            echo_socket,
             hosts: Hosts::default(),
-            next_knock: now,
-            outside: Outside(sink),
-            told,
+            next_echo: now,
+            environment: SinkEnvironment(sink),
+            outputs,
             now,
             next_rtt: now,
             sources: Sources::default(),
-            next_look: now,
-            has_news: true,
+            next_fault_check: now,
+            has_changes: true,
         }
     }
 
@@ -143,21 +144,20 @@ impl Prober {
                     warn!(error = %chain(&error), "wait for a probe");
                 },
             }
-            // Before what has arrived is read: it may be signed with a key that this node was told just now.
+            // Apply the configuration first, because pending datagrams may be signed with a new key.
             if is_new || watched.has_changed().unwrap_or(false) {
                 let value = watched.borrow_and_update().clone();
                 self.tick();
                 self.watch(&value);
             }
-            // Whatever has arrived is taken in before anybody is judged by its absence, and before others are told what
-            // was heard of them.
+            // Receive first, so that a peer is not suspected while its datagrams wait in the socket.
             pause = self.receive(&socket);
             self.step(&socket);
             self.publish();
         }
     }
 
-    /// Moves the clock on. One that cannot be read stands still, and with it every lease runs out in the kernel.
+    /// Updates `now`. If the clock cannot be read, time stops here, and the leases expire in the kernel.
     fn tick(&mut self) {
         match clock::monotonic() {
             Ok(now) => {
@@ -179,10 +179,10 @@ impl Prober {
             .map(|peer| (peer.index, peer.address))
             .collect();
         self.node.watch(watched, self.now);
-        self.has_news = true;
+        self.has_changes = true;
     }
 
-    /// Takes in what has arrived; answers how long the socket is to be left alone.
+    /// Handles pending datagrams. Returns how long to wait before the next read.
     fn receive(&mut self, socket: &Datagrams) -> Duration {
         self.tick();
         // One byte more than a datagram may have, so that a longer one is not mistaken for a valid one.
@@ -194,9 +194,9 @@ impl Prober {
                     match self.keys.open(|key| Message::open(key, bytes)) {
                         Some(message) => {
                             let sender = message.envelope.sender;
-                            let home = self.addresses.get(&sender).map(SocketAddr::ip);
-                            self.sources.note(sender, from.ip(), home, self.now);
-                            self.node.receive(&message, self.now, &mut self.outside);
+                            let advertised = self.addresses.get(&sender).map(SocketAddr::ip);
+                            self.sources.note(sender, from.ip(), advertised, self.now);
+                            self.node.receive(&message, self.now, &mut self.environment);
                         }
                         None => debug!(%from, length, "not a probe of this swarm"),
                     }
@@ -204,7 +204,7 @@ impl Prober {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) => {
                     warn!(error = %chain(&error), "receive a probe");
-                    return ERROR_PAUSE;
+                    return ERROR_BACKOFF;
                 }
             }
         }
@@ -213,45 +213,45 @@ impl Prober {
 
     fn step(&mut self, socket: &Datagrams) {
         self.tick();
-        self.node.poll(self.now, &mut self.outside);
-        self.knock();
-        // What the kernel is to know goes first.
+        self.node.poll(self.now, &mut self.environment);
+        self.poll_echoes();
+        // Update the kernel before sending to the peers.
         let events = self.node.take_events();
         for event in &events {
-            self.act(event);
+            self.handle_event(event);
         }
         for (node, up) in self.hosts.changes(self.node.alive(), self.now) {
             info!(node, up, "host of a marked peer");
-            self.has_news = true;
+            self.has_changes = true;
             if up {
-                self.outside.0.silent(node);
+                self.environment.0.silent(node);
             } else {
-                self.outside.0.mark(node, false);
+                self.environment.0.mark(node, false);
             }
         }
-        self.has_news |= !events.is_empty();
+        self.has_changes |= !events.is_empty();
         self.send(socket);
         if self.now >= self.next_rtt {
             self.next_rtt = self.now + INTERVAL;
-            self.told.rtt.send_replace(Arc::new(self.node.rtt()));
+            self.outputs.rtt.send_replace(Arc::new(self.node.rtt()));
         }
-        if self.now >= self.next_look {
-            self.next_look = self.now + LOOK;
+        if self.now >= self.next_fault_check {
+            self.next_fault_check = self.now + FAULT_CHECK_INTERVAL;
             let troubles = self.sources.troubles(self.node.silences(self.now), self.now);
-            replace(&self.told.troubles, &troubles);
+            replace(&self.outputs.troubles, &troubles);
         }
     }
 
-    fn act(&mut self, event: &Event) {
+    fn handle_event(&mut self, event: &Event) {
         match event {
             Event::Mark { node, alive } => {
                 if !alive && !self.node.probes(*node) {
                     self.hosts.expect(*node, self.now);
                 }
                 if !alive && self.hosts.mark(*node, self.now) {
-                    self.outside.0.silent(*node);
+                    self.environment.0.silent(*node);
                 } else {
-                    self.outside.0.mark(*node, *alive);
+                    self.environment.0.mark(*node, *alive);
                 }
                 info!(node, alive, "peer mark changed");
             }
@@ -261,34 +261,34 @@ impl Prober {
                 own_until,
             } => {
                 let until = own_until.map(|until| u64::try_from(until.as_nanos()).unwrap_or(u64::MAX));
-                self.outside.0.lease(*index, held, until);
+                self.environment.0.lease(*index, held, until);
             }
             Event::Withdrawn => {}
         }
     }
 
-    /// Finds out whether silent peers are hosts without their agent.
-    fn knock(&mut self) {
-        for from in self.knocker.answered() {
+    /// Handles echo replies, and sends echo packets to silent peers to check whether their hosts are up.
+    fn poll_echoes(&mut self) {
+        for from in self.echo_socket.responders() {
             let peer = self.addresses.iter().find(|(_, address)| **address == from);
             if let Some((&peer, _)) = peer {
-                self.hosts.answered(peer, self.now);
+                self.hosts.handle_reply(peer, self.now);
             }
         }
-        if self.now < self.next_knock {
+        if self.now < self.next_echo {
             return;
         }
-        self.next_knock = self.now + INTERVAL;
+        self.next_echo = self.now + INTERVAL;
         for peer in self.node.quiet(self.now) {
             if let Some(address) = self.addresses.get(&peer) {
-                self.knocker.knock(*address);
+                self.echo_socket.send(*address);
             }
         }
     }
 
-    /// What the socket does not take is a lost datagram like any other.
+    /// A failed send is treated as packet loss.
     fn send(&mut self, socket: &Datagrams) {
-        let messages = self.node.take_out(self.now);
+        let messages = self.node.take_outbox(self.now);
         let Some(key) = self.keys.own() else { return };
         for message in messages {
             let receiver = message.envelope.receiver;
@@ -302,20 +302,20 @@ impl Prober {
     }
 
     fn publish(&mut self) {
-        if !std::mem::take(&mut self.has_news) {
+        if !std::mem::take(&mut self.has_changes) {
             return;
         }
         // Before the marks, so that no reader takes a silent peer for a dead one.
-        replace(&self.told.silent, self.hosts.up());
-        replace(&self.told.alive, self.node.alive());
-        replace(&self.told.withdrawn, &self.node.withdrawn());
+        replace(&self.outputs.silent, self.hosts.up());
+        replace(&self.outputs.alive, self.node.alive());
+        replace(&self.outputs.withdrawn, &self.node.withdrawn());
         let held = self.node.held();
         for (index, held) in &held {
-            if self.told.held.borrow().get(index) != Some(held) {
+            if self.outputs.held.borrow().get(index) != Some(held) {
                 info!(address = index, holder = ?held.holder, reason = %held.reason, "holder of an ingress address");
             }
         }
-        replace(&self.told.held, &held);
+        replace(&self.outputs.held, &held);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Tests random faults of all kinds at once. An address must never have two holders, and must have one again after the faults end.
+//! Tests random faults of all kinds at once. An address must never have two holders, and must have one again
+//! after the faults end.
 
 use std::collections::BTreeSet;
 
@@ -114,7 +115,8 @@ fn recover(sim: &mut Sim) {
     sim.run(ms(1500));
     for &index in &all {
         let held = sim.machine(index).node.held()[&ADDRESS].holder;
-        let (seed, log) = (sim.seed, sim.log.join("\n"));
+        let seed = sim.seed;
+        let log = sim.log.join("\n");
         assert_eq!(held, first.first().copied(), "seed {seed}: node {index}\n{log}");
         assert!(sim.machine(index).marks.is_empty(), "seed {seed}: node {index}");
     }

@@ -1,5 +1,5 @@
-//! Tests the rotation of the probes' key, in the same steps as the managers use (`skep_swarm::core::probe_key`). A step begins when
-//! all running nodes have completed the previous step.
+//! Tests the rotation of the probes' key, in the same steps as the managers use
+//! (`skep_swarm::core::probe_key`). A step begins when all running nodes have completed the previous step.
 
 use std::time::Duration;
 
@@ -49,7 +49,8 @@ fn a_new_key_marks_no_living_node_and_ends_no_lease() {
         sim.delay = (100, [1500, 60_000][seed as usize % 2]);
         sim.late = (0, [1500, 20_000][seed as usize / 2 % 2]);
         sim.run(ms(2000));
-        let (begin, changes) = (sim.now, sim.history.len());
+        let begin = sim.now;
+        let changes = sim.history.len();
         change(&mut sim, &[1, 2, 3, 4, 5]);
         sim.run(ms(2000));
         assert!(sim.marked_ever.is_empty(), "seed {seed}: {:?}", sim.marked_ever);

@@ -1,4 +1,5 @@
-//! Tests that an ingress address is taken over quickly, handed over without a gap, and given up in time. Also tests two-node swarms.
+//! Tests that an ingress address is taken over quickly, handed over without a gap, and given up in time. Also
+//! tests two-node swarms.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -78,7 +79,8 @@ fn holder_and_another_node_die_at_once() {
         sim.set(2, State::Dead);
         sim.set(other, State::Dead);
         let next = if other == 4 { 5 } else { 4 };
-        // The others come to miss the dead one at different moments: two may claim at once, and a worse one be first.
+        // The others come to miss the dead one at different moments: two may claim at once, and a worse one
+        // be first.
         sim.until_held(TAKE_OVER + ms(50));
         sim.until_held_by(&[next], ms(200));
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::sim::{Sim, State, ms};
-use crate::core::trouble::Silence;
+use crate::core::path_fault::Silence;
 
-/// A lost node is missed after 450 ms when it was heard regularly, of which two rounds may be missing, plus the reports.
+/// A lost node is missed after 450 ms when it was heard regularly, of which two rounds may be missing, plus
+/// the reports.
 const BOUND: Duration = Duration::from_millis(700);
 
 const NOBODY: [u32; 0] = [];
@@ -57,8 +58,8 @@ fn both_ends_know_in_which_direction_packets_do_not_pass() {
         let last = count;
         sim.cut.insert((1, last));
         sim.run(ms(10_000));
-        assert_eq!(sim.silences(1), BTreeMap::from([(last, Silence::Unanswered)]));
-        assert_eq!(sim.silences(last), BTreeMap::from([(1, Silence::Unheard)]));
+        assert_eq!(sim.silences(1), BTreeMap::from([(last, Silence::Outbound)]));
+        assert_eq!(sim.silences(last), BTreeMap::from([(1, Silence::Inbound)]));
         assert!(sim.silences(2).is_empty());
         sim.cut.clear();
         sim.run(ms(3000));

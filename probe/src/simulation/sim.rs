@@ -1,14 +1,14 @@
-//! Simulates nodes and their network in virtual time. Clocks drift, links are cut, and nodes pause or die. Datagrams are delayed, lost
-//! or duplicated. A seed determines the whole run.
+//! Simulates nodes and their network in virtual time. Clocks drift, links are cut, and nodes pause or die.
+//! Datagrams are delayed, lost or duplicated. A seed determines the whole run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::core::keys::Keys;
-use crate::core::lease::World;
+use crate::core::lease::Environment;
 use crate::core::message::Message;
 use crate::core::node::{Event, Node};
-use crate::core::trouble::Silence;
+use crate::core::path_fault::Silence;
 use crate::core::watched::{Lease, Peer, Watched};
 
 /// The one address of all tests.
@@ -71,7 +71,7 @@ struct Outside {
     unix_ms: u64,
 }
 
-impl World for Outside {
+impl Environment for Outside {
     fn may_hold(&mut self, _: u32, alone: bool) -> bool {
         self.able && (self.connected || !alone)
     }
@@ -84,7 +84,7 @@ impl World for Outside {
 pub struct Machine {
     pub node: Node,
     pub state: State,
-    world: Outside,
+    environment: Outside,
     /// Local clock: ahead by this, and faster by so many millionths.
     ahead: Duration,
     drift_ppm: i64,
@@ -190,9 +190,9 @@ impl Sim {
         let mut machine = Machine {
             node: Node::new(index, boot, Duration::ZERO),
             state: State::Up,
-            world: Outside {
-                able: before.as_ref().is_none_or(|before| before.world.able),
-                connected: before.as_ref().is_none_or(|before| before.world.connected),
+            environment: Outside {
+                able: before.as_ref().is_none_or(|before| before.environment.able),
+                connected: before.as_ref().is_none_or(|before| before.environment.connected),
                 unix_ms: 0,
             },
             ahead: before.as_ref().map_or(ahead, |before| before.ahead),
@@ -246,11 +246,11 @@ impl Sim {
 
     pub fn able(&mut self, index: u32, able: bool) {
         self.note(format!("{index} can hold: {able}"));
-        self.machine(index).world.able = able;
+        self.machine(index).environment.able = able;
     }
 
     pub fn connected(&mut self, index: u32, connected: bool) {
-        self.machine(index).world.connected = connected;
+        self.machine(index).environment.connected = connected;
     }
 
     pub fn stop_planned(&mut self, index: u32) {
@@ -357,17 +357,17 @@ impl Sim {
                 continue;
             }
             let local = machine.local(now);
-            machine.world.unix_ms = now.as_millis() as u64;
+            machine.environment.unix_ms = now.as_millis() as u64;
             if !std::mem::replace(&mut machine.is_heard, true) {
                 machine.node.watch(&machine.config, local);
             }
             let keys = &machine.config.keys;
             for bytes in std::mem::take(&mut machine.inbox) {
                 if let Some(message) = keys.open(|key| Message::open(key, &bytes)) {
-                    machine.node.receive(&message, local, &mut machine.world);
+                    machine.node.receive(&message, local, &mut machine.environment);
                 }
             }
-            machine.node.poll(local, &mut machine.world);
+            machine.node.poll(local, &mut machine.environment);
             for event in machine.node.take_events() {
                 match event {
                     Event::Mark { node, alive: false } => {
@@ -388,10 +388,11 @@ impl Sim {
                 .filter(|node| address.is_some_and(|address| address.has_handed_to(*node)))
                 .collect();
             let seal = |message: Message| {
-                let (from, to) = (message.envelope.sender, message.envelope.receiver);
+                let from = message.envelope.sender;
+                let to = message.envelope.receiver;
                 Some((from, to, message.seal(keys.own()?)))
             };
-            sent.extend(machine.node.take_out(local).into_iter().filter_map(seal));
+            sent.extend(machine.node.take_outbox(local).into_iter().filter_map(seal));
             let due = machine.global(machine.node.next_due());
             machine.wake = due.max(now) + self.chance.micros(self.late);
         }
@@ -438,22 +439,23 @@ impl Sim {
     }
 
     /// Runs until there is a holder.
-    pub fn until_held(&mut self, patience: Duration) {
-        let end = self.now + patience;
+    pub fn until_held(&mut self, timeout: Duration) {
+        let end = self.now + timeout;
         while self.holders().is_empty() {
-            let (seed, log) = (self.seed, self.log.join("\n"));
-            assert!(self.now < end, "seed {seed}: not held within {patience:?}\n{log}");
+            let seed = self.seed;
+            let log = self.log.join("\n");
+            assert!(self.now < end, "seed {seed}: not held within {timeout:?}\n{log}");
             self.run(ms(1));
         }
     }
 
     /// Runs until the holders are these; how long that took.
-    pub fn until_held_by(&mut self, holder: &[u32], patience: Duration) -> Duration {
+    pub fn until_held_by(&mut self, holder: &[u32], timeout: Duration) -> Duration {
         let begin = self.now;
         while self.holders() != holder {
             assert!(
-                self.now < begin + patience,
-                "seed {}: not held by {holder:?} within {patience:?}\n{}",
+                self.now < begin + timeout,
+                "seed {}: not held by {holder:?} within {timeout:?}\n{}",
                 self.seed,
                 self.log.join("\n")
             );

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use skep_probe::{Silence, Trouble};
+use skep_probe::{PathFault, Silence};
 use skep_swarm::core::reach::{neighbours, partners};
 use skep_swarm::model::{Items, PeerItem};
 
@@ -54,7 +54,7 @@ struct Partner {
     mtu: u32,
     /// The time at which the partner node first came up; `None` if this node did not see the partner come up.
     since: Option<Duration>,
-    trouble: Trouble,
+    trouble: PathFault,
     /// The time at which the partner node fell silent. If the unencrypted path was already broken when the silence began, the field
     /// `before` holds that fault.
     silent_since: Option<Duration>,
@@ -114,7 +114,7 @@ impl Reach {
                 address,
                 mtu,
                 since: (!known.contains(&peer.index)).then_some(now),
-                trouble: Trouble::default(),
+                trouble: PathFault::default(),
                 silent_since: None,
                 before: None,
                 plain: None,
@@ -136,7 +136,7 @@ impl Reach {
     }
 
     /// Records the findings of the liveness probes: which partner nodes are silent or otherwise faulty.
-    pub fn hear_probes(&mut self, troubles: &BTreeMap<u32, Trouble>, now: Duration) {
+    pub fn hear_probes(&mut self, troubles: &BTreeMap<u32, PathFault>, now: Duration) {
         for (index, partner) in &mut self.partners {
             partner.trouble = troubles.get(index).cloned().unwrap_or_default();
             match (partner.trouble.silence, partner.silent_since) {
@@ -320,7 +320,7 @@ impl Partner {
             },
         };
         if let Some(address) = self.trouble.source {
-            faults.insert(match self.trouble.is_double {
+            faults.insert(match self.trouble.is_duplicate {
                 true => Fault::Copy { node: index, address },
                 false => Fault::Nat { node: index, address },
             });
@@ -332,7 +332,7 @@ impl Partner {
                 // The silence is still short, so failed tests are ignored. The partner's agent may just be restarting.
                 (plain, tunnel) = (self.before, None);
             } else {
-                faults.insert(fault(Kind::Probes, silence == Silence::Unheard));
+                faults.insert(fault(Kind::Probes, silence == Silence::Inbound));
             }
         }
         faults.extend(plain.map(|broken| match broken {

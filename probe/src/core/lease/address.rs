@@ -1,23 +1,23 @@
-//! Handles other nodes' messages about one ingress address, such as claims, hand-overs and releases. `address/step.rs` handles the
-//! passing of time, and `owner.rs` has the waiting times.
+//! Handles other nodes' messages about one ingress address, such as claims, hand-overs and releases.
+//! `address/step.rs` handles the passing of time, and `owner.rs` has the waiting times.
 
 mod step;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::known::Known;
+use super::environment::Context;
+use super::holder_state::HolderState;
 use super::observer::{LEASE, Observer};
-use super::owner::{Invited, Owner, RANK_WAIT, is_better, rank};
-use super::world::Around;
+use super::owner::{IncomingTransfer, Owner, RANK_WAIT, is_better, rank};
 use crate::core::held::{Held, Reason};
-use crate::core::message::{Answer, Claim, Part, Tenure, Verdict};
+use crate::core::message::{Claim, ClaimResponse, Part, Tenure, Verdict};
 use crate::core::watched::Lease;
 
-/// A release is told three times.
-const RELEASE_AGAIN: Duration = Duration::from_millis(20);
-/// Longer lists of owners are told by the managers only.
-const MAX_TOLD_OWNERS: usize = 128;
+/// The interval between the three transmissions of a release.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(20);
+/// A configuration with more owners is distributed only by the managers.
+const MAX_GOSSIPED_OWNERS: usize = 128;
 
 #[derive(Debug)]
 pub struct Address {
@@ -26,8 +26,8 @@ pub struct Address {
     stopping: bool,
     observer: Observer,
     owner: Owner,
-    known: Known,
-    /// A release is repeated: number of the claim, how often, when next.
+    holder_state: HolderState,
+    /// A release to resend: the claim's number, the remaining repeats, and the time of the next one.
     releasing: Option<(u64, u8, Duration)>,
     pub out: Vec<(u32, Part)>,
     changed: bool,
@@ -41,14 +41,14 @@ impl Address {
             stopping,
             observer: Observer::new(started, now),
             owner: Owner::new(now + LEASE),
-            known: Known::new(now),
+            holder_state: HolderState::new(now),
             releasing: None,
             out: Vec::new(),
             changed: true,
         }
     }
 
-    /// Follows a newer epoch.
+    /// Adopts the configuration if its epoch is newer.
     pub fn adopt(&mut self, lease: &Lease, now: Duration) {
         if lease.epoch <= self.lease.epoch {
             return;
@@ -58,8 +58,8 @@ impl Address {
             self.observer.appoint(now);
         }
         self.lease = lease.clone();
-        // The managers may have had a reason to rank anew.
-        self.owner.forgive();
+        // The ranking may have changed, so earlier failures no longer count.
+        self.owner.clear_backoffs();
         self.owner.next = now;
     }
 
@@ -69,22 +69,22 @@ impl Address {
     }
 
     pub fn held(&self) -> Held {
-        self.known.held()
+        self.holder_state.held()
     }
 
     pub fn own_until(&self) -> Option<Duration> {
         self.owner.until()
     }
 
-    /// Whether this node has handed the address over to that one, though its own view has not ended yet.
+    /// Whether this node has offered the address to `node` since its last renewal.
     pub fn has_handed_to(&self, node: u32) -> bool {
         self.owner.has_handed_to(node)
     }
 
-    /// None while this node hands the address over, too.
+    /// Returns `None` if this node is not the holder, or is transferring the address.
     pub fn own_tenure(&self) -> Option<Tenure> {
-        let holds = self.owner.until().is_some() && self.owner.handing.is_none();
-        holds.then(|| self.known.tenure())
+        let holds = self.owner.until().is_some() && self.owner.outgoing.is_none();
+        holds.then(|| self.holder_state.tenure())
     }
 
     pub fn repeat(&mut self) {
@@ -95,50 +95,50 @@ impl Address {
         std::mem::take(&mut self.changed).then(|| self.held())
     }
 
-    pub fn receive(&mut self, from: u32, part: &Part, around: &mut Around<'_>) {
+    pub fn receive(&mut self, from: u32, part: &Part, context: &mut Context<'_>) {
         match part {
-            Part::Claim(claim) => self.on_claim(from, claim, around),
-            Part::Answer(answer) => self.on_answer(from, answer, around),
-            Part::Transfer { number, to, .. } => self.on_transfer(from, *number, *to, around),
-            Part::Refuse { .. } => self.on_refuse(from, around.now),
-            Part::Release { number, .. } => self.on_release(from, *number, around),
-            Part::Holder { tenure, .. } => self.on_holder(from, tenure, around.now),
-            Part::Config(lease) => self.adopt(lease, around.now),
-            Part::Missed(_) | Part::Withdrawn { .. } => {}
+            Part::Claim(claim) => self.on_claim(from, claim, context),
+            Part::ClaimResponse(response) => self.on_response(from, response, context),
+            Part::Transfer { number, to, .. } => self.on_transfer(from, *number, *to, context),
+            Part::Refuse { .. } => self.on_refuse(from, context.now),
+            Part::Release { number, .. } => self.on_release(from, *number, context),
+            Part::Holder { tenure, .. } => self.on_holder(from, tenure, context.now),
+            Part::Config(lease) => self.adopt(lease, context.now),
+            Part::Suspected(_) | Part::Withdrawn { .. } => {}
         }
-        self.deliver_own(around);
+        self.deliver_own(context);
     }
 
-    /// What this node says to itself.
-    fn deliver_own(&mut self, around: &mut Around<'_>) {
+    /// Handles the messages that this node has addressed to itself.
+    fn deliver_own(&mut self, context: &mut Context<'_>) {
         while let Some(at) = self.out.iter().position(|(to, _)| *to == self.me) {
             let (_, part) = self.out.remove(at);
             match part {
-                Part::Claim(claim) => self.on_claim(self.me, &claim, around),
-                Part::Answer(answer) => self.on_answer(self.me, &answer, around),
+                Part::Claim(claim) => self.on_claim(self.me, &claim, context),
+                Part::ClaimResponse(response) => self.on_response(self.me, &response, context),
                 Part::Transfer { number, to, .. } => {
-                    self.observer.transfer(self.me, number, to, around.now);
+                    self.observer.transfer(self.me, number, to, context.now);
                 }
-                Part::Release { number, .. } => self.observer.release(self.me, number, around.now),
+                Part::Release { number, .. } => self.observer.release(self.me, number, context.now),
                 _ => {}
             }
         }
     }
 
-    fn on_claim(&mut self, from: u32, claim: &Claim, around: &mut Around<'_>) {
-        let now = around.now;
+    fn on_claim(&mut self, from: u32, claim: &Claim, context: &mut Context<'_>) {
+        let now = context.now;
         if claim.epoch < self.lease.epoch {
-            self.tell_config(from);
+            self.send_config(from);
         }
         if from != self.me {
             match &claim.tenure {
                 Some(tenure) => self.on_holder(from, tenure, now),
-                None => self.let_go_first(from, now),
+                None => self.defer_to(from, now),
             }
         }
         let is_observer = self.lease.observers.contains(&self.me);
         let verdict = if claim.observers != fingerprint(&self.lease) {
-            // The claimant asks an observer of its own epoch; only that one's answer counts there.
+            // The claimant has a different set of observers, so a grant must not count towards its majority.
             Verdict::OtherObservers
         } else if is_observer {
             let is_owner = rank(&self.lease, from).is_some();
@@ -147,46 +147,46 @@ impl Address {
         } else {
             return;
         };
-        let answer = Answer {
+        let response = ClaimResponse {
             index: self.lease.index,
             number: claim.number,
             epoch: self.lease.epoch,
             verdict,
-            term: self.known.term,
-            holder: self.known.holder,
+            term: self.holder_state.term,
+            holder: self.holder_state.holder,
         };
-        self.out.push((from, Part::Answer(answer)));
+        self.out.push((from, Part::ClaimResponse(response)));
     }
 
-    fn on_answer(&mut self, from: u32, answer: &Answer, around: &mut Around<'_>) {
-        let now = around.now;
-        if answer.epoch < self.lease.epoch {
-            self.tell_config(from);
+    fn on_response(&mut self, from: u32, response: &ClaimResponse, context: &mut Context<'_>) {
+        let now = context.now;
+        if response.epoch < self.lease.epoch {
+            self.send_config(from);
         }
         let holds = self.owner.until().is_some();
-        self.known.confirm(answer.holder, answer.term, now);
-        self.owner.seen_term = self.owner.seen_term.max(answer.term);
-        match answer.verdict {
-            Verdict::Granted => self.on_grant(from, answer.number, around),
+        self.holder_state.confirm(response.holder, response.term, now);
+        self.owner.seen_term = self.owner.seen_term.max(response.term);
+        match response.verdict {
+            Verdict::Granted => self.on_grant(from, response.number, context),
             Verdict::Denied { to, left } => {
                 self.owner.denied(from);
-                let Some(to) = to.filter(|_| !holds && self.owner.invited.is_none()) else {
+                let Some(to) = to.filter(|_| !holds && self.owner.incoming.is_none()) else {
                     return;
                 };
                 let is_better = is_better(&self.lease, to, self.me);
-                if answer.holder == Some(to) || (is_better && self.owner.defers(now)) {
-                    self.stand_back(now + left, now);
-                    // It tries again as soon as it hears that others are free.
-                    self.tell_release(to, self.owner.number);
+                if response.holder == Some(to) || (is_better && self.owner.defers(now)) {
+                    self.suspend_campaign(now + left, now);
+                    // The release makes the other node retry at once.
+                    self.send_release(to, self.owner.number);
                 }
             }
             Verdict::OtherObservers => self.owner.denied(from),
         }
     }
 
-    fn on_grant(&mut self, from: u32, number: u64, around: &mut Around<'_>) {
-        let now = around.now;
-        if self.owner.handing.is_some() {
+    fn on_grant(&mut self, from: u32, number: u64, context: &mut Context<'_>) {
+        let now = context.now;
+        if self.owner.outgoing.is_some() {
             return;
         }
         let held = self.owner.until().is_some();
@@ -195,39 +195,41 @@ impl Address {
         }
         self.changed = true;
         if !held {
-            let handed_by = self.owner.invited.take().map(|invited| invited.by);
-            // Who let go of it, or lost it, has a reason; it is asked again later.
-            let before = handed_by.or(self.known.lapsed()).or(self.known.holder);
+            let handed_by = self.owner.incoming.take().map(|incoming| incoming.by);
+            // The previous holder released or lost the address, so do not hand it back at once.
+            let before = handed_by
+                .or(self.holder_state.lapsed())
+                .or(self.holder_state.holder);
             if let Some(before) = before.filter(|before| *before != self.me) {
-                self.owner.avoid(before, now);
+                self.owner.back_off_from(before, now);
             }
-            // Above all that a majority has heard of.
-            let term = self.known.term.max(self.owner.seen_term).saturating_add(1);
-            self.known
-                .begin(self.me, term, handed_by, around.world.unix_ms(), now);
-            // Told at once.
+            // The new term exceeds every term that the majority has seen.
+            let term = self.holder_state.term.max(self.owner.seen_term).saturating_add(1);
+            self.holder_state
+                .begin(self.me, term, handed_by, context.environment.unix_ms(), now);
+            // Announce the new holder at once.
             self.owner.next = now;
             self.releasing = None;
             self.owner.end_candidacy();
         }
     }
 
-    /// A better candidate is at it.
-    fn let_go_first(&mut self, from: u32, now: Duration) {
-        let stands = self.owner.until().is_none() && self.owner.invited.is_none();
-        if stands && is_better(&self.lease, from, self.me) && self.owner.defers(now) {
-            self.stand_back(self.owner.free_at.max(now + RANK_WAIT), now);
+    /// Suspends this node's campaign if `from` is a higher-ranked candidate.
+    fn defer_to(&mut self, from: u32, now: Duration) {
+        let is_candidate = self.owner.until().is_none() && self.owner.incoming.is_none();
+        if is_candidate && is_better(&self.lease, from, self.me) && self.owner.defers(now) {
+            self.suspend_campaign(self.owner.free_at.max(now + RANK_WAIT), now);
         }
     }
 
-    /// A candidate lets others go first.
-    fn stand_back(&mut self, until: Duration, now: Duration) {
+    /// Releases this node's grants, and delays its next claim.
+    fn suspend_campaign(&mut self, until: Duration, now: Duration) {
         self.owner.free_at = until;
-        self.owner.invited = None;
+        self.owner.incoming = None;
         if self.owner.withdraw() {
             self.observer.release(self.me, self.owner.number, now);
             for observer in self.lease.observers.clone() {
-                self.tell_release(observer, self.owner.number);
+                self.send_release(observer, self.owner.number);
             }
         }
     }
@@ -235,15 +237,15 @@ impl Address {
     /// Another node says that it holds the address.
     fn on_holder(&mut self, from: u32, tenure: &Tenure, now: Duration) {
         if self.owner.until().is_some() {
-            let is_taker = self.has_handed_to(from);
+            let is_transferee = self.has_handed_to(from);
             let yields = if self.lease.observers.len() == 2 {
                 is_better(&self.lease, from, self.me)
             } else {
-                tenure.term > self.known.term
+                tenure.term > self.holder_state.term
             };
-            if !is_taker && !yields {
-                if tenure.term >= self.known.term {
-                    self.known.term = tenure.term.saturating_add(1);
+            if !is_transferee && !yields {
+                if tenure.term >= self.holder_state.term {
+                    self.holder_state.term = tenure.term.saturating_add(1);
                     self.owner.next = now;
                     self.changed = true;
                 }
@@ -251,90 +253,92 @@ impl Address {
             }
             self.owner.lose();
             self.changed = true;
-            if !is_taker {
-                self.tell_all_release(now);
+            if !is_transferee {
+                self.broadcast_release(now);
             }
-            // Of two that held, the better one is right, whatever its term.
-            self.known.holder = None;
+            // Forget the current holder, so that the winner is accepted regardless of its term.
+            self.holder_state.holder = None;
         }
-        let before = self.known.held();
-        if self.known.learn(from, tenure, now) {
-            self.changed |= self.known.held() != before;
+        let before = self.holder_state.held();
+        if self.holder_state.learn(from, tenure, now) {
+            self.changed |= self.holder_state.held() != before;
             self.owner.wait_until(now + LEASE);
             self.owner.end_candidacy();
-            self.stand_back(self.owner.free_at, now);
+            self.suspend_campaign(self.owner.free_at, now);
         }
     }
 
-    fn on_transfer(&mut self, from: u32, number: u64, to: u32, around: &mut Around<'_>) {
-        let now = around.now;
+    fn on_transfer(&mut self, from: u32, number: u64, to: u32, context: &mut Context<'_>) {
+        let now = context.now;
         self.observer.transfer(from, number, to, now);
         if to != self.me || self.owner.until().is_some() {
             return;
         }
         let index = self.lease.index;
         let able = rank(&self.lease, self.me).is_some() && !self.stopping;
-        if !able || !around.world.may_hold(index, false) {
+        if !able || !context.environment.may_hold(index, false) {
             self.out.push((from, Part::Refuse { index }));
             return;
         }
-        if self.owner.invited.is_none() {
+        if self.owner.incoming.is_none() {
             self.owner.next = now;
         }
-        self.owner.invited = Some(Invited {
+        self.owner.incoming = Some(IncomingTransfer {
             by: from,
             until: now + LEASE,
         });
     }
 
     fn on_refuse(&mut self, from: u32, now: Duration) {
-        if self.owner.handing.is_some_and(|handing| handing.to == from) {
-            self.owner.take_back(now);
+        if self.owner.outgoing.is_some_and(|outgoing| outgoing.to == from) {
+            self.owner.abort_transfer(now);
         }
     }
 
-    fn on_release(&mut self, from: u32, number: u64, around: &mut Around<'_>) {
-        self.observer.release(from, number, around.now);
+    fn on_release(&mut self, from: u32, number: u64, context: &mut Context<'_>) {
+        self.observer.release(from, number, context.now);
         if self.owner.until().is_none() {
-            self.owner.next = around.now;
+            self.owner.next = context.now;
         }
-        if self.known.holder == Some(from) {
-            self.known.end(Reason::GaveUp, around.world.unix_ms());
-            self.owner.free_at = around.now;
+        if self.holder_state.holder == Some(from) {
+            self.holder_state
+                .end(Reason::GaveUp, context.environment.unix_ms());
+            self.owner.free_at = context.now;
             self.changed = true;
         }
     }
 
-    fn tell_config(&mut self, to: u32) {
-        if self.lease.owners.len() <= MAX_TOLD_OWNERS && to != self.me {
+    fn send_config(&mut self, to: u32) {
+        if self.lease.owners.len() <= MAX_GOSSIPED_OWNERS && to != self.me {
             self.out.push((to, Part::Config(self.lease.clone())));
         }
     }
 
-    fn tell_release(&mut self, to: u32, number: u64) {
+    fn send_release(&mut self, to: u32, number: u64) {
         let index = self.lease.index;
         self.out.push((to, Part::Release { index, number }));
     }
 
-    fn tell_all_release(&mut self, now: Duration) {
+    fn broadcast_release(&mut self, now: Duration) {
         let number = self.owner.number;
-        for to in self.audience() {
-            self.tell_release(to, number);
+        for to in self.recipients() {
+            self.send_release(to, number);
         }
         self.observer.release(self.me, number, now);
-        self.releasing = Some((number, 2, now + RELEASE_AGAIN));
+        self.releasing = Some((number, 2, now + RELEASE_INTERVAL));
     }
 
-    /// Who hears of claims: observers decide, owners wait, and who held it before lets go.
-    fn audience(&self) -> BTreeSet<u32> {
+    /// The recipients of claims: the observers, which vote, the owners, which must wait, and the previous
+    /// holder, which must step down.
+    fn recipients(&self) -> BTreeSet<u32> {
         let lease = &self.lease;
-        let before = self.known.tenure().previous;
+        let before = self.holder_state.tenure().previous;
         let all = lease.observers.iter().chain(&lease.owners).copied();
-        all.chain(before).chain(self.known.holder).collect()
+        all.chain(before).chain(self.holder_state.holder).collect()
     }
 }
 
-/// Tells sets of observers apart (FNV-1a over their indexes in order).
+/// Identifies a set of observers (FNV-1a over the sorted indexes).
 fn fingerprint(lease: &Lease) -> u64 {
     let observers: BTreeSet<u32> = lease.observers.iter().copied().collect();
     let bytes = observers.into_iter().flat_map(u32::to_be_bytes);

@@ -1,5 +1,5 @@
-//! Grants or denies claims to an ingress address, so that only one node has the grant at a time. Also sets how long an agent waits
-//! after its start before it grants anything. `owner.rs` sends the claims.
+//! Grants or denies claims to an ingress address, so that only one node has the grant at a time. Also sets
+//! how long an agent waits after its start before it grants anything. `owner.rs` sends the claims.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ pub const LEASE: Duration = Duration::from_millis(400);
 
 #[derive(Debug)]
 pub struct Observer {
-    /// Grants from before are forgotten.
+    /// When the agent started. Earlier grants are lost.
     started: Duration,
-    /// Before, others observed.
+    /// When this node became an observer.
     appointed: Duration,
     grant: Option<Grant>,
 }
@@ -21,16 +21,17 @@ pub struct Observer {
 struct Grant {
     to: u32,
     until: Duration,
-    /// Of the latest claim it was granted by.
+    /// The number of the latest granted claim.
     number: u64,
-    /// Set aside by this holder, and not claimed yet: it may take it back.
+    /// The holder that transferred the grant. It may take the grant back until the target claims it.
     reserved_by: Option<u32>,
-    /// Who handed it over. Its view may last until then: if the taker gives the grant back, it is not free before.
-    behind: Option<Behind>,
+    /// The previous holder, whose lease may still run. If the target releases the grant early, it returns to
+    /// that holder.
+    predecessor: Option<Predecessor>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Behind {
+struct Predecessor {
     holder: u32,
     until: Duration,
 }
@@ -48,8 +49,9 @@ impl Observer {
         self.appointed = now;
     }
 
-    /// Decides about a claim. `is_owner`: the claimant may hold the address at all. `is_one_of_two`: the only other
-    /// observer is the claimant, so that whatever is forgotten was granted to it or to this node, which has not it now.
+    /// Grants or denies a claim. `is_owner` means that the claimant is eligible. `is_one_of_two` means that
+    /// there are only two observers. A holder then need not wait after this node's restart, because any lost
+    /// grant belonged to one of the two.
     pub fn decide(
         &mut self,
         from: u32,
@@ -59,7 +61,7 @@ impl Observer {
         now: Duration,
     ) -> Verdict {
         let holds = claim.tenure.is_some();
-        let mut behind = None;
+        let mut predecessor = None;
         if let Some(grant) = self.grant.filter(|grant| now < grant.until) {
             let is_taken_back = holds && grant.reserved_by == Some(from);
             if grant.to != from && !is_taken_back {
@@ -68,7 +70,7 @@ impl Observer {
                     left: grant.until - now,
                 };
             }
-            behind = grant.behind.filter(|_| !is_taken_back);
+            predecessor = grant.predecessor.filter(|_| !is_taken_back);
         } else {
             let quiet = if claim.renews || (holds && is_one_of_two) {
                 Duration::ZERO
@@ -87,21 +89,21 @@ impl Observer {
             until: now + LEASE,
             number: claim.number,
             reserved_by: None,
-            behind,
+            predecessor,
         });
         Verdict::Granted
     }
 
-    /// The holder wants another one to have the grant. It gives up its own with it.
+    /// Moves the grant from the holder to `to`, at the holder's request.
     pub fn transfer(&mut self, from: u32, number: u64, to: u32, now: Duration) {
         let Some(grant) = self.grant.as_mut() else {
             return;
         };
         let is_own = grant.to == from && grant.number <= number;
-        // The one it was set aside for did not come.
-        let is_set_aside = grant.reserved_by == Some(from);
-        if (is_own || is_set_aside) && now < grant.until {
-            let own = Behind {
+        // The target of an earlier transfer has not claimed the grant.
+        let is_reserved = grant.reserved_by == Some(from);
+        if (is_own || is_reserved) && now < grant.until {
+            let own = Predecessor {
                 holder: from,
                 until: grant.until,
             };
@@ -110,33 +112,33 @@ impl Observer {
                 until: now + LEASE,
                 number: 0,
                 reserved_by: Some(from),
-                behind: if is_set_aside { grant.behind } else { Some(own) },
+                predecessor: if is_reserved { grant.predecessor } else { Some(own) },
             };
         }
     }
 
-    /// A node does not want what claims up to this number were granted.
+    /// Releases the grant that `from` got for claims up to `number`.
     pub fn release(&mut self, from: u32, number: u64, now: Duration) {
         let Some(mut grant) = self.grant else { return };
-        let behind = grant
-            .behind
-            .filter(|behind| behind.holder != from && now < behind.until);
+        let predecessor = grant
+            .predecessor
+            .filter(|predecessor| predecessor.holder != from && now < predecessor.until);
         let is_released = grant.to == from && grant.number <= number;
-        if grant.reserved_by == Some(from) || (is_released && behind.is_none()) {
+        if grant.reserved_by == Some(from) || (is_released && predecessor.is_none()) {
             self.grant = None;
             return;
         }
-        match behind {
-            Some(Behind { holder, until }) if is_released => {
+        match predecessor {
+            Some(Predecessor { holder, until }) if is_released => {
                 grant = Grant {
                     to: holder,
                     until,
                     number: 0,
                     reserved_by: None,
-                    behind: None,
+                    predecessor: None,
                 };
             }
-            _ => grant.behind = behind,
+            _ => grant.predecessor = predecessor,
         }
         self.grant = Some(grant);
     }

@@ -1,88 +1,93 @@
-//! Decides which node takes an ingress address, and when. Sets how long lower-ranked nodes wait, and how often the holder renews its
-//! claim. Also sets how soon a higher-ranked node gets the address back after an absence.
+//! Decides which node takes an ingress address, and when. Sets how long lower-ranked nodes wait, and how
+//! often the holder renews its claim. Also sets how soon a higher-ranked node gets the address back after an
+//! absence.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::observer::LEASE;
-use crate::core::judge::Judge;
+use crate::core::detector::FailureDetector;
 use crate::core::watched::Lease;
 
-/// A holder stops holding this long before its grants end. That allows for clock drift, and for the time to update the kernel.
+/// A holder stops holding this long before its grants end. That allows for clock drift, and for the time to
+/// update the kernel.
 pub const MARGIN: Duration = Duration::from_millis(20);
-/// From one claim of a holder to the next: seven may be lost in a row.
-pub const CLAIM_EVERY: Duration = Duration::from_millis(50);
-/// From one claim of a candidate to the next.
-pub const RETRY: Duration = Duration::from_millis(25);
-/// So much longer waits a candidate for each better one that is not missed.
+/// How often the holder renews its lease. The lease survives several lost claims in a row.
+pub const RENEW_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a candidate repeats its claim.
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+/// A candidate's extra delay for each higher-ranked owner that is not suspected.
 pub const RANK_WAIT: Duration = Duration::from_millis(60);
-/// A better-ranked owner gets the address when it has answered for so long.
-pub const SETTLED: Duration = Duration::from_secs(5);
-/// For so long the taker of a hand-over may be silent; then the holder claims again, before its own view ends.
-const HAND_OVER: Duration = Duration::from_millis(200);
-/// No hand-over begins when the view ends sooner.
-const ENOUGH: Duration = Duration::from_millis(250);
-/// An owner that did not take the address, or let go of it, is not asked again for so long.
-const AVOID: Duration = Duration::from_secs(5);
-/// For so long of each turn a candidate lets better ones go first. In the rest it does not: they may reach too few.
-const DEFERENCE: Duration = Duration::from_millis(200);
-const TURN: Duration = Duration::from_millis(800);
-/// As many claims as can be answered within a lease.
-const REMEMBERED: usize = 20;
+/// How long a higher-ranked owner must respond before it gets the address back.
+pub const FAILBACK_DELAY: Duration = Duration::from_secs(5);
+/// How long the holder waits for the target of a transfer. It then renews its own lease before that expires.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(200);
+/// A voluntary transfer starts only if this much of the lease remains.
+const MIN_REMAINING_LEASE: Duration = Duration::from_millis(250);
+/// How long an owner gets no transfer after it has refused or released the address.
+const TRANSFER_BACKOFF: Duration = Duration::from_secs(5);
+/// A candidate defers to higher-ranked ones for this part of each period. It competes for the rest, because
+/// they may be unable to reach a majority.
+const DEFER_TIME: Duration = Duration::from_millis(200);
+const DEFER_PERIOD: Duration = Duration::from_millis(800);
+/// Covers all claims that can be sent during one lease.
+const MAX_PENDING_CLAIMS: usize = 20;
 
 #[derive(Debug, Default)]
 pub struct Owner {
-    /// Of the latest claim.
+    /// The number of the latest claim.
     pub number: u64,
     sent: VecDeque<(u64, Duration)>,
-    /// By observer: until when it is bound by its grant, at least.
+    /// The earliest time at which each observer's grant can expire.
     granted: BTreeMap<u32, Duration>,
     /// Until when this node holds the address.
     until: Option<Duration>,
-    /// Not to claim before.
+    /// The earliest time of the next claim.
     pub next: Duration,
-    /// When whoever holds it, or has better chances, will have lost it.
+    /// When the grants of the holder, or of a higher-ranked candidate, will have expired.
     pub free_at: Duration,
-    pub handing: Option<Handing>,
-    pub invited: Option<Invited>,
-    /// To whom the address was handed over within what is left of the view; it may have taken it, whatever came of it.
+    pub outgoing: Option<OutgoingTransfer>,
+    pub incoming: Option<IncomingTransfer>,
+    /// The targets of transfers since the last renewal. Any of them may hold the address, even if its
+    /// transfer seemed to fail.
     handed_to: BTreeSet<u32>,
-    /// The others have been told that this node holds.
-    pub is_told: bool,
-    avoided: BTreeMap<u32, Duration>,
-    /// The other one of two observers is missed, and this node is the connected one.
+    /// Whether this node has announced that it is the holder.
+    pub is_announced: bool,
+    backoffs: BTreeMap<u32, Duration>,
+    /// Whether this node's vote suffices: the only other observer is silent, and this node is still
+    /// connected.
     pub alone: bool,
-    /// The highest term that an observer told of.
+    /// The highest term that an observer has reported.
     pub seen_term: u64,
-    /// Since when better candidates are let go first.
+    /// When this node began to defer to higher-ranked candidates.
     defers_since: Option<Duration>,
 }
 
-/// This node hands the address over, and claims it no more.
+/// A transfer from this node. The node does not renew its lease meanwhile.
 #[derive(Clone, Copy, Debug)]
-pub struct Handing {
+pub struct OutgoingTransfer {
     pub to: u32,
     pub deadline: Duration,
     pub retry: Duration,
 }
 
-/// Another node hands the address to this one.
+/// A transfer to this node.
 #[derive(Clone, Copy, Debug)]
-pub struct Invited {
+pub struct IncomingTransfer {
     pub by: u32,
     pub until: Duration,
 }
 
 /// What a holder does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum Decision {
     Keep,
-    Hand(u32),
+    Transfer(u32),
     GiveUp,
 }
 
 impl Owner {
-    /// Whoever may hold the address has lost it by `free_at`.
+    /// `free_at` is the time by which any existing lease has expired.
     pub fn new(free_at: Duration) -> Self {
         Self {
             free_at,
@@ -98,11 +103,11 @@ impl Owner {
         self.handed_to.contains(&node)
     }
 
-    /// Counts one more claim.
+    /// Records a new claim.
     pub fn claim(&mut self, now: Duration) {
         self.number += 1;
         self.sent.push_back((self.number, now));
-        if self.sent.len() > REMEMBERED {
+        if self.sent.len() > MAX_PENDING_CLAIMS {
             self.sent.pop_front();
         }
     }
@@ -111,7 +116,7 @@ impl Owner {
         self.granted.get(&observer).is_some_and(|until| now < *until)
     }
 
-    /// Takes in a grant. True when this node holds the address longer by it.
+    /// Records a grant. Returns whether it starts or extends this node's lease.
     pub fn granted(&mut self, observer: u32, number: u64, lease: &Lease, me: u32, now: Duration) -> bool {
         let Some((_, sent)) = self.sent.iter().find(|(sent, _)| *sent == number) else {
             return false;
@@ -128,7 +133,7 @@ impl Owner {
         longer
     }
 
-    /// Until when a majority of the observers is bound.
+    /// The time until which this node has grants from a majority.
     fn bound_until(&self, lease: &Lease, me: u32) -> Option<Duration> {
         let observers = &lease.observers;
         if self.alone && is_one_of_two(lease, me) {
@@ -146,18 +151,18 @@ impl Owner {
         self.granted.remove(&observer);
     }
 
-    /// Whether a better candidate goes first now.
+    /// Whether this node currently defers to higher-ranked candidates.
     pub fn defers(&mut self, now: Duration) -> bool {
         let since = *self.defers_since.get_or_insert(now);
-        now.saturating_sub(since).as_millis() % TURN.as_millis() < DEFERENCE.as_millis()
+        now.saturating_sub(since).as_millis() % DEFER_PERIOD.as_millis() < DEFER_TIME.as_millis()
     }
 
-    /// There is a holder: the next candidacy is another one.
+    /// Resets the campaign, because the address has a holder.
     pub fn end_candidacy(&mut self) {
         self.defers_since = None;
     }
 
-    /// Gives back what a candidate was granted, or may be by answers under way. True when it has claimed at all.
+    /// Discards all grants, including those in flight. Returns whether this node had sent a claim.
     pub fn withdraw(&mut self) -> bool {
         let has_claimed = !self.sent.is_empty();
         self.sent.clear();
@@ -165,99 +170,117 @@ impl Owner {
         has_claimed
     }
 
-    /// This node holds the address no longer, and what it was granted does not count.
+    /// Ends this node's lease, and discards its grants.
     pub fn lose(&mut self) {
         self.until = None;
-        self.is_told = false;
-        self.handing = None;
+        self.is_announced = false;
+        self.outgoing = None;
         self.handed_to.clear();
         self.granted.clear();
         self.sent.clear();
     }
 
-    /// Begins to hand over: no grant counts from here on, what is held is held until the view ends.
-    pub fn hand(&mut self, to: u32, now: Duration) {
+    /// Starts a transfer and discards all grants. The current lease stays valid until it expires.
+    pub fn begin_transfer(&mut self, to: u32, now: Duration) {
         self.granted.clear();
         self.sent.clear();
         self.handed_to.insert(to);
-        self.handing = Some(Handing {
+        self.outgoing = Some(OutgoingTransfer {
             to,
-            deadline: now + HAND_OVER,
+            deadline: now + TRANSFER_TIMEOUT,
             retry: now,
         });
     }
 
-    /// The hand-over has failed.
-    pub fn take_back(&mut self, now: Duration) {
-        if let Some(handing) = self.handing.take() {
-            self.avoid(handing.to, now);
+    /// Aborts a failed transfer, and resumes the renewals.
+    pub fn abort_transfer(&mut self, now: Duration) {
+        if let Some(outgoing) = self.outgoing.take() {
+            self.back_off_from(outgoing.to, now);
             self.next = now;
         }
     }
 
-    /// A node could not take the address, or has just handed it over: it has its reasons.
-    pub fn avoid(&mut self, node: u32, now: Duration) {
-        self.avoided.insert(node, now + AVOID);
+    /// Suspends transfers to a node that has refused or released the address.
+    pub fn back_off_from(&mut self, node: u32, now: Duration) {
+        self.backoffs.insert(node, now + TRANSFER_BACKOFF);
     }
 
-    /// Somebody holds the address, at least until then.
+    /// Delays this node's campaign until at least `lapse`.
     pub fn wait_until(&mut self, lapse: Duration) {
         self.free_at = self.free_at.max(lapse);
     }
 
-    pub fn forgive(&mut self) {
-        self.avoided.clear();
+    pub fn clear_backoffs(&mut self) {
+        self.backoffs.clear();
     }
 
-    /// Whether the view lasts long enough for a hand-over to fail.
-    pub fn may_hand(&self, now: Duration) -> bool {
-        self.until.is_some_and(|until| now + ENOUGH <= until)
+    /// Whether the lease would outlast a failed transfer.
+    pub fn may_transfer(&self, now: Duration) -> bool {
+        self.until.is_some_and(|until| now + MIN_REMAINING_LEASE <= until)
     }
 
-    /// Whom the address should go to. `must_leave`: this node may not keep it.
-    pub fn wish(&self, lease: &Lease, me: u32, must_leave: bool, judge: &Judge, now: Duration) -> Wish {
-        let settled = if must_leave { Duration::ZERO } else { SETTLED };
+    /// Decides whether to keep, transfer or release the address. `must_leave` rules out keeping it.
+    pub fn decision(
+        &self,
+        lease: &Lease,
+        me: u32,
+        must_leave: bool,
+        detector: &FailureDetector,
+        now: Duration,
+    ) -> Decision {
+        let settled = if must_leave {
+            Duration::ZERO
+        } else {
+            FAILBACK_DELAY
+        };
         for &owner in &lease.owners {
             if owner == me && !must_leave {
-                return Wish::Keep;
+                return Decision::Keep;
             }
-            let is_avoided = self.avoided.get(&owner).is_some_and(|until| now < *until);
-            let answers = judge.answers_for(owner, now).is_some_and(|time| time >= settled);
-            if owner != me && !is_avoided && answers && !judge.is_quiet(owner, now) {
-                return Wish::Hand(owner);
+            let is_backed_off = self.backoffs.get(&owner).is_some_and(|until| now < *until);
+            let is_responsive = detector
+                .responsive_for(owner, now)
+                .is_some_and(|time| time >= settled);
+            if owner != me && !is_backed_off && is_responsive && !detector.is_quiet(owner, now) {
+                return Decision::Transfer(owner);
             }
         }
-        if must_leave { Wish::GiveUp } else { Wish::Keep }
+        if must_leave {
+            Decision::GiveUp
+        } else {
+            Decision::Keep
+        }
     }
 
-    /// When this candidate claims; None when it is no owner. `lapsed`: who has just lost the address stands back.
+    /// When this candidate may claim; `None` if it is not an owner. It does not wait for `lapsed`, the node
+    /// that has just lost the address.
     pub fn candidate_at(
         &self,
         lease: &Lease,
         me: u32,
         lapsed: Option<u32>,
-        judge: &Judge,
+        detector: &FailureDetector,
     ) -> Option<Duration> {
         let rank = rank(lease, me)?;
-        if self.invited.is_some() {
+        if self.incoming.is_some() {
             return Some(self.next);
         }
         let better = lease.owners.iter().take(rank);
-        let waiting = better.filter(|owner| Some(**owner) != lapsed && !judge.is_missed(**owner));
+        let waiting = better.filter(|owner| Some(**owner) != lapsed && !detector.is_suspected(**owner));
         let wait = RANK_WAIT * u32::try_from(waiting.count()).unwrap_or(u32::MAX);
         Some(self.next.max(self.free_at.saturating_add(wait)))
     }
 }
 
-/// Place among the owners, best is 0.
+/// The node's position among the owners. 0 is the highest rank.
 pub fn rank(lease: &Lease, node: u32) -> Option<usize> {
     lease.owners.iter().position(|owner| *owner == node)
 }
 
-/// Whether a node is ranked before another one; one that is no owner comes last.
+/// Whether `node` outranks `than`. Nodes that are not owners rank last.
 pub fn is_better(lease: &Lease, node: u32, than: u32) -> bool {
-    let place = |node| (rank(lease, node).unwrap_or(usize::MAX), node);
-    place(node) < place(than)
+    let order = |node| (rank(lease, node).unwrap_or(usize::MAX), node);
+    order(node) < order(than)
 }
 
 pub fn is_one_of_two(lease: &Lease, node: u32) -> bool {

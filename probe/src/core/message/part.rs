@@ -1,44 +1,44 @@
-//! Encodes the optional parts of a probe packet, and limits the length of their lists. The parts say which nodes are silent and which
-//! tasks have ended. They also carry the claims and grants for ingress addresses.
+//! Encodes the optional parts of a probe packet, and limits the length of their lists. The parts say which
+//! nodes are silent and which tasks have ended. They also carry the claims and grants for ingress addresses.
 
 use std::time::Duration;
 
 use crate::core::held::Reason;
 use crate::core::watched::Lease;
 
-/// Of one list in a part; longer ones are cut or split before.
+/// The max lengths of a part's lists. The caller truncates or splits longer lists.
 pub const MAX_NODES: usize = 256;
 pub const MAX_HASHES: usize = 120;
 
-/// One thing told.
+/// One item of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The sender misses these of the nodes it observes; it hears all others of them.
-    Missed(Vec<u32>),
-    /// Hashes of the sender's tasks that have ended, one piece of `pieces` of the list `generation`.
+    /// All nodes that the sender probes and suspects.
+    Suspected(Vec<u32>),
+    /// One chunk of the list of hashes of the sender's ended tasks. `generation` is the list's version.
     Withdrawn {
         generation: u64,
-        piece: u16,
-        pieces: u16,
+        chunk: u16,
+        chunks: u16,
         hashes: Vec<u64>,
     },
-    /// The sender wants to hold an address, or to go on holding it.
+    /// Requests or renews the lease on an address.
     Claim(Claim),
-    /// An observer's answer to a claim.
-    Answer(Answer),
-    /// The sender holds the address and wants `to` to take it; claims of the sender up to `number` are over with it.
+    /// An observer's response to a claim.
+    ClaimResponse(ClaimResponse),
+    /// The holder offers the address to `to`, and gives up its claims up to `number`.
     Transfer { index: u32, number: u64, to: u32 },
-    /// The sender does not take an address that was transferred to it.
+    /// The sender declines a transfer.
     Refuse { index: u32 },
-    /// The sender no longer wants what it was granted by claims up to `number`.
+    /// The sender releases the grants for its claims up to `number`.
     Release { index: u32, number: u64 },
     /// The sender holds the address.
     Holder { index: u32, tenure: Tenure },
-    /// What the managers committed, for a node whose epoch is older.
+    /// The managers' configuration, for a node with an older epoch.
     Config(Lease),
 }
 
-/// One node's time with an address.
+/// The period during which one node holds an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tenure {
     /// Rises with each change of holder.
@@ -52,22 +52,22 @@ pub struct Tenure {
 pub struct Claim {
     pub index: u32,
     pub epoch: u64,
-    /// Fingerprint of the observers that are asked: majorities of different sets need not meet.
+    /// The fingerprint of the sender's set of observers. Majorities of different sets may not overlap.
     pub observers: u64,
     /// Rises with each of the sender's claims.
     pub number: u64,
     /// The sender has an unexpired grant of the receiver.
     pub renews: bool,
-    /// The sender holds the address, since when and why.
+    /// Set if the sender already holds the address.
     pub tenure: Option<Tenure>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct ClaimResponse {
     pub index: u32,
-    /// Of the claim.
+    /// The claim's number.
     pub number: u64,
-    /// Of the observer's own configuration.
+    /// The epoch of the observer's configuration.
     pub epoch: u64,
     pub verdict: Verdict,
     /// The highest term the observer knows of, and who holds it.
@@ -78,12 +78,13 @@ pub struct Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Granted,
-    /// Another node has the grant, or (None) nobody may have it yet; for so long.
+    /// The grant belongs to `to` for the time `left`. `None` means that the observer cannot grant the claim
+    /// yet.
     Denied {
         to: Option<u32>,
         left: Duration,
     },
-    /// The two do not ask the same observers: one of them has an old configuration.
+    /// The two nodes have different sets of observers, so one has an outdated configuration.
     OtherObservers,
 }
 
@@ -177,7 +178,9 @@ impl Reader<'_> {
     }
 
     fn tenure(&mut self) -> Option<Tenure> {
-        let (term, since_unix_ms, previous) = (self.u64()?, self.u64()?, self.node()?);
+        let term = self.u64()?;
+        let since_unix_ms = self.u64()?;
+        let previous = self.node()?;
         let [reason] = self.take::<1>()?;
         let reason = match (reason, self.node()?) {
             (0, None) => Reason::Nobody,
@@ -199,10 +202,10 @@ impl Reader<'_> {
 impl Part {
     fn kind(&self) -> u8 {
         match self {
-            Self::Missed(_) => 1,
+            Self::Suspected(_) => 1,
             Self::Withdrawn { .. } => 2,
             Self::Claim(_) => 3,
-            Self::Answer(_) => 4,
+            Self::ClaimResponse(_) => 4,
             Self::Transfer { .. } => 5,
             Self::Refuse { .. } => 6,
             Self::Release { .. } => 7,
@@ -216,7 +219,7 @@ impl Part {
         let mut body = Writer::default();
         self.write(&mut body);
         let mut writer = Writer(vec![self.kind()]);
-        // No body is longer than its longest list of 1 kB.
+        // The limits on lists keep the length within 16 bits.
         writer.u16(body.0.len() as u16);
         writer.bytes(&body.0);
         writer.0
@@ -224,22 +227,22 @@ impl Part {
 
     fn write(&self, body: &mut Writer) {
         match self {
-            Self::Missed(nodes) => body.nodes(nodes),
+            Self::Suspected(nodes) => body.nodes(nodes),
             Self::Withdrawn {
                 generation,
-                piece,
-                pieces,
+                chunk,
+                chunks,
                 hashes,
             } => {
                 let hashes = &hashes[..hashes.len().min(MAX_HASHES)];
                 body.u64(*generation);
-                body.u16(*piece);
-                body.u16(*pieces);
+                body.u16(*chunk);
+                body.u16(*chunks);
                 body.u16(hashes.len() as u16);
                 hashes.iter().for_each(|hash| body.u64(*hash));
             }
             Self::Claim(claim) => write_claim(claim, body),
-            Self::Answer(answer) => write_answer(answer, body),
+            Self::ClaimResponse(response) => write_response(response, body),
             Self::Transfer { index, number, to } => {
                 body.u32(*index);
                 body.u64(*number);
@@ -263,7 +266,7 @@ impl Part {
         }
     }
 
-    /// The next part: Some(None) when its kind is not known, None when it is broken.
+    /// Decodes the next part. Returns `Some(None)` for an unknown kind, and `None` if the part is malformed.
     pub fn read(reader: &mut Reader<'_>) -> Option<Option<Self>> {
         let [kind] = reader.take::<1>()?;
         let length = usize::from(reader.u16()?);
@@ -275,10 +278,10 @@ impl Part {
         reader.0 = rest;
         let mut body = Reader(body);
         let part = match kind {
-            1 => Self::Missed(body.nodes()?),
+            1 => Self::Suspected(body.nodes()?),
             2 => read_withdrawn(&mut body)?,
             3 => Self::Claim(read_claim(&mut body)?),
-            4 => Self::Answer(read_answer(&mut body)?),
+            4 => Self::ClaimResponse(read_response(&mut body)?),
             5 => Self::Transfer {
                 index: body.u32()?,
                 number: body.u64()?,
@@ -306,14 +309,16 @@ impl Part {
 }
 
 fn read_withdrawn(body: &mut Reader<'_>) -> Option<Part> {
-    let (generation, piece, pieces) = (body.u64()?, body.u16()?, body.u16()?);
+    let generation = body.u64()?;
+    let chunk = body.u16()?;
+    let chunks = body.u16()?;
     let count = usize::from(body.u16()?);
     (count <= MAX_HASHES).then_some(())?;
     let hashes = (0..count).map(|_| body.u64()).collect::<Option<_>>()?;
     Some(Part::Withdrawn {
         generation,
-        piece,
-        pieces,
+        chunk,
+        chunks,
         hashes,
     })
 }
@@ -339,11 +344,11 @@ fn read_claim(body: &mut Reader<'_>) -> Option<Claim> {
     })
 }
 
-fn write_answer(answer: &Answer, body: &mut Writer) {
-    body.u32(answer.index);
-    body.u64(answer.number);
-    body.u64(answer.epoch);
-    let (verdict, to, left) = match answer.verdict {
+fn write_response(response: &ClaimResponse, body: &mut Writer) {
+    body.u32(response.index);
+    body.u64(response.number);
+    body.u64(response.epoch);
+    let (verdict, to, left) = match response.verdict {
         Verdict::Granted => (0, None, Duration::ZERO),
         Verdict::Denied { to, left } => (1, to, left),
         Verdict::OtherObservers => (2, None, Duration::ZERO),
@@ -351,14 +356,17 @@ fn write_answer(answer: &Answer, body: &mut Writer) {
     body.0.push(verdict);
     body.node(to);
     body.u32(u32::try_from(left.as_micros()).unwrap_or(u32::MAX));
-    body.u64(answer.term);
-    body.node(answer.holder);
+    body.u64(response.term);
+    body.node(response.holder);
 }
 
-fn read_answer(body: &mut Reader<'_>) -> Option<Answer> {
-    let (index, number, epoch) = (body.u32()?, body.u64()?, body.u64()?);
+fn read_response(body: &mut Reader<'_>) -> Option<ClaimResponse> {
+    let index = body.u32()?;
+    let number = body.u64()?;
+    let epoch = body.u64()?;
     let [verdict] = body.take::<1>()?;
-    let (to, left) = (body.node()?, body.u32()?);
+    let to = body.node()?;
+    let left = body.u32()?;
     let verdict = match verdict {
         0 => Verdict::Granted,
         1 => Verdict::Denied {
@@ -368,7 +376,7 @@ fn read_answer(body: &mut Reader<'_>) -> Option<Answer> {
         2 => Verdict::OtherObservers,
         _ => return None,
     };
-    Some(Answer {
+    Some(ClaimResponse {
         index,
         number,
         epoch,

@@ -1,4 +1,5 @@
-//! Tests that the packet layout never changes, that a signed packet can be verified and decoded, and that no input causes a panic.
+//! Tests that the packet layout never changes, that a signed packet can be verified and decoded, and that no
+//! input causes a panic.
 
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ fn any_answer() -> impl Strategy<Value = Part> {
     ];
     (any::<u32>(), any::<[u64; 3]>(), verdict, option::of(any::<u32>())).prop_map(
         |(index, numbers, verdict, holder)| {
-            Part::Answer(Answer {
+            Part::ClaimResponse(ClaimResponse {
                 index,
                 number: numbers[0],
                 epoch: numbers[1],
@@ -89,12 +90,12 @@ fn any_answer() -> impl Strategy<Value = Part> {
 fn any_part() -> impl Strategy<Value = Part> {
     let nodes = || vec(any::<u32>(), 0..20);
     prop_oneof![
-        nodes().prop_map(Part::Missed),
+        nodes().prop_map(Part::Suspected),
         (any::<u64>(), any::<u16>(), any::<u16>(), vec(any::<u64>(), 0..20)).prop_map(
-            |(generation, piece, pieces, hashes)| Part::Withdrawn {
+            |(generation, chunk, chunks, hashes)| Part::Withdrawn {
                 generation,
-                piece,
-                pieces,
+                chunk,
+                chunks,
                 hashes
             }
         ),
@@ -159,12 +160,12 @@ fn the_layout_does_not_move() {
         reason: Reason::HandedOver(0x0d),
     };
     let parts = [
-        (Part::Missed(vec![8]), "01 0006 0001 00000008"),
+        (Part::Suspected(vec![8]), "01 0006 0001 00000008"),
         (
             Part::Withdrawn {
                 generation: 1,
-                piece: 2,
-                pieces: 3,
+                chunk: 2,
+                chunks: 3,
                 hashes: vec![4],
             },
             "02 0016 0000000000000001 0002 0003 0001 0000000000000004",
@@ -182,7 +183,7 @@ fn the_layout_does_not_move() {
              000000000000000a 000000000000000b 01 0000000c 03 01 0000000d",
         ),
         (
-            Part::Answer(Answer {
+            Part::ClaimResponse(ClaimResponse {
                 index: 1,
                 number: 2,
                 epoch: 3,
@@ -252,14 +253,14 @@ fn unknown_kinds_are_skipped_and_the_rest_is_read() {
 
 #[test]
 fn the_longest_lists_fit_one_datagram() {
-    let missed = Part::Missed((0..MAX_NODES as u32).collect());
+    let suspected = Part::Suspected((0..MAX_NODES as u32).collect());
     let withdrawn = Part::Withdrawn {
         generation: 1,
-        piece: 0,
-        pieces: 1,
+        chunk: 0,
+        chunks: 1,
         hashes: (0..MAX_HASHES as u64).collect(),
     };
-    for part in [missed, withdrawn] {
+    for part in [suspected, withdrawn] {
         assert!(part.to_bytes().len() <= MAX_PARTS_LEN);
         let message = Message {
             envelope: ENVELOPE,

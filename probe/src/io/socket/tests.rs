@@ -138,7 +138,8 @@ async fn a_peer_that_is_removed_is_forgotten() {
 
 #[tokio::test]
 async fn keys_change_while_probes_run() {
-    let (old, new) = ([7; 32], [8; 32]);
+    let old = [7; 32];
+    let new = [8; 32];
     let mut cluster = cluster(&[(1, old), (2, old), (3, old)]);
     cluster.until_answered(1, &[2, 3]).await;
     for keys in [vec![old, new], vec![new, old], vec![new]] {

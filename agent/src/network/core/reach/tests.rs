@@ -216,10 +216,10 @@ fn a_smaller_mtu_on_the_way_is_named_with_its_direction() {
     }
 }
 
-fn silent(index: u32, silence: Silence) -> BTreeMap<u32, Trouble> {
-    let trouble = Trouble {
+fn silent(index: u32, silence: Silence) -> BTreeMap<u32, PathFault> {
+    let trouble = PathFault {
         silence: Some(silence),
-        ..Trouble::default()
+        ..PathFault::default()
     };
     BTreeMap::from([(index, trouble)])
 }
@@ -229,7 +229,7 @@ fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
     let said = "host1 (10.0.0.1) does not receive UDP 7946 from host2 (10.0.0.2)";
     let mut net = Net::new(2);
     net.run(seconds(1), |_, _, _| false);
-    net.nodes[0].hear_probes(&silent(2, Silence::Unheard), net.now);
+    net.nodes[0].hear_probes(&silent(2, Silence::Inbound), net.now);
     net.run(seconds(1), |_, _, _| true);
     assert!(net.findings(1).is_empty());
     net.run(seconds(2), |_, _, _| true);
@@ -237,7 +237,7 @@ fn an_agent_that_restarts_is_no_fault_but_a_new_node_that_is_not_heard_is() {
     // An established node may be silent for longer than a new one. During that grace period, no fault at all is reported for it.
     net.nodes[0].hear_probes(&BTreeMap::new(), net.now);
     net.run(seconds(100), |_, _, _| false);
-    net.nodes[0].hear_probes(&silent(2, Silence::Unheard), net.now);
+    net.nodes[0].hear_probes(&silent(2, Silence::Inbound), net.now);
     net.run(seconds(14), |_, _, _| true);
     assert!(net.findings(1).is_empty());
     net.run(seconds(2), |_, _, _| true);

@@ -1,191 +1,196 @@
-//! Runs the timed actions for one ingress address. Expires leases, claims the address if it is free, and repeats hand-over offers.
-//! Gives up the address if this node may not keep it. `core/lease/owner.rs` has the waiting times and ranks.
+//! Runs the timed actions for one ingress address. Expires leases, claims the address if it is free, and
+//! repeats hand-over offers. Gives up the address if this node may not keep it. `core/lease/owner.rs` has the
+//! waiting times and ranks.
 
 use std::time::Duration;
 
-use super::{Address, RELEASE_AGAIN, fingerprint};
+use super::{Address, RELEASE_INTERVAL, fingerprint};
+use crate::core::detector::FailureDetector;
 use crate::core::held::Reason;
-use crate::core::judge::Judge;
-use crate::core::lease::owner::{CLAIM_EVERY, RETRY, Wish, is_one_of_two};
-use crate::core::lease::{Around, LEASE};
+use crate::core::lease::owner::{Decision, RENEW_INTERVAL, RETRY_INTERVAL, is_one_of_two};
+use crate::core::lease::{Context, LEASE};
 use crate::core::message::{Claim, Part};
 
-/// When a node that hears no claims counts the holder as gone: it is told once a second.
-const HOLDER_AGE: Duration = Duration::from_secs(3);
-/// From one transfer to the next, until its taker is heard.
-const TRANSFER_EVERY: Duration = Duration::from_millis(20);
+/// The holder's timeout on nodes that receive no claims. These nodes get an announcement once per second.
+const HOLDER_TTL: Duration = Duration::from_secs(3);
+/// How often a transfer is resent until its target responds.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Address {
-    /// Does whatever is due.
-    pub fn poll(&mut self, around: &mut Around<'_>) {
-        self.expire(around);
-        self.release_again(around.now);
-        self.hand_on(around.now);
+    /// Runs the actions that are due.
+    pub fn poll(&mut self, context: &mut Context<'_>) {
+        self.expire(context);
+        self.resend_release(context.now);
+        self.poll_transfer(context.now);
         if self.owner.until().is_none() {
-            self.stand(around);
-            self.deliver_own(around);
+            self.campaign(context);
+            self.deliver_own(context);
         }
-        // A grant of this node's own may just have decided it: then it tells at once.
+        // This node's own grant may just have completed the majority. If so, announce the result at once.
         if self.owner.until().is_some() {
-            self.hold(around);
+            self.hold(context);
         }
-        self.deliver_own(around);
+        self.deliver_own(context);
     }
 
     /// When [`Address::poll`] has something to do next.
-    pub fn next_due(&self, judge: &Judge) -> Option<Duration> {
+    pub fn next_due(&self, detector: &FailureDetector) -> Option<Duration> {
         let mut due = Vec::new();
         due.extend(self.releasing.map(|(_, _, at)| at));
         if let Some(until) = self.owner.until() {
             due.push(until);
-            due.push(match self.owner.handing {
-                Some(handing) => handing.retry.min(handing.deadline),
+            due.push(match self.owner.outgoing {
+                Some(outgoing) => outgoing.retry.min(outgoing.deadline),
                 None => self.owner.next,
             });
         } else {
             due.extend(self.lapses_at());
-            due.extend(self.owner.invited.map(|invited| invited.until));
-            due.extend(self.candidate_at(judge));
+            due.extend(self.owner.incoming.map(|incoming| incoming.until));
+            due.extend(self.candidate_at(detector));
         }
         due.into_iter().min()
     }
 
-    /// When this node may claim what it does not hold.
-    fn candidate_at(&self, judge: &Judge) -> Option<Duration> {
+    /// When this node may next claim the address as a candidate.
+    fn candidate_at(&self, detector: &FailureDetector) -> Option<Duration> {
         if self.stopping {
             return None;
         }
-        let lapsed = self.known.lapsed();
-        self.owner.candidate_at(&self.lease, self.me, lapsed, judge)
+        let lapsed = self.holder_state.lapsed();
+        self.owner.candidate_at(&self.lease, self.me, lapsed, detector)
     }
 
-    /// When the holder that is known here counts as gone.
+    /// When the known holder times out.
     fn lapses_at(&self) -> Option<Duration> {
-        self.known.holder?;
+        self.holder_state.holder?;
         let lease = &self.lease;
         let hears_claims = lease.owners.contains(&self.me) || lease.observers.contains(&self.me);
-        let age = if hears_claims { LEASE } else { HOLDER_AGE };
-        Some(self.known.heard + age)
+        let age = if hears_claims { LEASE } else { HOLDER_TTL };
+        Some(self.holder_state.last_seen + age)
     }
 
-    fn expire(&mut self, around: &mut Around<'_>) {
-        let now = around.now;
+    fn expire(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
         if self.owner.until().is_some_and(|until| until <= now) {
             self.owner.lose();
             self.owner.free_at = now;
             self.owner.next = now;
-            self.known.end(Reason::LeaseEnded, around.world.unix_ms());
+            self.holder_state
+                .end(Reason::LeaseEnded, context.environment.unix_ms());
             self.changed = true;
         }
         if self.owner.until().is_none() && self.lapses_at().is_some_and(|at| at <= now) {
-            self.known.end(Reason::LeaseEnded, around.world.unix_ms());
+            self.holder_state
+                .end(Reason::LeaseEnded, context.environment.unix_ms());
             self.changed = true;
         }
-        if self.owner.invited.is_some_and(|invited| invited.until <= now) {
-            self.owner.invited = None;
+        if self.owner.incoming.is_some_and(|incoming| incoming.until <= now) {
+            self.owner.incoming = None;
         }
     }
 
-    fn release_again(&mut self, now: Duration) {
+    fn resend_release(&mut self, now: Duration) {
         let Some((number, left, _)) = self.releasing.filter(|(_, _, at)| *at <= now) else {
             return;
         };
-        for to in self.audience() {
-            self.tell_release(to, number);
+        for to in self.recipients() {
+            self.send_release(to, number);
         }
-        self.releasing = (left > 1).then_some((number, left.saturating_sub(1), now + RELEASE_AGAIN));
+        self.releasing = (left > 1).then_some((number, left.saturating_sub(1), now + RELEASE_INTERVAL));
     }
 
-    /// Goes on with a hand-over, or takes it back when nobody takes it.
-    fn hand_on(&mut self, now: Duration) {
-        let Some(handing) = self.owner.handing.as_mut() else {
+    /// Resends a pending transfer, or aborts it after its deadline.
+    fn poll_transfer(&mut self, now: Duration) {
+        let Some(outgoing) = self.owner.outgoing.as_mut() else {
             return;
         };
-        if handing.deadline <= now {
-            self.owner.take_back(now);
+        if outgoing.deadline <= now {
+            self.owner.abort_transfer(now);
             return;
         }
-        if now < handing.retry {
+        if now < outgoing.retry {
             return;
         }
-        handing.retry = now + TRANSFER_EVERY;
-        let to = handing.to;
+        outgoing.retry = now + TRANSFER_INTERVAL;
+        let to = outgoing.to;
         let transfer = Part::Transfer {
             index: self.lease.index,
             number: self.owner.number,
             to,
         };
-        // It may not know yet that it is an owner.
-        self.tell_config(to);
+        // The target may not know yet that it is an owner.
+        self.send_config(to);
         self.out.push((to, transfer.clone()));
         let observers = self.lease.observers.iter().filter(|observer| **observer != to);
         self.out
             .extend(observers.map(|observer| (*observer, transfer.clone())));
     }
 
-    /// A holder claims again, hands over, or gives up.
-    fn hold(&mut self, around: &mut Around<'_>) {
-        let now = around.now;
-        if self.owner.handing.is_some() || now < self.owner.next {
+    /// Renews, transfers or releases the lease that this node holds.
+    fn hold(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        if self.owner.outgoing.is_some() || now < self.owner.next {
             return;
         }
         let index = self.lease.index;
         let is_owner = self.lease.owners.contains(&self.me);
-        let must_leave = self.stopping || !is_owner || !around.world.may_hold(index, false);
-        let wish = if self.owner.is_told {
+        let must_leave = self.stopping || !is_owner || !context.environment.may_hold(index, false);
+        let decision = if self.owner.is_announced {
             self.owner
-                .wish(&self.lease, self.me, must_leave, around.judge, now)
+                .decision(&self.lease, self.me, must_leave, context.detector, now)
         } else {
-            // Whoever handed it over waits to hear of it.
-            self.owner.is_told = true;
-            Wish::Keep
+            // Send one claim first, because the previous holder waits for it.
+            self.owner.is_announced = true;
+            Decision::Keep
         };
-        match wish {
-            Wish::Hand(to) if must_leave || self.owner.may_hand(now) => {
-                self.owner.hand(to, now);
-                self.hand_on(now);
+        match decision {
+            Decision::Transfer(to) if must_leave || self.owner.may_transfer(now) => {
+                self.owner.begin_transfer(to, now);
+                self.poll_transfer(now);
             }
-            Wish::GiveUp => {
+            Decision::GiveUp => {
                 self.owner.lose();
-                self.tell_all_release(now);
-                self.known.end(Reason::GaveUp, around.world.unix_ms());
+                self.broadcast_release(now);
+                self.holder_state
+                    .end(Reason::GaveUp, context.environment.unix_ms());
                 self.owner.free_at = now;
-                self.owner.next = now + RETRY;
+                self.owner.next = now + RETRY_INTERVAL;
                 self.changed = true;
             }
-            Wish::Keep | Wish::Hand(_) => {
-                // In step, so that claims of several addresses travel in one datagram.
-                let past = now.as_nanos() % CLAIM_EVERY.as_nanos();
-                let left = CLAIM_EVERY - Duration::from_nanos(u64::try_from(past).unwrap_or(0));
-                self.owner.next = now + left.max(RETRY);
-                self.claim(around, LEASE / 2);
+            Decision::Keep | Decision::Transfer(_) => {
+                // Align the renewals, so that the claims for several addresses share one datagram.
+                let past = now.as_nanos() % RENEW_INTERVAL.as_nanos();
+                let left = RENEW_INTERVAL - Duration::from_nanos(u64::try_from(past).unwrap_or(0));
+                self.owner.next = now + left.max(RETRY_INTERVAL);
+                self.claim(context, LEASE / 2);
             }
         }
     }
 
-    /// A candidate claims when the address is free.
-    fn stand(&mut self, around: &mut Around<'_>) {
-        let now = around.now;
-        if self.candidate_at(around.judge).is_none_or(|at| now < at) {
+    /// Claims the address if it is free.
+    fn campaign(&mut self, context: &mut Context<'_>) {
+        let now = context.now;
+        if self.candidate_at(context.detector).is_none_or(|at| now < at) {
             return;
         }
-        self.owner.next = now + RETRY;
-        if around.world.may_hold(self.lease.index, false) {
-            self.claim(around, LEASE);
+        self.owner.next = now + RETRY_INTERVAL;
+        if context.environment.may_hold(self.lease.index, false) {
+            self.claim(context, LEASE);
         }
     }
 
-    /// `silence`: of the other one of two observers, before this one counts alone.
-    fn claim(&mut self, around: &mut Around<'_>, silence: Duration) {
-        let now = around.now;
+    /// Sends a claim. With two observers, this node's vote suffices once the other has been silent for
+    /// `silence`.
+    fn claim(&mut self, context: &mut Context<'_>, silence: Duration) {
+        let now = context.now;
         let lease = &self.lease;
         let other = lease.observers.iter().find(|observer| **observer != self.me);
         self.owner.alone = is_one_of_two(lease, self.me)
-            && other.is_some_and(|other| around.judge.silence(*other, now) >= silence)
-            && around.world.may_hold(lease.index, true);
+            && other.is_some_and(|other| context.detector.silence(*other, now) >= silence)
+            && context.environment.may_hold(lease.index, true);
         self.owner.claim(now);
         let tenure = self.own_tenure();
-        for to in self.audience() {
+        for to in self.recipients() {
             let claim = Claim {
                 index: self.lease.index,
                 epoch: self.lease.epoch,

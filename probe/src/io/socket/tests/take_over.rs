@@ -1,5 +1,6 @@
-//! Tests which node takes over an ingress address when its holder is killed, using real sockets and threads. A busy machine can
-//! end a lease at any moment, so all checks of times, gaps and pauses are in `simulation/`.
+//! Tests which node takes over an ingress address when its holder is killed, using real sockets and threads.
+//! A busy machine can end a lease at any moment, so all checks of times, gaps and pauses are in
+//! `simulation/`.
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -151,7 +152,8 @@ impl Swarm {
         .await
     }
 
-    /// Kills and restarts the holder. Returns the times until another node held the address, and until all had marked the dead node.
+    /// Kills and restarts the holder. Returns the times until another node held the address, and until all
+    /// had marked the dead node.
     async fn kill(&mut self) -> (Duration, Duration) {
         let dead = self.holder().await;
         let probe = self.probes.remove(&dead).unwrap();
@@ -214,7 +216,8 @@ async fn kills(swarms: u8, times: usize) -> (Vec<Duration>, Vec<Duration>) {
         results
     };
     let all: Vec<_> = (1..=swarms).map(|number| tokio::spawn(run(number))).collect();
-    let (mut taken, mut marked) = (Vec::new(), Vec::new());
+    let mut taken = Vec::new();
+    let mut marked = Vec::new();
     for results in all {
         for (one, other) in results.await.unwrap() {
             taken.push(one);
@@ -228,8 +231,10 @@ async fn kills(swarms: u8, times: usize) -> (Vec<Duration>, Vec<Duration>) {
 
 fn print(what: &str, sorted: &[Duration]) {
     let at = |percent: usize| sorted[(sorted.len() * percent / 100).min(sorted.len() - 1)].as_millis();
-    let (p50, p99) = (at(50), at(99));
-    let (least, most) = (sorted[0].as_millis(), sorted[sorted.len() - 1].as_millis());
+    let p50 = at(50);
+    let p99 = at(99);
+    let least = sorted[0].as_millis();
+    let most = sorted[sorted.len() - 1].as_millis();
     println!(
         "{what}: least {least} ms, p50 {p50}, p99 {p99}, most {most} ({} kills)",
         sorted.len()
@@ -261,7 +266,8 @@ async fn a_planned_stop_hands_over_while_the_probe_runs() {
     assert!(events_of(old).any(|seen| matches!(seen, Seen::Released)));
 }
 
-/// By hand, under any load: `SKEP_SECONDS=60 cargo test -p skep-probe --lib measure_ -- --ignored --nocapture`.
+/// By hand, under any load: `SKEP_SECONDS=60 cargo test -p skep-probe --lib measure_ -- --ignored
+/// --nocapture`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "prints figures: for a machine under load, by hand"]
 async fn measure_false_marks_and_detection() {
@@ -273,7 +279,8 @@ async fn measure_false_marks_and_detection() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     while swarm.seen.try_recv().is_ok() {}
     tokio::time::sleep(Duration::from_secs(seconds)).await;
-    let (mut marks, mut moves) = (0, 0);
+    let mut marks = 0;
+    let mut moves = 0;
     while let Ok((_, _, seen)) = swarm.seen.try_recv() {
         marks += usize::from(matches!(seen, Seen::Mark { alive: false, .. }));
         moves += usize::from(matches!(seen, Seen::Acquired { .. }));

@@ -8,15 +8,16 @@ fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-fn judge(index: u32, boot: u64, peer: u32) -> Judge {
-    let mut judge = Judge::new(index, boot, ms(0));
-    judge.set_peers(&BTreeSet::from([peer]), ms(0));
-    judge
+fn detector(index: u32, boot: u64, peer: u32) -> FailureDetector {
+    let mut detector = FailureDetector::new(index, boot, ms(0));
+    detector.set_peers(&BTreeSet::from([peer]), ms(0));
+    detector
 }
 
 #[test]
 fn the_round_trip_is_without_the_wait_at_the_other_end() {
-    let (mut one, mut other) = (judge(1, 10, 2), judge(2, 20, 1));
+    let mut one = detector(1, 10, 2);
+    let mut other = detector(2, 20, 1);
     let probe = one.envelope(2, ms(0)).unwrap();
     other.receive(&probe, ms(30));
     let answer = other.envelope(1, ms(100)).unwrap();
@@ -26,7 +27,8 @@ fn the_round_trip_is_without_the_wait_at_the_other_end() {
 
 #[test]
 fn a_recorded_datagram_neither_proves_nor_displaces() {
-    let (mut one, mut other) = (judge(1, 10, 2), judge(2, 20, 1));
+    let mut one = detector(1, 10, 2);
+    let mut other = detector(2, 20, 1);
     let first = one.envelope(2, ms(0)).unwrap();
     assert!(!other.receive(&first, ms(1)), "acknowledges nothing yet");
     let answer = other.envelope(1, ms(2)).unwrap();
@@ -47,7 +49,7 @@ fn a_recorded_datagram_neither_proves_nor_displaces() {
     one.receive(&late(2), ms(2100));
     assert_eq!(one.silence(2, ms(2100)), ms(0), "this one was starved itself");
     for step in 1..=20 {
-        one.judge(ms(2100 + 100 * step));
+        one.poll(ms(2100 + 100 * step));
     }
     assert_eq!(one.silence(2, ms(4100)), ms(2000));
     assert!(!one.receive(&late(3), ms(4101)));
@@ -61,20 +63,21 @@ proptest! {
             0..60,
         ),
     ) {
-        let mut judge = Judge::new(1, 1, Duration::ZERO);
+        let mut detector = FailureDetector::new(1, 1, Duration::ZERO);
         let peers = BTreeSet::from([1, 2, 3, 4]);
-        judge.set_peers(&peers, Duration::ZERO);
+        detector.set_peers(&peers, Duration::ZERO);
         let mut now = Duration::ZERO;
-        for (sender, boot, sequence, ack_boot, ack_sequence, missed, wait) in said {
+        for (sender, boot, sequence, ack_boot, ack_sequence, suspected, wait) in said {
             now += ms(wait);
-            let (receiver, hold_us) = (1, u32::MAX);
+            let receiver = 1;
+            let hold_us = u32::MAX;
             let envelope = Envelope { sender, receiver, boot, sequence, ack_boot, ack_sequence, hold_us };
-            if judge.receive(&envelope, now) {
-                judge.report(sender, &missed, now);
+            if detector.receive(&envelope, now) {
+                detector.report(sender, &suspected, now);
             }
-            judge.judge(now);
-            prop_assert_eq!(judge.envelope(sender, now).is_some(), (2..=4).contains(&sender));
-            let alive = judge.alive();
+            detector.poll(now);
+            prop_assert_eq!(detector.envelope(sender, now).is_some(), (2..=4).contains(&sender));
+            let alive = detector.alive();
             prop_assert_eq!(alive.keys().copied().collect::<Vec<_>>(), vec![2, 3, 4]);
         }
     }

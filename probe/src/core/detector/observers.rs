@@ -1,13 +1,13 @@
-//! Decides which nodes probe each other. In a small swarm, every node probes all others. In a large swarm, a hash chooses a few
-//! observers for each node. This file sets the number of observers.
+//! Decides which nodes probe each other. In a small swarm, every node probes all others. In a large swarm, a
+//! hash chooses a few observers for each node. This file sets the number of observers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Observers of each node; swarms of up to one more are small.
+/// The max number of observers per node. In a swarm of up to 16 nodes, all nodes probe each other.
 pub const MAX_OBSERVERS: usize = 15;
 
-/// The observers of every node. All nodes that know the same indexes come to the same result, and one node that joins
-/// or leaves changes few (rendezvous hashing).
+/// The observers of every node. All nodes that know the same indexes come to the same result, and one node
+/// that joins or leaves changes few (rendezvous hashing).
 pub fn observers(nodes: &BTreeSet<u32>) -> BTreeMap<u32, BTreeSet<u32>> {
     nodes.iter().map(|node| (*node, of(*node, nodes))).collect()
 }

@@ -1,5 +1,5 @@
-//! Tracks which node holds an ingress address, since when, and why, as far as this node knows. If two nodes claim to hold the address,
-//! this file decides which one to believe.
+//! Tracks which node holds an ingress address, since when, and why, as far as this node knows. If two nodes
+//! claim to hold the address, this file decides which one to believe.
 
 use std::time::Duration;
 
@@ -7,18 +7,18 @@ use crate::core::held::{Held, Reason};
 use crate::core::message::Tenure;
 
 #[derive(Clone, Debug)]
-pub struct Known {
-    /// The highest heard of.
+pub struct HolderState {
+    /// The latest known term.
     pub term: u64,
     pub holder: Option<u32>,
     since_unix_ms: u64,
     previous: Option<u32>,
     reason: Reason,
-    /// When the holder was last known to hold.
-    pub heard: Duration,
+    /// When the holder was last confirmed.
+    pub last_seen: Duration,
 }
 
-impl Known {
+impl HolderState {
     pub fn new(now: Duration) -> Self {
         Self {
             term: 0,
@@ -26,7 +26,7 @@ impl Known {
             since_unix_ms: 0,
             previous: None,
             reason: Reason::Nobody,
-            heard: now,
+            last_seen: now,
         }
     }
 
@@ -48,8 +48,8 @@ impl Known {
         }
     }
 
-    /// A node says that it holds the address. False when another one is known to have taken it later. Terms may be lost
-    /// with the memory of a majority that restarts: they only decide between two that say so at the same time.
+    /// Records a holder's announcement. Returns `false` if another holder has the same or a later term. Terms
+    /// only decide between concurrent holders, because a restart of the majority can reset them.
     pub fn learn(&mut self, node: u32, tenure: &Tenure, now: Duration) -> bool {
         let other = self.holder.is_some_and(|holder| holder != node);
         if other && tenure.term <= self.term {
@@ -60,18 +60,18 @@ impl Known {
         self.since_unix_ms = tenure.since_unix_ms;
         self.previous = tenure.previous;
         self.reason = tenure.reason;
-        self.heard = now;
+        self.last_seen = now;
         true
     }
 
-    /// An observer says that the holder known here still holds it.
+    /// Records an observer's confirmation of the known holder.
     pub fn confirm(&mut self, node: Option<u32>, term: u64, now: Duration) {
         if self.holder.is_some() && node == self.holder && term >= self.term {
-            self.heard = now;
+            self.last_seen = now;
         }
     }
 
-    /// The holder holds no longer.
+    /// Records that the holder has lost the address.
     pub fn end(&mut self, reason: impl FnOnce(u32) -> Reason, unix_ms: u64) {
         if let Some(holder) = self.holder.take() {
             self.previous = Some(holder);
@@ -80,7 +80,7 @@ impl Known {
         }
     }
 
-    /// This node begins to hold it.
+    /// Records this node as the new holder.
     pub fn begin(&mut self, me: u32, term: u64, handed_by: Option<u32>, unix_ms: u64, now: Duration) {
         self.end(Reason::LeaseEnded, unix_ms);
         if let Some(from) = handed_by {
@@ -92,10 +92,10 @@ impl Known {
         self.term = term;
         self.holder = Some(me);
         self.since_unix_ms = unix_ms;
-        self.heard = now;
+        self.last_seen = now;
     }
 
-    /// Who lost it last, while nobody holds it.
+    /// The previous holder, if the address has no holder now.
     pub fn lapsed(&self) -> Option<u32> {
         self.previous.filter(|_| self.holder.is_none())
     }

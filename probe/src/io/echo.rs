@@ -1,9 +1,10 @@
-//! Checks whether the data plane of a silent node still works, by sending a *knock* to its probe port. The node's eBPF program sends
-//! the knock back, whatever its agent does. Where no program sees the knock (on an interface without Ethernet), the
-//! host's kernel refuses it while the port is closed. Both count as an answer, which `core/hosts.rs` interprets.
+//! Checks whether the data plane of a silent node still works, by sending an echo packet (as in BFD) to its
+//! probe port. The node's eBPF program reflects the packet without the agent. On an interface without the
+//! program, the kernel sends "port unreachable" while the port is closed. Both count as a reply, which
+//! `core/hosts.rs` interprets.
 //!
-//! Knocks are sent from a separate socket. The reason is that a pending refusal makes the socket's next call fail, even if that call
-//! is for another host.
+//! Echo packets use a separate socket, because a pending ICMP error fails the socket's next call, even one
+//! for another host.
 
 use std::io::{ErrorKind, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};
@@ -16,14 +17,14 @@ use tracing::debug;
 
 use crate::io::send_buffer;
 
-/// The most answers of each kind that one call reads.
+/// The max number of replies of each kind that one call reads.
 const BATCH: usize = 256;
 
-pub struct Knocker {
+pub struct EchoSocket {
     socket: UdpSocket,
 }
 
-impl Knocker {
+impl EchoSocket {
     pub fn bind(address: IpAddr) -> std::io::Result<Self> {
         let socket = UdpSocket::bind((address, 0))?;
         socket.set_nonblocking(true)?;
@@ -34,10 +35,10 @@ impl Knocker {
         Ok(Self { socket })
     }
 
-    pub fn knock(&self, address: SocketAddr) {
+    pub fn send(&self, address: SocketAddr) {
         let mut sent = self.socket.send_to(&KNOCK, address);
         if sent.is_err() {
-            // The error was the refusal of an earlier knock.
+            // The error may belong to an earlier echo packet, so retry once.
             sent = self.socket.send_to(&KNOCK, address);
         }
         if let Err(error) = sent {
@@ -45,20 +46,20 @@ impl Knocker {
         }
     }
 
-    /// Who has answered since the last call.
-    pub fn answered(&self) -> Vec<SocketAddr> {
-        let mut answered = self.refused();
+    /// Returns the hosts that have replied since the last call.
+    pub fn responders(&self) -> Vec<SocketAddr> {
+        let mut responders = self.refused();
         let mut payload = [0; KNOCK.len() + 1];
         for _ in 0..BATCH {
             match self.socket.recv_from(&mut payload) {
-                Ok((length, from)) if payload[..length] == KNOCK => answered.push(from),
+                Ok((length, from)) if payload[..length] == KNOCK => responders.push(from),
                 Ok((length, from)) => debug!(%from, length, "not the answer to a knock"),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // A refusal has just arrived. The next call reads it from the queue of errors.
                 Err(error) => debug!(error = %chain(&error), "read the answer to a knock"),
             }
         }
-        answered
+        responders
     }
 
     fn refused(&self) -> Vec<SocketAddr> {
@@ -80,7 +81,7 @@ impl Knocker {
                     break;
                 }
             };
-            // The name is where the knock went to.
+            // The address is the echo packet's destination.
             let Some(to) = message.address else { continue };
             let is_refusal = message.cmsgs().is_ok_and(|mut all| {
                 all.any(|one| {
@@ -104,30 +105,30 @@ mod tests {
 
     #[test]
     fn a_kernel_refuses_for_an_agent_that_is_away() {
-        let knocker = Knocker::bind([127, 0, 0, 1].into()).unwrap();
+        let echo_socket = EchoSocket::bind([127, 0, 0, 1].into()).unwrap();
         let agent = UdpSocket::bind("127.0.0.1:0").unwrap();
         let here = agent.local_addr().unwrap();
-        knocker.knock(here);
+        echo_socket.send(here);
         std::thread::sleep(Duration::from_millis(50));
-        assert_eq!(knocker.answered(), []);
+        assert_eq!(echo_socket.responders(), []);
         drop(agent);
-        knocker.knock(here);
+        echo_socket.send(here);
         std::thread::sleep(Duration::from_millis(50));
-        knocker.knock(here);
-        assert!(knocker.answered().contains(&here));
+        echo_socket.send(here);
+        assert!(echo_socket.responders().contains(&here));
     }
 
     #[test]
     fn only_a_knock_that_comes_back_is_an_answer() {
-        let knocker = Knocker::bind([127, 0, 0, 1].into()).unwrap();
+        let echo_socket = EchoSocket::bind([127, 0, 0, 1].into()).unwrap();
         let node = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = node.local_addr().unwrap();
-        knocker.knock(address);
-        let mut knock = [0; KNOCK.len()];
-        let (_, sender) = node.recv_from(&mut knock).unwrap();
+        echo_socket.send(address);
+        let mut echo = [0; KNOCK.len()];
+        let (_, sender) = node.recv_from(&mut echo).unwrap();
         node.send_to(b"something else", sender).unwrap();
-        node.send_to(&knock, sender).unwrap();
+        node.send_to(&echo, sender).unwrap();
         std::thread::sleep(Duration::from_millis(50));
-        assert_eq!(knocker.answered(), [address]);
+        assert_eq!(echo_socket.responders(), [address]);
     }
 }

@@ -1,0 +1,452 @@
+//! The failure detector, which decides which nodes are dead. It sets how often nodes are probed, how they
+//! vote, and how long their reports stay valid. `detector/timeout.rs` decides how long a node may be silent.
+//! All times are durations since an arbitrary fixed moment.
+//!
+//! A peer is *seen* when it first acknowledges a recent datagram from this node. That takes a round trip. So
+//! both sides treat a one-way link as broken, and a replayed datagram proves nothing. A peer is *suspected*
+//! when it has not been seen within its [`AdaptiveTimeout`]. Nodes report their suspects to each other.
+//!
+//! The nodes that probe a peer are its *observers*. This node *marks* a peer as dead when a majority of the
+//! reachable observers suspect it. If this node is an observer itself, it must suspect the peer too.
+
+pub mod observers;
+pub mod timeout;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::message::Envelope;
+use super::path_fault::Silence;
+use observers::observers;
+use timeout::AdaptiveTimeout;
+
+/// The time between two rounds of probes.
+pub const INTERVAL: Duration = Duration::from_millis(100);
+/// An acknowledgement proves liveness only if the acknowledged datagram is at most this old.
+const MAX_LIVENESS_AGE: Duration = Duration::from_secs(1);
+/// A message is accepted only if it acknowledges a datagram that is at most this old. Nodes that do not probe
+/// each other send only once per second.
+const MAX_ACK_AGE: Duration = Duration::from_secs(3);
+/// A longer gap between two calls means that this node was stopped or starved of CPU. Silence during the gap
+/// does not count against its peers.
+pub const STARVED_AFTER: Duration = Duration::from_millis(250);
+/// How long the report of an unmonitored observer is valid. Observers repeat their reports every second.
+const REPORT_TTL: Duration = Duration::from_millis(2500);
+/// The silence after which a path fault is reported. It allows for several lost datagrams.
+const PATH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One node's view of which peers are alive.
+#[derive(Debug)]
+pub struct FailureDetector {
+    self_index: u32,
+    boot: u64,
+    sequence: u64,
+    /// When each of the latest datagrams was sent.
+    sent: VecDeque<(u64, Duration)>,
+    last_call: Duration,
+    /// The end of this node's last stall.
+    awake_since: Duration,
+    /// Whether the marks must be recomputed.
+    dirty: bool,
+    next_verdicts: Duration,
+    peers: BTreeMap<u32, PeerState>,
+}
+
+#[derive(Debug)]
+struct PeerState {
+    /// This node and the peer probe each other: one is an observer of the other.
+    monitored: bool,
+    observers: BTreeSet<u32>,
+    /// The latest datagram from the peer. The next datagram to the peer acknowledges it.
+    latest: Option<Latest>,
+    /// The highest sequence number that the peer has acknowledged.
+    acknowledged: u64,
+    /// When the peer was last seen, or its timer was restarted.
+    last_seen: Duration,
+    /// Whether `last_seen` is a real acknowledgement, so that the next interval is a valid sample for the
+    /// timeout.
+    has_baseline: bool,
+    timeout: AdaptiveTimeout,
+    suspected: bool,
+    alive: bool,
+    /// The peer's latest list of suspects, with its time of arrival.
+    report: Option<(BTreeSet<u32>, Duration)>,
+    /// Since when the peer has responded without interruption.
+    responsive_since: Option<Duration>,
+    rtt: Option<Duration>,
+    /// When the last datagram was sent to the peer.
+    sent: Duration,
+    /// When the last valid acknowledgement arrived. Initially, this is when the peer was added.
+    last_ack: Duration,
+    added: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Latest {
+    boot: u64,
+    sequence: u64,
+    arrived: Duration,
+}
+
+impl FailureDetector {
+    /// `boot` is a random, nonzero ID for this run of the agent.
+    pub fn new(self_index: u32, boot: u64, now: Duration) -> Self {
+        assert_ne!(boot, 0, "0 means that nothing was heard");
+        Self {
+            self_index,
+            boot,
+            sequence: 0,
+            sent: VecDeque::new(),
+            last_call: now,
+            awake_since: now,
+            dirty: false,
+            next_verdicts: now,
+            peers: BTreeMap::new(),
+        }
+    }
+
+    /// Replaces the set of peers, ignoring this node's own index. New peers start as alive.
+    pub fn set_peers(&mut self, indexes: &BTreeSet<u32>, now: Duration) {
+        self.dirty = true;
+        self.peers.retain(|index, _| indexes.contains(index));
+        let mut nodes = indexes.clone();
+        nodes.insert(self.self_index);
+        let observers = observers(&nodes);
+        let own = observers.get(&self.self_index).cloned().unwrap_or_default();
+        for (index, observers) in observers {
+            if index == self.self_index {
+                continue;
+            }
+            let monitored = own.contains(&index) || observers.contains(&self.self_index);
+            let peer = self.peers.entry(index).or_insert_with(|| PeerState::new(now));
+            if monitored && !peer.monitored {
+                peer.restart_clock(now);
+            }
+            peer.suspected &= monitored;
+            peer.monitored = monitored;
+            peer.observers = observers;
+        }
+    }
+
+    /// The peers that this node probes.
+    pub fn monitored(&self) -> impl Iterator<Item = u32> + '_ {
+        self.peers
+            .iter()
+            .filter(|(_, peer)| peer.monitored)
+            .map(|(index, _)| *index)
+    }
+
+    /// Every peer.
+    pub fn peers(&self) -> impl Iterator<Item = u32> + '_ {
+        self.peers.keys().copied()
+    }
+
+    /// The peers that this node suspects.
+    pub fn suspected(&self) -> BTreeSet<u32> {
+        self.peers
+            .iter()
+            .filter(|(_, peer)| peer.suspected)
+            .map(|(index, _)| *index)
+            .collect()
+    }
+
+    /// Creates the envelope of the next datagram to a peer. Returns `None` for an unknown peer.
+    pub fn envelope(&mut self, receiver: u32, now: Duration) -> Option<Envelope> {
+        let peer = self.peers.get_mut(&receiver)?;
+        peer.sent = now;
+        self.sequence += 1;
+        self.sent.push_back((self.sequence, now));
+        while self
+            .sent
+            .front()
+            .is_some_and(|(_, at)| now.saturating_sub(*at) > MAX_ACK_AGE)
+        {
+            self.sent.pop_front();
+        }
+        let hold = peer
+            .latest
+            .map_or(Duration::ZERO, |latest| now.saturating_sub(latest.arrived));
+        Some(Envelope {
+            sender: self.self_index,
+            receiver,
+            boot: self.boot,
+            sequence: self.sequence,
+            ack_boot: peer.latest.map_or(0, |latest| latest.boot),
+            ack_sequence: peer.latest.map_or(0, |latest| latest.sequence),
+            hold_us: u32::try_from(hold.as_micros()).unwrap_or(u32::MAX),
+        })
+    }
+
+    /// When a datagram of this node was sent, if that is not too long ago.
+    fn sent_at(&self, boot: u64, sequence: u64, now: Duration) -> Option<Duration> {
+        if boot != self.boot {
+            return None;
+        }
+        let at = self
+            .sent
+            .binary_search_by_key(&sequence, |(sent, _)| *sent)
+            .ok()?;
+        let (_, at) = self.sent.get(at)?;
+        (now.saturating_sub(*at) <= MAX_ACK_AGE).then_some(*at)
+    }
+
+    /// Handles the envelope of an authenticated datagram. Returns whether the datagram is fresh: it is no
+    /// duplicate, and acknowledges a recent datagram from this node.
+    pub fn receive(&mut self, envelope: &Envelope, now: Duration) -> bool {
+        self.detect_starvation(now);
+        if envelope.receiver != self.self_index || envelope.boot == 0 {
+            return false;
+        }
+        let sent_at = self.sent_at(envelope.ack_boot, envelope.ack_sequence, now);
+        let Some(peer) = self.peers.get_mut(&envelope.sender) else {
+            return false;
+        };
+        let restarted = peer.latest.is_some_and(|latest| latest.boot != envelope.boot);
+        match peer.latest {
+            // The datagram is reordered, duplicated or replayed.
+            Some(latest) if !restarted && envelope.sequence <= latest.sequence => return false,
+            // Either the peer has restarted, or this is a replay from an earlier boot. Only a valid
+            // acknowledgement proves a restart. Without one, accept the new boot ID only if the peer is
+            // suspected or has never reported. Otherwise, two restarted nodes would wait for each other
+            // forever.
+            Some(_) if restarted && sent_at.is_none() && peer.report.is_some() && !peer.suspected => {
+                return false;
+            }
+            _ => {}
+        }
+        peer.latest = Some(Latest {
+            boot: envelope.boot,
+            sequence: envelope.sequence,
+            arrived: now,
+        });
+        if restarted {
+            peer.responsive_since = None;
+        }
+        let Some(sent_at) = sent_at else {
+            return false;
+        };
+        peer.last_ack = now;
+        // A repeated acknowledgement does not prove that the peer still receives.
+        let is_recent = now.saturating_sub(sent_at) <= MAX_LIVENESS_AGE;
+        if envelope.ack_sequence > peer.acknowledged && is_recent {
+            peer.acknowledged = envelope.ack_sequence;
+            self.dirty |= peer.suspected || !peer.alive;
+            peer.handle_ack(now);
+            let hold = Duration::from_micros(u64::from(envelope.hold_us));
+            peer.rtt = Some(now.saturating_sub(sent_at).saturating_sub(hold));
+        }
+        true
+    }
+
+    /// Whether the peer needs a reply at once, because it does not know this node's boot ID. Such replies are
+    /// rate-limited.
+    pub fn needs_immediate_reply(&self, envelope: &Envelope, now: Duration) -> bool {
+        envelope.ack_boot != self.boot
+            && self.peers.get(&envelope.sender).is_some_and(|peer| {
+                peer.latest.is_some_and(|latest| latest.boot == envelope.boot)
+                    && now.saturating_sub(peer.sent) >= INTERVAL / 4
+            })
+    }
+
+    /// Records a peer's suspects. The datagram must be fresh.
+    pub fn report(&mut self, sender: u32, suspected: &[u32], now: Duration) {
+        if let Some(peer) = self.peers.get_mut(&sender) {
+            let suspected = suspected.iter().copied().collect();
+            self.dirty |= peer.report.as_ref().is_none_or(|(known, _)| *known != suspected);
+            peer.report = Some((suspected, now));
+        }
+    }
+
+    fn detect_starvation(&mut self, now: Duration) {
+        if now.saturating_sub(self.last_call) > STARVED_AFTER {
+            let peers = self.peers.values_mut().filter(|peer| !peer.suspected);
+            peers.for_each(|peer| peer.restart_clock(now));
+            self.awake_since = now;
+        }
+        self.last_call = now;
+    }
+
+    /// Updates the suspects and the marks. Returns whether there is a new suspect, which should be broadcast
+    /// at once.
+    pub fn poll(&mut self, now: Duration) -> bool {
+        self.detect_starvation(now);
+        let mut changed = false;
+        for peer in self.peers.values_mut().filter(|peer| peer.monitored) {
+            if !peer.suspected && now >= peer.last_seen + peer.timeout.limit() {
+                peer.suspected = true;
+                peer.has_baseline = false;
+                peer.responsive_since = None;
+                changed = true;
+            }
+        }
+        // The vote visits every peer and observer, so it does not run for each datagram. It also runs
+        // periodically, because reports expire.
+        if changed || self.dirty || now >= self.next_verdicts {
+            self.dirty = false;
+            self.next_verdicts = now + INTERVAL;
+            self.mark(now);
+        }
+        changed
+    }
+
+    fn mark(&mut self, now: Duration) {
+        let verdicts: Vec<(u32, bool)> = self
+            .peers
+            .keys()
+            .filter_map(|index| Some((*index, self.verdict(*index, now)?)))
+            .collect();
+        for (index, alive) in verdicts {
+            if let Some(peer) = self.peers.get_mut(&index) {
+                // One mark can change the vote on another peer.
+                self.dirty |= peer.alive != alive;
+                peer.alive = alive;
+                peer.responsive_since = peer.responsive_since.filter(|_| alive);
+            }
+        }
+    }
+
+    /// When the next peer times out.
+    pub fn next_change(&self) -> Option<Duration> {
+        let waiting = self
+            .peers
+            .values()
+            .filter(|peer| peer.monitored && !peer.suspected);
+        waiting.map(|peer| peer.last_seen + peer.timeout.limit()).min()
+    }
+
+    /// Whether a peer is alive. `None` means that there are no votes, so its mark stays unchanged.
+    fn verdict(&self, index: u32, now: Duration) -> Option<bool> {
+        let peer = self.peers.get(&index)?;
+        if peer.monitored && !peer.suspected {
+            return Some(true);
+        }
+        // No third node is alive to vote.
+        if peer.monitored && self.peers.iter().all(|(other, it)| *other == index || !it.alive) {
+            return Some(false);
+        }
+        let mut voters = 0;
+        let mut agreeing = 0;
+        for report in peer
+            .observers
+            .iter()
+            .filter_map(|other| self.report_of(*other, now))
+        {
+            voters += 1;
+            agreeing += usize::from(report.contains(&index));
+        }
+        // If no observer is reachable, this node is probably the isolated one.
+        (voters > 0).then_some(2 * agreeing <= voters)
+    }
+
+    fn report_of(&self, observer: u32, now: Duration) -> Option<&BTreeSet<u32>> {
+        let peer = self.peers.get(&observer)?;
+        let (report, at) = peer.report.as_ref()?;
+        let counts = if peer.monitored {
+            !peer.suspected
+        } else {
+            peer.alive && now.saturating_sub(*at) <= REPORT_TTL
+        };
+        counts.then_some(report)
+    }
+
+    /// Whether a peer is suspected, marked or unknown.
+    pub fn is_suspected(&self, index: u32) -> bool {
+        self.peers
+            .get(&index)
+            .is_none_or(|peer| peer.suspected || !peer.alive)
+    }
+
+    /// Whether a peer is suspected, or was not seen in the last two rounds.
+    pub fn is_quiet(&self, index: u32, now: Duration) -> bool {
+        let rounds =
+            |peer: &PeerState| peer.monitored && now.saturating_sub(peer.last_seen) > INTERVAL * 5 / 2;
+        self.is_suspected(index) || self.peers.get(&index).is_some_and(rounds)
+    }
+
+    /// How long a peer has responded without interruption. `None` if it does not respond.
+    pub fn responsive_for(&self, index: u32, now: Duration) -> Option<Duration> {
+        let since = self.peers.get(&index)?.responsive_since?;
+        Some(now.saturating_sub(since))
+    }
+
+    /// The time since a peer was last seen. `Duration::MAX` for an unknown peer.
+    pub fn silence(&self, index: u32, now: Duration) -> Duration {
+        let peer = self.peers.get(&index);
+        peer.map_or(Duration::MAX, |peer| now.saturating_sub(peer.last_seen))
+    }
+
+    /// The direction in which packets are lost, by node index. This covers all peers, because each sends at
+    /// least once per second.
+    pub fn silences(&self, now: Duration) -> BTreeMap<u32, Silence> {
+        let is_long_ago = |at: Duration| now.saturating_sub(at.max(self.awake_since)) > PATH_TIMEOUT;
+        let silence = |peer: &PeerState| {
+            let arrived = peer.latest.map_or(peer.added, |latest| latest.arrived);
+            match (is_long_ago(arrived), is_long_ago(peer.last_ack)) {
+                (true, _) => Some(Silence::Inbound),
+                (false, true) => Some(Silence::Outbound),
+                (false, false) => None,
+            }
+        };
+        let peers = self.peers.iter();
+        peers
+            .filter_map(|(index, peer)| Some((*index, silence(peer)?)))
+            .collect()
+    }
+
+    /// The marks, by node index.
+    pub fn alive(&self) -> BTreeMap<u32, bool> {
+        self.peers
+            .iter()
+            .map(|(index, peer)| (*index, peer.alive))
+            .collect()
+    }
+
+    /// The latest round-trip times of the peers that have answered, by node index.
+    pub fn rtt(&self) -> BTreeMap<u32, Duration> {
+        self.peers
+            .iter()
+            .filter_map(|(index, peer)| Some((*index, peer.rtt?)))
+            .collect()
+    }
+}
+
+impl PeerState {
+    fn new(now: Duration) -> Self {
+        Self {
+            monitored: true,
+            observers: BTreeSet::new(),
+            latest: None,
+            acknowledged: 0,
+            last_seen: now,
+            has_baseline: false,
+            timeout: AdaptiveTimeout::new(INTERVAL),
+            suspected: false,
+            alive: true,
+            report: None,
+            responsive_since: None,
+            rtt: None,
+            sent: Duration::ZERO,
+            last_ack: now,
+            added: now,
+        }
+    }
+
+    fn restart_clock(&mut self, now: Duration) {
+        self.last_seen = now;
+        self.has_baseline = false;
+    }
+
+    fn handle_ack(&mut self, now: Duration) {
+        if self.has_baseline {
+            self.timeout.record(now.saturating_sub(self.last_seen));
+        }
+        self.has_baseline = true;
+        self.last_seen = now;
+        self.suspected = false;
+        self.alive = true;
+        self.responsive_since.get_or_insert(now);
+    }
+}
+
+#[cfg(test)]
+mod tests;

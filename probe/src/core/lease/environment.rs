@@ -1,0 +1,22 @@
+//! The inputs of the lease logic: the current time, the set of live nodes, and whether this node can hold an
+//! address.
+
+use std::time::Duration;
+
+use crate::core::detector::FailureDetector;
+
+/// The host state that the leases depend on.
+pub trait Environment {
+    /// Whether this node may take the address now: the interface exists and has carrier. With `alone`, the
+    /// rule for two nodes must also find that this node is still connected.
+    fn may_hold(&mut self, index: u32, alone: bool) -> bool;
+    /// The wall clock, for messages to users. No decision depends on it.
+    fn unix_ms(&self) -> u64;
+}
+
+/// The inputs of one step of the lease logic.
+pub struct Context<'a> {
+    pub now: Duration,
+    pub detector: &'a FailureDetector,
+    pub environment: &'a mut dyn Environment,
+}

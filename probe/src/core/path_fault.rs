@@ -1,0 +1,104 @@
+//! Detects three network faults between two nodes from their probe packets. Packets may pass in one direction
+//! only, NAT may change their source address, or two hosts may claim to be the same node. `detector.rs` sets
+//! how long a node must be silent before a fault is reported.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// How long an observed source address is remembered.
+const RECENT: Duration = Duration::from_secs(5);
+
+/// The direction in which packets are lost, as seen from this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Silence {
+    /// No packets arrive from the peer. The state of the other direction is unknown.
+    Inbound,
+    /// The peer's packets arrive, but do not acknowledge this node's packets.
+    Outbound,
+}
+
+/// The faults on the path between a peer and this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PathFault {
+    pub silence: Option<Silence>,
+    /// The source address of the peer's packets, if it differs from the advertised address.
+    pub source: Option<IpAddr>,
+    /// Packets also come from the advertised address, so two hosts have the same node identity.
+    pub is_duplicate: bool,
+}
+
+/// Tracks the peers that have sent from an unexpected address.
+#[derive(Debug, Default)]
+pub struct Sources(BTreeMap<u32, Source>);
+
+#[derive(Debug)]
+struct Source {
+    address: IpAddr,
+    at: Duration,
+    /// When a packet last came from the advertised address.
+    advertised_at: Option<Duration>,
+}
+
+impl Sources {
+    /// Records the source address of an authenticated packet.
+    pub fn note(&mut self, sender: u32, address: IpAddr, advertised: Option<IpAddr>, now: Duration) {
+        let known = self.0.get_mut(&sender);
+        match (advertised.filter(|advertised| *advertised != address), known) {
+            (None, None) => {}
+            (None, Some(known)) => known.advertised_at = Some(now),
+            (Some(_), Some(known)) => (known.address, known.at) = (address, now),
+            (Some(_), None) => {
+                let source = Source {
+                    address,
+                    at: now,
+                    advertised_at: None,
+                };
+                self.0.insert(sender, source);
+            }
+        }
+    }
+
+    /// Returns the current faults, by node index.
+    pub fn troubles(&mut self, silences: BTreeMap<u32, Silence>, now: Duration) -> BTreeMap<u32, PathFault> {
+        let is_recent = |at: Duration| now.saturating_sub(at) <= RECENT;
+        self.0.retain(|_, source| is_recent(source.at));
+        let silences = silences.into_iter().map(|(node, silence)| {
+            let path_fault = PathFault {
+                silence: Some(silence),
+                ..PathFault::default()
+            };
+            (node, path_fault)
+        });
+        let mut troubles: BTreeMap<u32, PathFault> = silences.collect();
+        for (node, source) in &self.0 {
+            let path_fault = troubles.entry(*node).or_default();
+            path_fault.source = Some(source.address);
+            path_fault.is_duplicate = source.advertised_at.is_some_and(is_recent);
+        }
+        troubles
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_source_is_told_while_it_lasts() {
+        let [advertised, away] = [1, 9].map(|last| IpAddr::from([192, 0, 2, last]));
+        let seconds = Duration::from_secs;
+        let mut sources = Sources::default();
+        sources.note(2, advertised, Some(advertised), seconds(1));
+        // A node that this one has not been told of.
+        sources.note(3, away, None, seconds(1));
+        assert!(sources.troubles(BTreeMap::new(), seconds(1)).is_empty());
+        sources.note(2, away, Some(advertised), seconds(2));
+        let told = sources.troubles(BTreeMap::from([(4, Silence::Inbound)]), seconds(2));
+        assert_eq!((told[&2].source, told[&2].is_duplicate), (Some(away), false));
+        assert_eq!(told[&4].silence, Some(Silence::Inbound));
+        sources.note(2, advertised, Some(advertised), seconds(3));
+        assert!(sources.troubles(BTreeMap::new(), seconds(3))[&2].is_duplicate);
+        assert!(sources.troubles(BTreeMap::new(), seconds(8)).is_empty());
+    }
+}
